@@ -49,6 +49,8 @@ pub(crate) fn difference(old: &ProxyUpdate, new: &ProxyUpdate) -> ProxyUpdate {
     }
 }
 
+/// Returns the entries that were added or changed. A removed key gets the default value, which the
+/// proxy treats as a removal.
 fn changed<T: Clone + Default + PartialEq>(
     old: &BTreeMap<String, T>,
     new: &BTreeMap<String, T>,

@@ -113,6 +113,7 @@ struct Supervisor {
     /// Why health checks must fail even though the ports are open.
     unhealthy: Option<Unhealthy>,
     sent: SentState,
+    /// The last reported problem, or an empty string.
     error: String,
     next_check: Option<Instant>,
 }
@@ -121,6 +122,7 @@ struct Supervisor {
 #[derive(Default)]
 struct SentState {
     config: Option<IngressConfig>,
+    /// The HTTP and HTTPS ports, each `None` if it is not bound. `None` until they have been sent.
     ports: Option<[Option<u16>; 2]>,
     has_access_log: bool,
 }
@@ -172,16 +174,19 @@ impl Supervisor {
         let mut errors = Vec::new();
         if !config.has_routes() {
             self.process.kill_all().await;
-            (self.listeners, self.sent) = Default::default();
+            self.listeners = Listeners::default();
+            self.sent = SentState::default();
         } else if let Err(error) = self.send(&config, &mut errors).await {
             errors.push(format!("cannot start or configure the proxy: {error}"));
             self.sent = SentState::default();
             self.process.discard().await;
         }
+
         (self.options.report_ports)(self.listeners.ports());
         let needs_check = !errors.is_empty() || config.has_access_log();
         self.next_check = needs_check.then(|| Instant::now() + CHECK_INTERVAL);
         self.config = Some(config);
+
         let error = errors.join("; ");
         if error != self.error {
             if !error.is_empty() {
@@ -207,6 +212,7 @@ impl Supervisor {
                 Err(error) => errors.push(format!("cannot open {}: {error}", path.display())),
             }
         }
+
         let old = self.sent.config.replace(config.clone());
         if old.as_ref() != Some(config) {
             let update = old.map_or_else(|| config.full_update(), |old| config.update_since(&old));
@@ -216,6 +222,7 @@ impl Supervisor {
                 tracing::error!(?error, "the ingress proxy rejected a part of its configuration");
             }
         }
+
         // Listeners come last, so that a new process accepts no request before it has its routes.
         let ports = config.settings.ports();
         errors.extend(self.listeners.bind(ports, self.options.port_owner));

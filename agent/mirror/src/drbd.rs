@@ -117,6 +117,7 @@ impl Drbd {
         Ok(Filesystem::new(&self.dir, self.resource.minor()?))
     }
 
+    /// Attaches the disks under the attachment ID `id`. Cleans up after a failure.
     fn attach_as(&mut self, id: &str) -> Result<(), Error> {
         let attached = self.storage.open().and_then(|disks| self.resource.create(id, &disks));
         if attached.is_err() {
@@ -201,12 +202,13 @@ impl Driver for Drbd {
 
     fn observe(&mut self) -> Result<Option<MirrorReport>, Error> {
         let Some(mut report) = self.resource.status()? else { return Ok(None) };
+        // A verification is only meaningful while both copies are in sync.
         if !report.is_up_to_date() || !report.has_current_peer() {
             self.scan = None;
             self.recheck = None;
         }
 
-        // The device's state matters most when the host's disk has failed.
+        // Ignore a read error: the report is needed most when the host's disk has failed.
         report.size_bytes = self.size.read().unwrap_or_default();
         if report.primary {
             let filesystem = self.filesystem()?;
@@ -267,6 +269,7 @@ impl Driver for Drbd {
     fn verify(&mut self, run: u32) -> Result<MirrorVerificationReport, Error> {
         let minor = self.resource.minor()?;
         let (activity, size_bytes) = (status::activity(minor)?, status::size_bytes(minor)?);
+        // Discard the scan of another run.
         self.scan.take_if(|scan| scan.report().run != run);
         let scan = self.scan.get_or_insert_with(|| Scan::new(run));
 
@@ -279,13 +282,17 @@ impl Driver for Drbd {
     fn recheck(&mut self, run: u32, blocks: &[u64]) -> Result<MirrorVerificationReport, Error> {
         let device = self.resource.status()?.ok_or(Error::NoDevice)?;
         let (size_bytes, now) = (self.storage.size_bytes()?, Instant::now());
+        // Discard the recheck of another run.
         self.recheck.take_if(|recheck| recheck.report().run != run);
         let recheck =
             self.recheck.get_or_insert_with(|| Recheck::new(run, blocks, size_bytes, now));
 
         let read = |block| direct_io::read_blocks(self.storage.data(), block, 1).ok();
-        recheck
-            .advance(now, stable_hash(&device.attachment_id), |block| read(block).map(stable_hash));
+        // Unique to this node, so that an unreadable block never matches the peer's.
+        let unreadable_checksum = stable_hash(&device.attachment_id);
+        recheck.advance(now, unreadable_checksum, |block| read(block).map(stable_hash));
+
+        // Only the primary reports progress, and its scan has finished before a recheck.
         let percent = if device.primary { 100 } else { 0 };
         Ok(MirrorVerificationReport { percent, ..recheck.report().clone() })
     }
@@ -324,7 +331,7 @@ impl Driver for Drbd {
         let is_primary = self.resource.status()?.is_some_and(|device| device.primary);
         self.storage.grow(size_bytes)?;
         self.resource.resize(is_primary)?;
-        // Otherwise the next mount grows the filesystem.
+        // A filesystem that is not mounted now grows at its next mount.
         if is_primary && is_mounted(&self.dir) {
             let filesystem = self.filesystem()?;
             self.upkeep.grow(&filesystem);
@@ -333,9 +340,11 @@ impl Driver for Drbd {
     }
 
     fn match_primary_size(&mut self, size_bytes: u64) -> Result<(), Error> {
+        if status::size_bytes(self.resource.minor()?)? >= size_bytes {
+            return Ok(());
+        }
         // The storage is smaller only if the record was restored. The handshake then decides.
-        let is_smaller = status::size_bytes(self.resource.minor()?)? < size_bytes;
-        if !is_smaller || self.size.read()? < size_bytes {
+        if self.size.read()? < size_bytes {
             return Ok(());
         }
 

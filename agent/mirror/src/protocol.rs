@@ -90,8 +90,9 @@ struct Replica<'a, D> {
 }
 
 impl<D: Driver> Replica<'_, D> {
+    /// Saves the record's epoch, and then takes the role that the record gives this node.
     fn follow(&mut self) -> Outcome<D> {
-        let Assignment { mirror, node_id, .. } = *self.assignment;
+        let node_id = self.assignment.node_id;
         if let Err(error) = self.enter_epoch() {
             // The host's disk has failed. Dropping the connection lets the other copy take over.
             if !self.device.is_attached() {
@@ -100,7 +101,7 @@ impl<D: Driver> Replica<'_, D> {
             return Err(error);
         }
 
-        if mirror.restored || mirror.epoch < self.saved.epoch {
+        if self.must_ignore_record() {
             Ok(())
         } else if self.assignment.standby_id() == Some(node_id) {
             self.stand_by()
@@ -111,10 +112,17 @@ impl<D: Driver> Replica<'_, D> {
         }
     }
 
+    /// Returns whether the record was restored from a backup, or is older than the saved epoch.
+    fn must_ignore_record(&self) -> bool {
+        let mirror = self.assignment.mirror;
+        mirror.restored || mirror.epoch < self.saved.epoch
+    }
+
+    /// Loads the saved state, and saves the record's epoch unless the record must be ignored.
     fn enter_epoch(&mut self) -> Outcome<D> {
         let assignment = self.assignment;
         self.saved = self.driver.load()?;
-        if assignment.mirror.restored || assignment.mirror.epoch < self.saved.epoch {
+        if self.must_ignore_record() {
             return Ok(());
         }
         self.save(|saved| saved.follow(assignment))
@@ -177,12 +185,14 @@ impl<D: Driver> Replica<'_, D> {
         })
     }
 
-    /// Attaches the disk, always to a new device: a primary's disk has thus never been away.
+    /// Attaches the disk. Always creates a new device, so that no device is primary across a period
+    /// without its disk.
     fn attach(&mut self) -> Outcome<D> {
         if self.device.is_attached() {
             return Ok(());
         }
 
+        // The device exists but has lost its disk.
         let has_disk_failed = self.device.primary || (self.exists && !self.assignment.is_primary());
         self.tear_down()?;
         if has_disk_failed {
@@ -204,6 +214,8 @@ impl<D: Driver> Replica<'_, D> {
             && !self.device.is_connected()
     }
 
+    /// Starts connecting to the peer, unless the device is already doing so with the same
+    /// parameters.
     fn connect(&mut self) -> Outcome<D> {
         if self.device.is_connected() {
             return self.save(|saved| saved.attempts = 0);
@@ -270,6 +282,7 @@ impl<D: Driver> Replica<'_, D> {
         Ok(())
     }
 
+    /// Changes the saved state, and writes it to disk if it differs.
     fn save(&mut self, change: impl FnOnce(&mut SavedState)) -> Outcome<D> {
         let mut new = self.saved.clone();
         change(&mut new);

@@ -97,13 +97,14 @@ impl ScanScope {
         }
     }
 
-    fn is_none(&self) -> bool {
+    fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
 #[derive(Default)]
 struct State {
+    /// The flows that the next cleanup checks, in addition to those of `exited`.
     scan: ScanScope,
     destinations: Destinations,
     /// Removed subnets whose flows are awaiting cleanup.
@@ -155,8 +156,11 @@ impl State {
         self.unpublished.iter().any(covers) && !self.destinations.streams.iter().any(covers)
     }
 
+    /// Returns whether the flow is still valid. The module documentation lists the cases in which
+    /// it is not.
     fn should_keep(&self, flow: &Flow) -> bool {
-        if flow.mark & MARK_MASK == MARK && !self.destinations.marks.contains(&flow.mark) {
+        let replies_through_peer = flow.mark & MARK_MASK == MARK;
+        if replies_through_peer && !self.destinations.marks.contains(&flow.mark) {
             return false;
         }
         if !flow.is_dnat {
@@ -164,13 +168,14 @@ impl State {
                 && !self.destinations.is_between_networks(flow)
                 && !self.destinations.bypasses_dnat(flow, &self.addresses);
         }
+
         let is_gone = self.unreachable.contains(&flow.to)
             || self.removed_subnets.iter().any(|subnet| subnet.contains(&flow.to));
         let port = self.destinations.published_port(flow).filter(|_| !flow.is_udp);
-        !is_gone
-            && !port.is_some_and(|port| self.is_unpublished(port, flow.to))
-            && !self.destinations.has_stale_mapping(flow)
-            && self.destinations.should_keep(flow.to, flow.is_udp, flow.seen_reply)
+        let is_stale = is_gone
+            || port.is_some_and(|port| self.is_unpublished(port, flow.to))
+            || self.destinations.has_stale_mapping(flow);
+        !is_stale && self.destinations.should_keep(flow.to, flow.is_udp, flow.seen_reply)
     }
 }
 
@@ -188,6 +193,7 @@ impl FlowCleaner {
     pub(crate) async fn run(self) {
         loop {
             self.shared.wake.notified().await;
+            // Wait while the cleanup may be postponed. Each change can move the deadline.
             while let Some(deadline) = self.deadline().filter(|time| *time > Instant::now()) {
                 let _ = tokio::time::timeout_at(deadline.into(), self.shared.wake.notified()).await;
             }
@@ -210,6 +216,7 @@ impl FlowCleaner {
         self.state().deadline()
     }
 
+    /// Replaces the valid destinations, and schedules a cleanup if that may leave stale flows.
     pub(crate) fn update(&self, destinations: Destinations) {
         let mut state = self.state();
         let state = &mut *state;
@@ -217,22 +224,25 @@ impl FlowCleaner {
         state.removed_subnets.retain(|subnet| !destinations.subnets.contains(subnet));
 
         let before = std::mem::replace(&mut state.destinations, destinations);
-        let mut lost = state.destinations.stale_since(&before);
+        let mut stale = state.destinations.stale_since(&before);
         state.unpublished.retain(|mapping| !state.destinations.streams.contains(mapping));
         state.unpublished.extend(state.destinations.unpublished_since(&before));
         state.exited.extend(state.destinations.exited_since(&before));
         state.save_exits();
 
-        state.is_urgent |= !state.unpublished.is_empty()
-            || only_in(&before.udp_mappings, &state.destinations.udp_mappings).next().is_some();
-        if let ScanScope::Addresses(destinations) = &mut lost {
-            destinations.retain(|address| !state.exited.contains(address));
+        let has_removed_udp_mapping =
+            only_in(&before.udp_mappings, &state.destinations.udp_mappings).next().is_some();
+        state.is_urgent |= !state.unpublished.is_empty() || has_removed_udp_mapping;
+
+        // Every sweep covers the exited addresses, so the scan need not list them.
+        if let ScanScope::Addresses(addresses) = &mut stale {
+            addresses.retain(|address| !state.exited.contains(address));
         }
-        if !lost.is_none() || !state.exited.is_empty() {
+        if !stale.is_empty() || !state.exited.is_empty() {
             state
                 .removed_subnets
                 .extend(before.subnets.difference(&state.destinations.subnets).copied());
-            state.scan.add(lost);
+            state.scan.add(stale);
             self.shared.wake.notify_one();
         }
     }
@@ -246,13 +256,12 @@ impl FlowCleaner {
 
     /// Schedules cleanup for detached addresses that are not in the desired state. They may have
     /// started flows since they were removed from it.
-    pub(crate) fn detached<'a>(&self, addresses: impl Iterator<Item = &'a IpAddr>) {
+    pub(crate) fn mark_detached<'a>(&self, addresses: impl Iterator<Item = &'a IpAddr>) {
         let mut state = self.state();
         let State { destinations, exited, is_recovered, .. } = &mut *state;
-        exited.extend(
-            addresses
-                .filter(|address| *is_recovered && !destinations.containers.contains(*address)),
-        );
+        if *is_recovered {
+            exited.extend(addresses.filter(|address| !destinations.containers.contains(*address)));
+        }
         if !exited.is_empty() {
             state.save_exits();
             self.shared.wake.notify_one();
@@ -295,20 +304,20 @@ impl FlowCleaner {
     }
 
     /// Deletes up to `count` flows of the given containers.
-    pub(crate) fn evict(&self, of: &BTreeSet<IpAddr>, count: usize) -> io::Result<()> {
+    pub(crate) fn evict(&self, containers: &BTreeSet<IpAddr>, count: usize) -> io::Result<()> {
         let mut found = Vec::new();
-        self.for_each_container_flow(|family, holder, name| {
-            if found.len() < count && of.contains(&holder) {
-                found.push((family, name));
+        self.for_each_container_flow(|family, holder, key| {
+            if found.len() < count && containers.contains(&holder) {
+                found.push((family, key));
             }
         })?;
         let conntrack = Conntrack::open()?;
-        found.iter().try_for_each(|(family, name)| conntrack.delete(*family, name))
+        found.iter().try_for_each(|(family, key)| conntrack.delete(*family, key))
     }
 
     fn for_each_container_flow(
         &self,
-        mut scan: impl FnMut(Family, IpAddr, FlowKey),
+        mut visit: impl FnMut(Family, IpAddr, FlowKey),
     ) -> io::Result<()> {
         let destinations = self.state().destinations.clone();
         let is_container = |address: &IpAddr| {
@@ -321,9 +330,9 @@ impl FlowCleaner {
             if !destinations.subnets.iter().any(|subnet| family.has(subnet.addr())) {
                 continue;
             }
-            conntrack.for_each(family, None, |flow, name| {
+            conntrack.for_each(family, None, |flow, key| {
                 if let Some(holder) = [flow.from, flow.to].into_iter().find(is_container) {
-                    scan(family, holder, name);
+                    visit(family, holder, key);
                 }
             })?;
         }
@@ -336,7 +345,7 @@ impl FlowCleaner {
 
     /// Runs the pending cleanup and returns the number of deleted flows.
     fn clean_up(&self) -> io::Result<usize> {
-        let (scan, gone, unpublished) = {
+        let (scan, removed_subnets, unpublished) = {
             let mut state = self.state();
             if !state.is_recovered {
                 return Ok(0);
@@ -353,7 +362,7 @@ impl FlowCleaner {
         let mut state = self.state();
         match &deleted {
             Ok(_) => {
-                state.removed_subnets.retain(|subnet| !gone.contains(subnet));
+                state.removed_subnets.retain(|subnet| !removed_subnets.contains(subnet));
                 state.unpublished.retain(|mapping| !unpublished.contains(mapping));
             }
             // Retry in the next pass.
@@ -372,6 +381,7 @@ impl FlowCleaner {
                 || state.exited.iter().any(|address| remote.contains(address))
         };
         let flows = self.clone();
+        // With an empty scope, the sweep deletes only the flows of exited containers.
         if is_taken_over
             && let Ok(Err(error)) =
                 shoal_spawn::blocking(move || flows.sweep(&ScanScope::default())).await
@@ -399,7 +409,7 @@ impl FlowCleaner {
             }
             let count = self.sweep_family(&conntrack, Family::V4, &exited, scan)?
                 + self.sweep_family(&conntrack, Family::V6, &exited, scan)?;
-            // After an error, the socket may hold unread responses.
+            // Reuse the socket only on success. After an error, it may hold unread responses.
             *socket = Some(conntrack);
             Ok(count)
         });
@@ -423,6 +433,7 @@ impl FlowCleaner {
             let mut subnets = state.destinations.subnets.iter().chain(&state.removed_subnets);
             subnets.any(|subnet| family.has(subnet.addr()))
         };
+        // In a family without networks, only the flows of exited containers are checked.
         let scan = if has_subnets { scan } else { &ScanScope::default() };
 
         let has_exited = |flow: &Flow| {
@@ -433,13 +444,13 @@ impl FlowCleaner {
         let is_stale = |flow: &Flow| has_exited(flow) || is_unwanted(flow);
 
         let containers = self.state().destinations.containers.clone();
-        let mut found = Vec::new();
+        let mut stale_flows = Vec::new();
         let mut has_movable = false;
 
-        for which in dump_filters(family, exited, scan) {
+        for filter in dump_filters(family, exited, scan) {
             let started = Instant::now();
             let mut with_flows = BTreeSet::new();
-            conntrack.for_each(family, which, |flow, name| {
+            conntrack.for_each(family, filter, |flow, key| {
                 with_flows.extend(
                     [flow.from, flow.to].into_iter().filter(|address| containers.contains(address)),
                 );
@@ -447,24 +458,26 @@ impl FlowCleaner {
                 if is_stale(&flow) {
                     let can_move = flow.is_udp || !flow.seen_reply;
                     has_movable |= flow.is_dnat && can_move && !exited.contains(&flow.from);
-                    found.push((flow, name));
+                    stale_flows.push((flow, key));
                 }
             })?;
 
-            if which.is_none() {
+            // Only a full dump shows which containers have no flows.
+            if filter.is_none() {
                 self.state().census.record(family, with_flows, started, started.elapsed());
             }
         }
 
-        // These flows may select any endpoint next, such as the next task that an update stops.
+        // Discard the census, because movable flows may select any endpoint next, such as the next
+        // task that an update stops.
         if has_movable {
             self.state().census = Census::default();
         }
 
         // Check again, because the state may have changed during the dump.
-        found.retain(|(flow, _)| is_stale(flow));
-        found.iter().try_for_each(|(_, name)| conntrack.delete(family, name))?;
-        Ok(found.len())
+        stale_flows.retain(|(flow, _)| is_stale(flow));
+        stale_flows.iter().try_for_each(|(_, key)| conntrack.delete(family, key))?;
+        Ok(stale_flows.len())
     }
 }
 
@@ -487,14 +500,14 @@ fn dump_filters(
     scan: &ScanScope,
 ) -> Vec<Option<FlowFilter>> {
     let entries = TableUsage::read().map_or(usize::MAX, |table| table.used);
-    let scanned = match scan {
-        _ if entries == 0 => return Vec::new(),
-        ScanScope::All => return vec![None],
-        ScanScope::Addresses(addresses) => addresses,
-    };
+    if entries == 0 {
+        return Vec::new();
+    }
+    let ScanScope::Addresses(scanned) = scan else { return vec![None] };
 
     let mut filters = Vec::new();
     for address in exited.union(scanned).filter(|address| family.has(**address)) {
+        // Dump filters work only for IPv4.
         let IpAddr::V4(ipv4) = *address else { return vec![None] };
         filters.push(Some(FlowFilter::To(ipv4)));
         if exited.contains(address) {
@@ -639,13 +652,13 @@ mod tests {
     #[test]
     fn scans_only_removed_destinations() {
         let now = state().destinations;
-        assert!(now.stale_since(&now).is_none());
+        assert!(now.stale_since(&now).is_empty());
         let without = |gone: &[u8]| Destinations {
             endpoints: now.endpoints.clone().relative_complement(set(gone)),
             containers: now.containers.clone().relative_complement(set(gone)),
             ..now.clone()
         };
-        assert!(now.stale_since(&without(&[5])).is_none(), "adding an endpoint needs no scan");
+        assert!(now.stale_since(&without(&[5])).is_empty(), "adding an endpoint needs no scan");
         assert_eq!(without(&[5]).stale_since(&now), ScanScope::Addresses(set(&[5])));
         let responsive = Destinations { unresponsive: set(&[]), ..now.clone() };
         assert_eq!(

@@ -305,7 +305,7 @@ impl Engine {
         });
         let proxy = proxy.await?;
 
-        let (peers, known) = watch::channel(BTreeMap::new());
+        let (peers, peer_updates) = watch::channel(BTreeMap::new());
         let tunnel = Tunnel::new(netlink.clone(), &config.state_dir, config.key_file.clone());
         let overlay = Overlay::new(&config.state_dir, names.anchor());
 
@@ -350,7 +350,7 @@ impl Engine {
         for container in engine.dns_clients().await {
             engine.update_dns_client(&container).await?;
         }
-        engine.start_background_tasks(known, events)?;
+        engine.start_background_tasks(peer_updates, events)?;
         Ok(engine)
     }
 
@@ -397,10 +397,11 @@ impl Engine {
 
     /// Waits until this node is on at least one network.
     async fn until_in_use(&self) {
-        // The sender is in `self`.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.shared.applied_networks.subscribe().wait_for(|ids| !ids.is_empty()).await;
     }
 
+    /// Calls `change` on the DNS leases, and persists the result.
     fn with_dns_leases<T>(&self, change: impl FnOnce(&mut DnsLeases) -> T) -> T {
         let mut saved = self.shared.dns_leases.lock();
         let mut leases = saved.get().clone();
@@ -409,6 +410,8 @@ impl Engine {
         result
     }
 
+    /// Updates interfaces, the proxy, the overlay, firewall rules and conntrack, in that order.
+    /// Releases `lock` before it waits for the proxy's acknowledgement.
     async fn reconcile(
         &self,
         mut lock: MutexGuard<'_, Applied>,
@@ -417,6 +420,7 @@ impl Engine {
         let applied = &mut *lock;
         let networks: BTreeSet<String> =
             desired.networks.iter().map(|network| network.id.clone()).collect();
+        // Stop attaching containers to the networks that are about to be removed.
         self.shared.applied_networks.modify(|ids| ids.retain(|id| networks.contains(id)));
         let removed = self.prepare_networks(applied, &desired, &networks).await?;
         let valid = applied.without_invalid_peers(&desired)?;
@@ -435,11 +439,13 @@ impl Engine {
         applied.host.idle_ports = proxy.idle_ports();
         applied.host.dns.clone_from(proxy.dns_fallback_ports());
         drop(proxy);
-        let ports = self.record_ports(applied, outcome);
+        let port_errors = self.record_ports(applied, outcome);
         applied.read_host_state(&valid);
 
-        let lacks_port = !ports.is_empty() || applied.host.dns.values().any(Option::is_none);
+        let lacks_dns_port = applied.host.dns.values().any(Option::is_none);
+        let lacks_port = !port_errors.is_empty() || lacks_dns_port;
         applied.next_retry = lacks_port.then(|| Instant::now() + PORT_RETRY_INTERVAL);
+
         let reassigned = applied.address_owners.update(&valid);
         self.shared.flows.mark_exited(reassigned);
         applied.history.update(&valid, SystemTime::now());
@@ -448,7 +454,7 @@ impl Engine {
         let mut views = applied.models.update(&reachable, &marks, &applied.host);
         // Set up the overlay first, so that no rule forwards to an address without a route. A
         // failure does not affect local containers.
-        let overlay = self.apply_overlay(applied, &valid, &mut views).await;
+        let overlay_error = self.apply_overlay(applied, &valid, &mut views).await;
         if applied.overlay.lacks_device() || tunnel_error.is_some() {
             applied.next_retry = Some(Instant::now() + PORT_RETRY_INTERVAL);
         }
@@ -463,6 +469,7 @@ impl Engine {
         self.ensure_guard(applied).await?;
         *self.shared.guarded_mirrors.lock() = mirrors;
         if !removed.is_empty() {
+            // The rules of the removed networks are gone, so their gateways can be deleted.
             self.ensure_gateways(&desired.networks).await?;
         }
 
@@ -479,7 +486,7 @@ impl Engine {
 
         drop(lock);
         acknowledgement.received().await;
-        Ok(ApplyReport { ports, overlay })
+        Ok(ApplyReport { ports: port_errors, overlay: overlay_error })
     }
 
     /// Detaches containers from removed networks and adds the gateways of new networks. Returns the
@@ -497,8 +504,8 @@ impl Engine {
         let removed: Vec<Network> = removed.cloned().collect();
 
         if before != Some(&desired.networks) {
-            self.detach_from(&removed.iter().map(|old| old.id.as_str()).collect::<Vec<_>>())
-                .await?;
+            let removed_ids: Vec<&str> = removed.iter().map(|old| old.id.as_str()).collect();
+            self.detach_from(&removed_ids).await?;
             self.ensure_gateways(&[&desired.networks[..], &removed].concat()).await?;
             applied.host.restricted_devices = self.restricted_devices().await?;
         }
@@ -514,15 +521,16 @@ impl Engine {
         views: &mut [FirewallModel],
     ) -> Option<NetworkError> {
         // A node without networks has an overlay too, so that its paths can be checked.
-        let others = valid.overlay.as_ref();
+        let overlay = valid.overlay.as_ref();
         let Shared { netlink, names, .. } = &*self.shared;
         let path_mtus = applied.host.path_mtus.clone();
         let device = names.overlay();
-        let error = applied.overlay.apply(netlink, &device, others, views, &path_mtus).await.err();
+        let error = applied.overlay.apply(netlink, &device, overlay, views, &path_mtus).await.err();
 
         if applied.overlay.lacks_device() || valid.is_encrypted() {
-            let all = views.iter_mut().filter_map(|view| view.peers.as_mut());
-            all.for_each(|others| others.accept_vxlan = false);
+            for peers in views.iter_mut().filter_map(|view| view.peers.as_mut()) {
+                peers.accept_vxlan = false;
+            }
         }
         error
     }
@@ -533,7 +541,7 @@ impl Engine {
             .overlay
             .as_ref()
             .filter(|_| !valid.networks.is_empty())
-            .map(|others| others.peers.clone())
+            .map(|overlay| overlay.peers.clone())
             .unwrap_or_default();
         let changed = |known: &mut _| std::mem::replace(known, peers.clone()) != peers;
         self.shared.peers.modify_if(changed);
@@ -545,6 +553,8 @@ impl Engine {
         self.shared.flows.enable();
     }
 
+    /// Installs the firewall rules for `views`, or removes all rules if none are needed. Also lets
+    /// `traffic` pass the host's other firewalls.
     async fn apply_rules(
         &self,
         applied: &mut Applied,
@@ -589,12 +599,12 @@ impl Engine {
             return Ok(BTreeMap::new());
         }
         let bridges = link::bridges(netlink).await?;
-        let closed = [Family::V4, Family::V6].map(|family| {
+        let restricted = [Family::V4, Family::V6].map(|family| {
             let devices = sysctl::non_forwarding_devices(&config.state_dir, family).into_iter();
             let device = |name: String| Device { is_bridge: bridges.contains(&name), name };
             (family, devices.filter(|name| !names.is_own(name)).map(device).collect())
         });
-        Ok(closed.into())
+        Ok(restricted.into())
     }
 
     /// Enables IP forwarding and reconciles the gateway addresses and subnet routes on the anchor
@@ -694,8 +704,8 @@ impl Engine {
             return;
         }
         // Stop rejecting connections to the ports, which another process may now bind.
-        let has_tried = self.update_observed(|host| host.idle_ports = idle).await;
-        if !has_tried {
+        let has_reconciled = self.update_observed(|host| host.idle_ports = idle).await;
+        if !has_reconciled {
             // Another service may be waiting for a released port.
             self.retry_ports(|_| true).await;
         }
@@ -711,11 +721,14 @@ impl Engine {
         // Use a separate connection, because a netlink socket supports only one dump at a time.
         let netlink = link::connect()?;
         let devices: BTreeMap<u32, String> = link::devices(&netlink).await?.into_iter().collect();
-        let foreign =
+        let is_foreign =
             |device: &u32| devices.get(device).is_none_or(|name| !self.shared.names.is_own(name));
         let routes = link::routes(&netlink).await?.into_iter();
         let routes = routes.filter(|route| route.destination != IpNet::V4(NODE_SUBNET));
-        Ok(routes.filter(|route| foreign(&route.device)).map(|route| route.destination).collect())
+        Ok(routes
+            .filter(|route| is_foreign(&route.device))
+            .map(|route| route.destination)
+            .collect())
     }
 
     /// Returns whether this node replicates a volume, which needs the overlay even after the engine

@@ -71,14 +71,15 @@ pub(crate) struct PreviousBackend {
     firewall: Firewall,
     /// State file that lists the backends that may have rules installed.
     file: PathBuf,
-    now: FirewallKind,
+    /// The backend that replaces `firewall`.
+    current: FirewallKind,
 }
 
 impl PreviousBackend {
     /// Removes the previous backend's rules.
     pub(crate) async fn clear(mut self) {
         let cleared = self.firewall.clear().await.and_then(|()| {
-            fs::write(&self.file, self.now.to_string()).map_err(NetworkError::io(&self.file))
+            fs::write(&self.file, self.current.to_string()).map_err(NetworkError::io(&self.file))
         });
         if let Err(error) = cleared {
             report_old_rules(self.firewall.kind(), &error);
@@ -134,22 +135,23 @@ impl Firewall {
     ) -> Result<(Self, Option<PreviousBackend>), NetworkError> {
         let found = Self::choose(names, wanted).await?;
         let file = state_dir.join("firewall");
-        let now = found.kind();
+        let current = found.kind();
         let known = fs::read_to_string(&file).unwrap_or_default();
         let mut kinds = known.split_whitespace().filter_map(|kind| kind.parse().ok());
 
         let mut previous = None;
-        if let Some(before) = kinds.find(|kind: &FirewallKind| *kind != now) {
+        if let Some(before) = kinds.find(|kind: &FirewallKind| *kind != current) {
             match Self::open(names, before).await {
                 Ok(firewall) => {
-                    previous = Some(PreviousBackend { firewall, file: file.clone(), now })
+                    previous = Some(PreviousBackend { firewall, file: file.clone(), current })
                 }
                 Err(error) => report_old_rules(before, &error),
             }
         }
 
+        // List both backends until the previous rules are removed, in case the agent restarts.
         let other = previous.as_ref().map(|previous| format!(" {}", previous.firewall.kind()));
-        let kinds = format!("{now}{}", other.unwrap_or_default());
+        let kinds = format!("{current}{}", other.unwrap_or_default());
         fs::write(&file, kinds).map_err(NetworkError::io(&file))?;
         Ok((found, previous))
     }

@@ -99,7 +99,7 @@ pub(crate) struct Overlay {
     /// Whether the last update failed partway.
     incomplete: bool,
     /// Marks of removed nodes whose return routes must still be deleted.
-    dropped: Vec<u32>,
+    obsolete_marks: Vec<u32>,
     /// Whether policy routing rules may be installed.
     has_rules: bool,
     /// Number of drift checks so far.
@@ -155,7 +155,7 @@ impl Overlay {
             has_ipv6: false,
             wanted: None,
             incomplete: false,
-            dropped: Vec::new(),
+            obsolete_marks: Vec::new(),
             has_rules: true,
             checks: 0,
             is_verified: false,
@@ -173,8 +173,8 @@ impl Overlay {
         let peers = wanted.iter().flat_map(|wanted| wanted.peers.keys().copied());
         self.marks.update(&peers.collect());
         if self.marks != before {
-            let is_gone = |mark: &u32| self.marks.iter().all(|(_, local_addr)| local_addr != *mark);
-            self.dropped.extend(before.iter().map(|(_, mark)| mark).filter(is_gone));
+            let is_gone = |mark: &u32| self.marks.iter().all(|(_, current)| current != *mark);
+            self.obsolete_marks.extend(before.iter().map(|(_, mark)| mark).filter(is_gone));
             fs::write(&self.file, self.marks.serialize()).map_err(NetworkError::io(&self.file))?;
         }
         Ok(&self.marks)
@@ -194,6 +194,7 @@ impl Overlay {
     ) -> Result<(), NetworkError> {
         let is_encrypted = matches!(underlay, Underlay::Tunnel(_));
         let is_current = self.local_addr.is_some() && self.is_encrypted() == is_encrypted;
+        // Only an interface whose socket is in the tunnel's namespace has a namespace ID.
         if !is_current
             && link::index(device).is_ok()
             && namespace::id(netlink, device).await.is_some() != is_encrypted
@@ -226,22 +227,24 @@ impl Overlay {
         self.reconcile(netlink, device).await
     }
 
+    /// Applies `wanted`, and records whether the update failed partway.
     async fn reconcile(&mut self, netlink: &Handle, device: &str) -> Result<(), NetworkError> {
         let wanted = self.wanted.clone();
-        let done = self.sync(netlink, device, wanted.as_ref()).await;
-        self.incomplete = done.is_err();
-        done
+        let result = self.sync(netlink, device, wanted.as_ref()).await;
+        self.incomplete = result.is_err();
+        result
     }
 
+    /// Makes the kernel match `wanted`. Without peers, removes the interface and the routing rules.
     async fn sync(
         &mut self,
         netlink: &Handle,
         device: &str,
         wanted: Option<&TargetState>,
     ) -> Result<(), NetworkError> {
-        while let Some(mark) = self.dropped.last() {
+        while let Some(mark) = self.obsolete_marks.last() {
             remove_return_route(netlink, *mark).await?;
-            self.dropped.pop();
+            self.obsolete_marks.pop();
         }
 
         let Some(wanted) = wanted.filter(|wanted| !wanted.peers.is_empty()) else {
@@ -291,15 +294,15 @@ impl Overlay {
             add_return_route(netlink, index, peer.into(), mark, path_mtu(&peer)).await?;
         }
 
-        let is_new = |peer: &Ipv4Addr| !self.has_ipv6 || has_changed(peer);
+        let needs_ipv6_update = |peer: &Ipv4Addr| !self.has_ipv6 || has_changed(peer);
         if wanted.has_ipv6 {
             if !self.has_ipv6 {
                 add_skip_rules(netlink, &IpVersion::V6).await?;
             }
-            for peer in wanted.peers.iter().filter(|peer| is_new(peer)) {
+            for peer in wanted.peers.iter().filter(|peer| needs_ipv6_update(peer)) {
                 add_peer_ipv6(netlink, index, *peer).await?;
             }
-            for (peer, mark) in self.marks.iter().filter(|(peer, _)| is_new(peer)) {
+            for (peer, mark) in self.marks.iter().filter(|(peer, _)| needs_ipv6_update(peer)) {
                 add_return_route(netlink, index, link_address(peer).into(), mark, path_mtu(&peer))
                     .await?;
             }
@@ -329,7 +332,7 @@ impl Overlay {
                 Some(next_hop) => add_route(netlink, index, address, next_hop, source).await?,
                 None => remove_route(netlink, index, address).await?,
             }
-            // A later route may fail.
+            // Record each route at once, because a later one may fail.
             set_entry(&mut self.routes, &address, next_hop);
         }
         self.routes.clone_from(&wanted.routes);
@@ -384,6 +387,7 @@ impl Overlay {
                 return Ok(false);
             }
 
+            // An entry is missing, so rewrite all of them.
             bring_up(netlink, index, device).await?;
             self.clear_cached();
             self.address = None;
@@ -402,6 +406,7 @@ impl Overlay {
         Ok(())
     }
 
+    /// Clears the record of applied peers and routes, so that the next update writes all of them.
     fn clear_cached(&mut self) {
         self.peers.clear();
         self.routes.clear();
@@ -412,17 +417,17 @@ impl Overlay {
     fn expected_entries(&self) -> BTreeSet<RoutingEntry> {
         let families = [Some(Family::V4), self.has_ipv6.then_some(Family::V6)];
         let entries = families.into_iter().flatten().flat_map(|family| {
-            let back =
+            let return_entries =
                 self.marks.iter().flat_map(move |(_, mark)| peer::return_entries(family, mark));
-            peer::skip_entries(family).into_iter().chain(back)
+            peer::skip_entries(family).into_iter().chain(return_entries)
         });
         entries.chain(self.routes.keys().map(|to| RoutingEntry::Route(None, *to))).collect()
     }
 
     /// Returns the addresses of the containers on the given nodes.
     pub(crate) fn containers_on(&self, nodes: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpAddr> {
-        let on = self.routes.iter().filter(|(_, next_hop)| nodes.contains(&next_hop.node));
-        on.map(|(address, _)| *address).collect()
+        let routes = self.routes.iter().filter(|(_, next_hop)| nodes.contains(&next_hop.node));
+        routes.map(|(address, _)| *address).collect()
     }
 
     /// Returns this node's address and, for each peer, the mark that routes packets to it through
@@ -437,6 +442,8 @@ impl Overlay {
         self.incomplete
     }
 
+    /// Returns the index of the VXLAN interface. Adopts a previous run's interface if it has the
+    /// same source address, and otherwise replaces it.
     async fn ensure_device(
         &mut self,
         netlink: &Handle,

@@ -127,13 +127,15 @@ pub(crate) struct Proxy {
     desired: Option<Arc<Desired>>,
     config: watch::Sender<Arc<Config>>,
     counter_requests: mpsc::Sender<CounterRequest>,
+    /// The latest generation of `config` that the proxy has applied.
     done: watch::Receiver<u64>,
 }
 
 /// A pending confirmation that the proxy has applied the latest configuration.
 #[must_use]
 pub(crate) struct Acknowledgement {
-    number: u64,
+    /// The generation of the configuration to wait for.
+    generation: u64,
     done: watch::Receiver<u64>,
 }
 
@@ -147,7 +149,7 @@ impl Acknowledgement {
 
     /// Waits for the confirmation. Returns an error on timeout.
     pub(crate) async fn required(mut self) -> Result<(), NetworkError> {
-        let received = self.done.wait_for(|done| *done >= self.number);
+        let received = self.done.wait_for(|done| *done >= self.generation);
         tokio::time::timeout(ACK_TIMEOUT, received)
             .await
             .map(drop)
@@ -209,9 +211,9 @@ impl Proxy {
     /// Applies the desired state and returns which ports their services hold.
     pub(crate) async fn apply(&mut self, desired: &Desired) -> (PortOutcome, Acknowledgement) {
         let before = self.desired.replace(Arc::new(desired.clone()));
-        if before.is_none_or(|before| before.networks != desired.networks)
-            || self.dns_fallback_ports.values().any(Option::is_none)
-        {
+        let have_networks_changed = before.is_none_or(|before| before.networks != desired.networks);
+        let lacks_dns_port = self.dns_fallback_ports.values().any(Option::is_none);
+        if have_networks_changed || lacks_dns_port {
             self.open_gateways(desired);
         }
 
@@ -219,17 +221,19 @@ impl Proxy {
         self.reserve_mirror_ports(desired.overlay.as_ref());
         self.prune_claims();
         let mut outcome = self.open_ports();
-        if self.close_unused() && !outcome.refusals.is_empty() {
+        let has_closed = self.close_unused();
+        if has_closed && !outcome.refusals.is_empty() {
             // Specific and wildcard binds of one port conflict. Retry once the proxy has closed its
             // copy of the old socket.
             self.publish_config().received().await;
             outcome = self.open_ports();
         }
 
-        let here = desired.containers.iter().flat_map(|container| &container.attachments);
-        let here: BTreeSet<IpAddr> = here.map(|attachment| attachment.address.into()).collect();
+        let attachments = desired.containers.iter().flat_map(|container| &container.attachments);
+        let local_addresses: BTreeSet<IpAddr> =
+            attachments.map(|attachment| attachment.address.into()).collect();
         self.has_remote_backends =
-            self.backend_addresses.iter().any(|address| !here.contains(address));
+            self.backend_addresses.iter().any(|address| !local_addresses.contains(address));
         (outcome, self.publish_config())
     }
 
@@ -238,13 +242,14 @@ impl Proxy {
         self.idle_ports.clone()
     }
 
+    /// Opens the DNS sockets on every gateway, and reports failures as findings.
     fn open_gateways(&mut self, desired: &Desired) {
         let before = std::mem::take(&mut self.gateways);
         self.dns_fallback_ports.clear();
         let mut findings = Vec::new();
 
         for gateway in
-            desired.networks.iter().flat_map(|network| network.gateways().map(|own| own.addr()))
+            desired.networks.iter().flat_map(|network| network.gateways().map(|net| net.addr()))
         {
             let port = match self.sockets.listen_dns(gateway) {
                 Ok(port) => {
@@ -312,6 +317,7 @@ impl Proxy {
                 || gateways.contains(listen_addr)
                 || claimed.contains(listen_addr)
         };
+        // Until the first apply, the previous agent's sockets stay open.
         desired.is_some() && sockets.retain(is_used)
     }
 
@@ -319,21 +325,24 @@ impl Proxy {
     fn assign_roles(&mut self) {
         for listen_addr in std::mem::take(&mut self.sockets.unsettled) {
             let socket = self.sockets.get(&listen_addr).cloned();
-            let listener = socket.map(|socket| match self.ports.get(&listen_addr) {
-                _ if self.gateways.contains(&listen_addr) => (socket, Role::Dns),
-                Some(backends) => (socket, Role::Port(Arc::clone(backends))),
-                None => {
-                    // At most a claim keeps this socket open.
+            let listener = socket.map(|socket| {
+                if self.gateways.contains(&listen_addr) {
+                    (socket, Role::Dns)
+                } else if let Some(backends) = self.ports.get(&listen_addr) {
+                    (socket, Role::Port(Arc::clone(backends)))
+                } else {
+                    // Only a claim can keep this socket open, so check it again next time.
                     self.sockets.unsettled.insert(listen_addr);
                     (socket, Role::Port(Arc::default()))
                 }
             });
 
             let is_idle = matches!(&listener, Some((_, Role::Port(to))) if to.endpoints.is_empty());
-            match (self.idle_ports.contains(&listen_addr.port()), is_idle) {
-                (false, true) => _ = self.idle_ports.insert(listen_addr.port()),
-                (true, false) => _ = self.idle_ports.remove(&listen_addr.port()),
-                _ => {}
+            let was_idle = self.idle_ports.contains(&listen_addr.port());
+            if is_idle && !was_idle {
+                self.idle_ports.insert(listen_addr.port());
+            } else if was_idle && !is_idle {
+                self.idle_ports.remove(&listen_addr.port());
             }
             set_entry(&mut self.listeners, &listen_addr, listener);
         }
@@ -358,7 +367,7 @@ impl Proxy {
                     || config.listeners != self.listeners
                     || config.settings != settings;
                 if is_new {
-                    let upstream = self.dns_clients.values().flat_map(|(_, own)| &own.0);
+                    let upstream = self.dns_clients.values().flat_map(|(_, sockets)| &sockets.0);
                     *config = Arc::new(Config {
                         generation: config.generation + 1,
                         desired,
@@ -371,6 +380,6 @@ impl Proxy {
             });
         }
 
-        Acknowledgement { number: self.config.borrow().generation, done: self.done.clone() }
+        Acknowledgement { generation: self.config.borrow().generation, done: self.done.clone() }
     }
 }

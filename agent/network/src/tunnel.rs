@@ -95,11 +95,13 @@ impl Tunnel {
             self.keys.delete()?;
             return self.remove().await;
         }
+
         let overlay = desired.overlay.as_ref().filter(|overlay| !overlay.peers.is_empty());
         let result = self.configure(wanted, overlay, mtu).await;
         let public_key = self.keys.newest();
         self.is_published = public_key.is_some() && public_key == wanted.published_key;
         self.required = required_peers(wanted, overlay);
+
         // A node stays verified, so that a join does not make every node send a report.
         let verified = self.status.take().is_some_and(|old| {
             old.verified && old.key_generation == wanted.key_generation && result.is_ok()
@@ -116,6 +118,8 @@ impl Tunnel {
         result
     }
 
+    /// Selects the node's key. With an `overlay`, also sets up the interface and its peers, and
+    /// without one removes the tunnel.
     async fn configure(
         &mut self,
         wanted: &Encryption,
@@ -128,12 +132,14 @@ impl Tunnel {
         } else if self.namespace.is_none() {
             self.namespace = Some(Namespace::open(&self.namespace_file)?);
         }
+
         self.is_supported = self.is_supported || wireguard_kind() != WireguardKind::None;
         if !self.is_supported {
             return Err(NetworkError::NoWireguard);
         }
         let private_key = self.keys.select(wanted.key_generation, wanted.published_key)?;
         let (Some(overlay), Some(namespace)) = (overlay, &self.namespace) else { return Ok(()) };
+
         // After an error, the next attempt reads the interface's configuration again.
         let mut device = match self.device.take() {
             Some(device) if device.address == overlay.local_addr => device,
@@ -155,8 +161,10 @@ impl Tunnel {
         }
         let handshakes = self.handshakes();
         let Some(status) = &mut self.status else { return };
-        status.unverified_peers = (self.required.iter())
-            .filter(|(peer, has_final_key)| !(**has_final_key && handshakes.contains_key(*peer)))
+        status.unverified_peers = self
+            .required
+            .iter()
+            .filter(|(peer, has_final_key)| !**has_final_key || !handshakes.contains_key(*peer))
             .take(MAX_UNVERIFIED_PEERS)
             .map(|(peer, _)| peer.to_string())
             .collect();

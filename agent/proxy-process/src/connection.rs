@@ -62,7 +62,7 @@ impl Connection {
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()?;
-        let recorded = || {
+        let record_and_connect = || {
             let pid = child.id().ok_or(io::ErrorKind::NotFound)?;
             let process = Process::from_pid(pid, version)?;
             // Record the process before configuring it. An unconfigured proxy exits by itself, so
@@ -70,7 +70,7 @@ impl Connection {
             pid_file::add(dir, &process)?;
             Self::connect(process, dir)
         };
-        let conn = recorded();
+        let conn = record_and_connect();
         if conn.is_err() {
             // The process may already have exited.
             let _ = child.start_kill();
@@ -173,7 +173,7 @@ fn listen(dir: &Path) -> io::Result<UnixListener> {
 }
 
 /// Returns a path to `name` through /proc/self/fd, which always fits the 107-byte limit for socket
-/// paths.
+/// paths. The path is valid while the returned file is open.
 fn short_path(dir: &Path, name: &str) -> io::Result<(File, PathBuf)> {
     let handle = File::open(dir)?;
     let path = PathBuf::from(format!("/proc/self/fd/{}/{name}", handle.as_raw_fd()));

@@ -115,6 +115,7 @@ pub(super) async fn build(
     let reporter = Reporter::new(&id);
     let job = Job::new(&buildkit, &request, options, &reporter).await?;
     let work = async move {
+        // The build ends when this future finishes or is dropped.
         let _end_on_drop = end_on_drop;
         tokio::select! {
             metadata = job.export() => metadata.map_err(ApiError::from),
@@ -148,6 +149,8 @@ fn solve_request(query: &Query) -> Result<SolveRequest> {
     Ok(SolveRequest { session, exporters: exporters.collect(), ..SolveRequest::default() })
 }
 
+/// Returns the build's options. The main context, which has the empty name, is the request body, a
+/// directory of the client's session, or a URL.
 fn inputs(query: &Query, headers: &HeaderMap, body: ClientContext) -> Result<Options> {
     let url = query.get("remote").filter(|remote| *remote != "upload-request");
     let mut classic = query.clone();
@@ -163,6 +166,7 @@ fn inputs(query: &Query, headers: &HeaderMap, body: ClientContext) -> Result<Opt
             inputs.dirs.insert(String::new(), ClientDir::new("context", &Attrs::new()));
             inputs.dockerfile = Some(ClientDir::new("dockerfile", &Attrs::new()));
         }
+        // The spec already has the URL.
         Some(_) => {}
     }
     Ok(inputs)

@@ -86,6 +86,7 @@ impl Options {
             }
         }
 
+        // The main context is an input, a URL or else a directory of the client.
         let local = format!("local:{}", get("contextkey").unwrap_or("context"));
         let input = inputs.contains_key("context").then_some("input:context");
         options.add_context("", input.or(get("context")).unwrap_or(&local), attrs, inputs)?;
@@ -94,6 +95,8 @@ impl Options {
         Ok(options)
     }
 
+    /// Adds the context `name`, which is empty for the main context. `value` is its source, such as
+    /// `local:DIR` or a URL.
     fn add_context(
         &mut self,
         name: &str,

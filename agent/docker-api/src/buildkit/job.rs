@@ -28,6 +28,7 @@ pub(super) struct Job {
     buildkit: BuildKit,
     pub(super) spec: BuildSpec,
     session: Option<Session>,
+    /// The contexts by name. The main context has the empty name.
     contexts: BTreeMap<String, ClientContext>,
     outputs: Vec<Output>,
     reporter: Reporter,
@@ -46,8 +47,9 @@ impl Job {
         reporter: &Reporter,
     ) -> Result<Self, Status> {
         let Options { mut spec, dockerfile, dirs, archives: mut contexts, mut warnings } = options;
+        let is_main_context_a_dir = dirs.contains_key("");
         // For other contexts, buildx names a policy session even if there is no policy.
-        let has_policy = !request.source_policy_session.is_empty() && dirs.contains_key("");
+        let has_policy = !request.source_policy_session.is_empty() && is_main_context_a_dir;
         if has_policy || !request.source_policy.is_empty() || request.proxy_network {
             return Err(unsupported("build policies", USE_BUILDKIT));
         }
@@ -56,6 +58,7 @@ impl Job {
         spec.entitlements.extend_from_slice(&request.entitlements);
         let outputs = outputs::parse(request, &mut spec, &mut warnings)?;
         let has_export = outputs.iter().any(|output| output.export.is_some());
+        // Each export needs its own build, but an archive can be read only once.
         if has_export && outputs.len() > 1 && !contexts.is_empty() {
             let feature = "several outputs for a context from standard input";
             return Err(unsupported(feature, "build from a directory"));
@@ -203,6 +206,8 @@ impl Job {
             return Ok(session.build(client, spec, self.contexts.clone(), export));
         }
 
+        // Without a session, the only possible context is the request body, and nothing is
+        // exported.
         let body = match (self.contexts.get(""), export) {
             (Some(ClientContext::Body(body)), None) => body.lock().take(),
             (None, None) if self.contexts.is_empty() => None,

@@ -104,7 +104,8 @@ impl Solves {
 
     /// Serves `Control.Solve`. Without a frontend, the client defines the build through the gateway.
     pub(super) async fn solve(&self, request: SolveRequest) -> Result<SolveResponse, Status> {
-        let (solve, request) = (self.get(&request.id)?, Arc::new(request));
+        let solve = self.get(&request.id)?;
+        let request = Arc::new(request);
         let _finish = solve.start(&request)?;
         if request.definition.as_ref().is_some_and(|definition| !definition.ops.is_empty()) {
             return Err(raw_llb());
@@ -126,6 +127,7 @@ impl Solves {
 }
 
 impl Solve {
+    /// Stores the request of `Control.Solve`. Fails if this ID has been started before.
     fn start(&self, request: &Arc<SolveRequest>) -> Result<FinishGuard<'_>, Status> {
         let is_first = self.state.modify_if(|state| {
             let is_first = state.request.is_none() && !self.finished.is_cancelled();
@@ -187,7 +189,8 @@ impl Solve {
 
     /// Serves `Control.Status`.
     pub(super) fn status(&self) -> Result<BoxStream<'static, StatusResponse>, Status> {
-        let (mut updates, finished) = (self.reporter.subscribe()?, self.finished.clone());
+        let mut updates = self.reporter.subscribe()?;
+        let finished = self.finished.clone();
         let stream = async_stream::stream! {
             while let Some(Some(update)) = finished.run_until_cancelled(updates.recv()).await {
                 yield update;

@@ -148,12 +148,14 @@ async fn update(
 ) -> Result<()> {
     let Payload { id, meta, spec, .. } = find(&mut api, kind, id).await?;
     current_version(&query, meta)?;
-    let (old, (new, data)) = (spec.unwrap_or_default(), parse(&document)?);
+    let old = spec.unwrap_or_default();
+    let (new, data) = parse(&document)?;
     if (&new.name, new.is_template) != (&old.name, old.is_template) {
         return Err(ApiError::bad_request("only updates to Labels and Data are allowed"));
     }
     let data = Some(data).filter(|data| !data.is_empty());
-    let (remove_labels, add_labels) = (removed_labels(old.labels, &new.labels), new.labels);
+    let remove_labels = removed_labels(old.labels, &new.labels);
+    let add_labels = new.labels;
     if kind == PayloadKind::Secret {
         let request = v1::UpdateSecretRequest { secret: id, data, add_labels, remove_labels };
         api.client.secrets.update_secret(request).await?;

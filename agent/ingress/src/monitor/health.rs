@@ -27,6 +27,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long all requests must go without a response before the route fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+// Indexes into `RouteHealth::errors`. The first two also index the outcomes of a poll.
+const READS: usize = 0;
+const WRITES: usize = 1;
+const AUTH_CHECKS: usize = 2;
+
 #[derive(Default)]
 pub(super) struct RouteHealth {
     /// Whether the target expects TLS, if it has been probed.
@@ -48,12 +53,18 @@ struct Stall {
 
 /// The requests since a route began to have errors.
 struct Errors {
-    /// The time of each poll, with its numbers of failed and of all requests.
-    samples: VecDeque<(Instant, u64, u64)>,
+    samples: VecDeque<Sample>,
     last_failure: Instant,
     successes_since: u64,
     /// Set while the errors exceed the threshold.
     failure: Option<RouteFailure>,
+}
+
+/// The numbers of failed and of all requests in one poll.
+struct Sample {
+    time: Instant,
+    failed: u64,
+    total: u64,
 }
 
 impl RouteHealth {
@@ -66,14 +77,14 @@ impl RouteHealth {
 
     /// Adds the outcomes of the reads and of the writes since the previous call.
     pub(super) fn record(&mut self, new: &[Outcomes; 2], now: Instant) {
-        let all = new[0].zip(&new[1], |reads, writes| reads + writes);
+        let all = new[READS].zip(&new[WRITES], |reads, writes| reads + writes);
         if all.served > 0 {
             self.expects_tls = Some(false);
         }
 
         self.stall.take_if(|stall| now - stall.last_request >= IDLE_TIMEOUT);
-        // A write may be waiting for its own client's upload.
-        let waiting = new[0].started.max(all.connect_failures);
+        // Count only reads as waiting, because a write may be waiting for its own client's upload.
+        let waiting = new[READS].started.max(all.connect_failures);
         let responses = all.served + all.bad_requests + all.server_errors + all.invalid_responses;
         if responses + all.tls_failures.iter().sum::<u64>() > 0 {
             self.stall = None;
@@ -88,20 +99,22 @@ impl RouteHealth {
             }
         }
 
-        self.record_errors(0, &new[0], RouteFailure::ServerErrors, now);
-        self.record_errors(1, &new[1], RouteFailure::WriteErrors, now);
+        self.record_errors(READS, &new[READS], RouteFailure::ServerErrors, now);
+        self.record_errors(WRITES, &new[WRITES], RouteFailure::WriteErrors, now);
         let checks = all.auth_decisions + all.auth_failures;
-        self.add_sample(2, all.auth_failures, checks, RouteFailure::AuthUnavailable, now);
+        self.add_sample(AUTH_CHECKS, all.auth_failures, checks, RouteFailure::AuthUnavailable, now);
     }
 
+    /// Adds a sample for reads or writes. Its cause is the kind of error that makes up more than
+    /// half of the failures, or else `of_5xx`.
     fn record_errors(&mut self, class: usize, new: &Outcomes, of_5xx: RouteFailure, now: Instant) {
-        let (handshakes, of_tls) =
+        let (failed_handshakes, of_tls) =
             new.tls_failures.into_iter().zip(TlsFailure::REPORTED).max().unwrap_or_default();
-        let failed = new.server_errors + new.invalid_responses + new.timeouts + handshakes;
+        let failed = new.server_errors + new.invalid_responses + new.timeouts + failed_handshakes;
         let total = failed + new.bad_requests + new.served;
         let (failed, failure) = match self.expects_tls {
             Some(true) => (total, RouteFailure::TlsBackend),
-            _ if 2 * handshakes > failed => (failed, of_tls),
+            _ if 2 * failed_handshakes > failed => (failed, of_tls),
             _ if 2 * new.invalid_responses > failed => (failed, RouteFailure::InvalidResponse),
             _ if 2 * new.timeouts > failed => (failed, RouteFailure::Timeout),
             _ => (failed, of_5xx),
@@ -142,20 +155,25 @@ impl RouteHealth {
             .filter_map(|errors| Some((errors.failure?, errors.last_failure)))
             .chain(stall.map(|stall| (stall.failure, stall.last_request)))
             .map(|(failure, at)| (failure, now - at < RECENT_PERIOD))
+            // Prefer a recent failure.
             .min_by_key(|(failure, is_recent)| (!is_recent, *failure))
     }
 }
 
 impl Errors {
     fn add(&mut self, failed: u64, total: u64, failure: RouteFailure, now: Instant) {
-        self.samples.push_back((now, failed, total));
-        while now - self.samples[0].0 >= WINDOW && self.sum_from(1).1 >= WINDOW_REQUESTS {
+        self.samples.push_back(Sample { time: now, failed, total });
+        // Drop old samples as long as the others cover enough requests.
+        while now - self.samples[0].time >= WINDOW && self.sum_from(1).1 >= WINDOW_REQUESTS {
             self.samples.pop_front();
         }
+
         self.successes_since += total;
         if failed > 0 {
-            (self.last_failure, self.successes_since) = (now, 0);
+            self.last_failure = now;
+            self.successes_since = 0;
         }
+
         let (failures, requests) = self.sum_from(0);
         let percent = if self.failure.is_some() { FAILURE_PERCENT / 2 } else { FAILURE_PERCENT };
         if 100 * failures < percent * requests {
@@ -167,9 +185,13 @@ impl Errors {
 
     /// Returns the numbers of failed and of all requests in the samples from `index` on.
     fn sum_from(&self, index: usize) -> (u64, u64) {
-        self.samples.range(index..).fold((0, 0), |sum, sample| (sum.0 + sample.1, sum.1 + sample.2))
+        self.samples
+            .range(index..)
+            .fold((0, 0), |(failed, total), sample| (failed + sample.failed, total + sample.total))
     }
 
+    /// Returns whether the route has recovered. The more requests have succeeded, the sooner it
+    /// does.
     fn have_ended(&self, now: Instant) -> bool {
         let period = match self.successes_since {
             0 => IDLE_TIMEOUT,

@@ -62,17 +62,16 @@ impl Config {
         services: BTreeMap<String, ProxyRoutes>,
         changes: &mut Vec<Change>,
     ) {
-        let mut hosts = BTreeSet::new();
+        let mut changed_hosts = BTreeSet::new();
         let mut removals = Vec::new();
         for (service, new) in services {
-            for HttpRoute { host, .. } in
-                set(&mut self.applied.routes, &service, new.clone()).routes
-            {
+            let old = set(&mut self.applied.routes, &service, new.clone());
+            for HttpRoute { host, .. } in old.routes {
                 self.hosts
                     .entry(host.clone())
                     .or_default()
                     .retain(|route| route.service != service);
-                hosts.insert(host);
+                changed_hosts.insert(host);
             }
 
             let mut pages = BTreeMap::new();
@@ -86,12 +85,12 @@ impl Config {
                 let identity_headers = identity_headers.clone();
                 let route = Route { maintenance, identity_headers, ..route(&service, spec, &new) };
                 self.hosts.entry(spec.host.clone()).or_default().push(route);
-                hosts.insert(spec.host.clone());
+                changed_hosts.insert(spec.host.clone());
             }
             removals.extend(new.routes.is_empty().then_some(Change::RemoveService(service)));
         }
 
-        for host in hosts {
+        for host in changed_hosts {
             let routes = self.hosts.get(&host).cloned().unwrap_or_default();
             if routes.is_empty() {
                 self.hosts.remove(&host);

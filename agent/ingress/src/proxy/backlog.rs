@@ -80,7 +80,8 @@ impl BodyBacklog {
 
     /// Records that `length` bytes of the body have left. More may be waiting behind them.
     pub(super) fn consume(&mut self, length: usize) {
-        if !std::mem::replace(&mut self.may_have_data, true) {
+        if !self.may_have_data {
+            self.may_have_data = true;
             self.connection.bodies.fetch_add(1, Relaxed);
         }
         // The fraction covers the overhead of TLS records.
@@ -126,6 +127,12 @@ impl MeteredStream {
         Self { stream, backlog, charge, retained_bytes: 0, max_bytes }
     }
 
+    /// Refunds the input that has left the backlog.
+    fn update_charge(&mut self) {
+        self.record(0);
+    }
+
+    /// Adds `read` bytes to the backlog, and updates the charge.
     fn record(&mut self, read: usize) {
         let backlog = &*self.backlog;
         let max_bytes = if backlog.is_tunnel.load(Relaxed) { 0 } else { self.max_bytes };
@@ -151,7 +158,8 @@ impl AsyncRead for MeteredStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.charge.account.budget().is_evicting() {
-            self.record(0);
+            // Read nothing until the evicted connections have freed their memory.
+            self.update_charge();
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -189,7 +197,7 @@ impl AsyncWrite for MeteredStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         // A connection whose output is blocked may not be read again.
-        self.record(0);
+        self.update_charge();
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

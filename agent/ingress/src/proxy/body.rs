@@ -20,6 +20,7 @@ use super::endpoint::Lease;
 use super::headers;
 use super::rejection::Rejection;
 
+/// Response chunks up to this size do not raise the request's memory charge.
 const SMALL_CHUNK_BYTES: usize = 1 << 10;
 
 /// The progress of a request body.
@@ -97,6 +98,7 @@ impl Body for RequestBody {
         if let (Poll::Pending, Upload::WaitingForTask(_)) = (&polled, *upload) {
             *upload = Upload::WaitingForClient(Instant::now());
         }
+        // Without a frame, none of the body is buffered.
         if !matches!(polled, Poll::Ready(Some(_))) {
             backlog.drain();
         }

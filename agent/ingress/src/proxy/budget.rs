@@ -42,6 +42,7 @@ pub(super) struct Budget {
 struct Accounts {
     clients: FairSlots<Weak<Account>>,
     proxies: FairSlots<Weak<Account>>,
+    /// Number of accounts opened since closed accounts were last removed.
     opened: usize,
     backoff: Backoff,
 }
@@ -119,6 +120,8 @@ impl Budget {
         BUDGET_BYTES.saturating_sub(self.used_bytes.load(Relaxed)) / self.base_bytes
     }
 
+    /// Closes accounts until the usage is back at [`TARGET_BYTES`], and delays the next connections
+    /// of heavy clients.
     fn evict(self: &Arc<Self>) {
         let Accounts { clients, proxies, backoff, .. } = &mut *self.accounts.lock();
         if self.used_bytes.load(Relaxed) <= BUDGET_BYTES {
@@ -129,8 +132,9 @@ impl Budget {
             bytes.filter(|bytes| *bytes != EVICTED).unwrap_or(0)
         };
         let mut evicted = proxies.evict_to(MAX_PROXY_BYTES, weight);
-        let rest = TARGET_BYTES.saturating_sub(proxies.iter().map(weight).sum());
-        evicted.extend(clients.evict_to(rest, weight));
+        let client_bytes = TARGET_BYTES.saturating_sub(proxies.iter().map(weight).sum());
+        evicted.extend(clients.evict_to(client_bytes, weight));
+
         let now = Instant::now();
         backoff.remove_expired(now);
         for account in evicted.iter().filter_map(Weak::upgrade) {
@@ -141,6 +145,7 @@ impl Budget {
             }
             account.eviction.cancel();
         }
+
         self.evictions_in_progress.fetch_add(1, Relaxed);
         let budget = self.clone();
         // The runtime is first in, first out. The connections close before this task starts, and
@@ -171,7 +176,8 @@ impl Account {
     fn add(&self, bytes: usize) {
         // The total grows first, so that a concurrent eviction cannot make it negative.
         let used = self.budget.used_bytes.fetch_add(bytes, Relaxed) + bytes;
-        if !self.update(|balance| balance + bytes) {
+        let is_charged = self.update(|balance| balance + bytes);
+        if !is_charged {
             self.budget.used_bytes.fetch_sub(bytes, Relaxed);
         } else if used > BUDGET_BYTES {
             self.budget.evict();

@@ -61,6 +61,7 @@ impl Encoding {
 
     /// Returns the encoding that the client prefers (RFC 9110, section 12.5.3).
     fn preferred(headers: &HeaderMap) -> Option<Self> {
+        // The quality value of a coding, in thousandths.
         let weight = |name: &str| {
             list(headers, header::ACCEPT_ENCODING).find_map(|item| {
                 let (coding, parameter) = item.split_once(';').unwrap_or((item, "q=1"));
@@ -144,6 +145,7 @@ impl Negotiation {
 
         let text = |name| headers.get::<HeaderName>(name).and_then(|value| value.to_str().ok());
         let length = text(header::CONTENT_LENGTH).and_then(|text| text.parse::<u64>().ok());
+        // These statuses have no body, or only a part of it.
         if matches!(status.as_u16(), ..200 | 204..=206)
             || length.is_some_and(|length| length < MIN_BODY_BYTES)
             || !text(header::CONTENT_TYPE).is_some_and(is_compressible)
@@ -206,7 +208,8 @@ fn restore_tags(headers: &mut HeaderMap, name: HeaderName, encoding: Encoding) -
         let marked = value.to_str().ok().filter(|text| text.contains(encoding.tag_end()));
         let restored = marked.map(|text| text.replace(encoding.tag_end(), "\""));
         if let Some(Ok(restored)) = restored.map(HeaderValue::try_from) {
-            (*value, was_marked) = (restored, true);
+            *value = restored;
+            was_marked = true;
         }
     }
     was_marked

@@ -66,6 +66,7 @@ impl Destination<'_> {
 
         let mut max_idle = if is_repeatable { POOL_TIMEOUT } else { SHORT_POOL_TIMEOUT };
         let mut failures = 0;
+        // Connections to lost nodes count toward the response timeout, not toward `MAX_ATTEMPTS`.
         let mut losses = 0_u32;
         while failures < MAX_ATTEMPTS {
             let chosen = self.balancer.choose(target, self.cookie);
@@ -85,6 +86,7 @@ impl Destination<'_> {
             };
             lease.socket.set_silence_timeout(silence_timeout);
             let watched = is_repeatable.then(|| lease.socket.clone());
+            // Count this request as pending on the task until the attempt ends.
             let _pending = lease.endpoint.pending.clone();
 
             let (head, body) = request.into_parts();
@@ -97,6 +99,7 @@ impl Destination<'_> {
             };
             let retry = match result {
                 Ok(response) => {
+                    // `expire` may have shortened the timeout.
                     lease.socket.set_silence_timeout(silence_timeout);
                     return Ok((response, lease));
                 }
@@ -207,6 +210,7 @@ impl Destination<'_> {
                 }
                 Upload::Failed(rejection) => return rejection,
             };
+            // Wake up early enough for either timeout, because the upload may change its state.
             match timeout.checked_sub(since.max(started).elapsed()) {
                 Some(remaining) => sleep(remaining.min(idle_timeout).min(response_timeout)).await,
                 None => return rejection,

@@ -48,6 +48,7 @@ struct Exchange<'a> {
     /// Whether the route admits the client's address.
     is_allowed: bool,
     route: Arc<ActiveRoute>,
+    /// Rate limits that apply in addition to the route's own. See [`RouteMatch`].
     other_limits: Vec<RateLimit>,
     balancer: Option<Arc<Balancer>>,
     is_logged: bool,
@@ -63,6 +64,7 @@ pub(super) fn handle(
     let is_http2 = request.version() == Version::HTTP_2;
     let backlog = || BodyBacklog::new(&connection, charge.clone(), is_http2);
     let request = request.map(|body| RequestBody::new(body, backlog));
+    // Position 0 is never delayed, so the requests of a trusted proxy are not paced.
     let position = if connection.is_proxy { 0 } else { connection.pacing.arrive() };
     answer(connection, request, charge, position)
 }
@@ -81,6 +83,8 @@ fn estimate_bytes(request: &Request<Incoming>) -> usize {
         + body as usize
 }
 
+/// Waits for the request's turn, routes it, and adapts the response to the client's connection.
+/// `position` is the request's position in its burst.
 async fn answer(
     connection: Arc<Connection>,
     request: Request<RequestBody>,
@@ -91,17 +95,19 @@ async fn answer(
     let version = request.version();
     let is_head = request.method() == Method::HEAD;
     connection.pacing.wait(position).await;
-    let outcome = match charge.account.is_evicted() {
-        false => route(&connection, request, &charge).await,
-        true => Err(Rejection::Overloaded),
+    let outcome = if charge.account.is_evicted() {
+        Err(Rejection::Overloaded)
+    } else {
+        route(&connection, request, &charge).await
     };
     connection.backlog.settle();
 
     let mut response = outcome.unwrap_or_else(Rejection::into_response);
     let task_version = std::mem::replace(response.version_mut(), version);
-    if let (true, Content::Text(text)) = (is_head, response.body_mut()) {
+    if is_head && let Content::Text(text) = response.body_mut() {
         *text = None;
     }
+    // While the proxy shuts down, ask HTTP/1 clients to reconnect.
     if connection.shared.connections.is_closed() && version != Version::HTTP_2 {
         response
             .headers_mut()
@@ -111,6 +117,7 @@ async fn answer(
     Ok(response.map(|content| ResponseBody::new(content, task_version, activity, charge)))
 }
 
+/// Serves the proxy's own paths, or passes the request to the route that matches it.
 async fn route(
     connection: &Connection,
     request: Request<RequestBody>,
@@ -121,7 +128,7 @@ async fn route(
     if head.uri.path() == HEALTH_PATH {
         return Ok(connection.shared.health_check.respond());
     }
-    let authority = headers::validate(&mut head)?;
+    let authority = headers::validate_and_set_host(&mut head)?;
 
     let exchange = {
         let state = connection.shared.state.read();
@@ -172,6 +179,7 @@ async fn route(
 }
 
 impl Exchange<'_> {
+    /// Applies the route's access checks in order, and then redirects or forwards the request.
     async fn respond(&self, head: Parts, body: RequestBody) -> Outcome {
         let config = &self.route.config;
         if !self.is_allowed {
@@ -210,14 +218,16 @@ impl Exchange<'_> {
     }
 
     /// Returns the path after the route's prefix, without leading slashes.
-    fn rest<'a>(&self, uri: &'a Uri) -> &'a str {
+    fn path_after_prefix<'a>(&self, uri: &'a Uri) -> &'a str {
         let rest = uri.path().strip_prefix(self.route.prefix()).unwrap_or_default();
         rest.trim_start_matches(['/', '\\'])
     }
 
+    /// Redirects to `target`, and appends the request's path and query as far as the URL allows:
+    /// nothing can follow a fragment, and no path can follow a query.
     fn redirect_to(&self, target: &Redirect, uri: &Uri) -> Outcome {
         let status = StatusCode::from_u16(target.status).ok().filter(StatusCode::is_redirection);
-        let location = match (&target.url, self.rest(uri)) {
+        let location = match (&target.url, self.path_after_prefix(uri)) {
             (url, _) if url.contains('#') => url.clone(),
             (url, _) if url.contains('?') => format!("{url}{}", query(uri, '&')),
             (url, "") => format!("{url}{}", query(uri, '?')),
@@ -289,7 +299,8 @@ impl Exchange<'_> {
         let mut target = uri::Parts::default();
         target.path_and_query = head.uri.path_and_query().cloned();
         if config.strip_prefix && !self.route.prefix().is_empty() {
-            let stripped = format!("/{}{}", self.rest(&head.uri), query(&head.uri, '?'));
+            let stripped =
+                format!("/{}{}", self.path_after_prefix(&head.uri), query(&head.uri, '?'));
             target.path_and_query =
                 Some(PathAndQuery::try_from(stripped).or(Err(Rejection::Malformed))?);
             head.headers.insert(headers::FORWARDED_PREFIX, headers::value(self.route.prefix())?);
@@ -298,13 +309,17 @@ impl Exchange<'_> {
         // The length that the task is told always comes from the body that it will receive.
         let had_length = head.headers.remove(header::CONTENT_LENGTH).is_some();
         match body.size_hint().exact() {
-            Some(0) if !had_length && head.method.is_safe() => None,
-            Some(length) => head.headers.insert(header::CONTENT_LENGTH, length.into()),
-            None if is_http2 => None,
-            None => {
-                head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))
+            // A request such as GET needs no length for its empty body (RFC 9110, section 8.6).
+            Some(0) if !had_length && head.method.is_safe() => {}
+            Some(length) => {
+                head.headers.insert(header::CONTENT_LENGTH, length.into());
             }
-        };
+            // HTTP/2 frames mark the end of the body.
+            None if is_http2 => {}
+            None => {
+                head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+            }
+        }
 
         head.version = if is_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         if is_http2 {
@@ -324,6 +339,7 @@ impl Exchange<'_> {
         let charge = self.charge.clone();
         let backlog = self.connection.backlog.clone();
         let tunnel = async move {
+            // Hold the task's connection and the memory charge until the tunnel closes.
             let _in_use = (lease, charge);
             if let Ok((client, task)) = tokio::try_join!(client, task) {
                 backlog.start_tunnel();

@@ -44,7 +44,7 @@ const ADDRESS_SUFFIXES: [&str; 19] = [
 
 /// Rejects requests that two servers could interpret differently. Returns the request's authority,
 /// and makes sure that the `Host` header has it.
-pub(super) fn validate(head: &mut Parts) -> Result<Authority, Rejection> {
+pub(super) fn validate_and_set_host(head: &mut Parts) -> Result<Authority, Rejection> {
     let headers = &mut head.headers;
     let single = |name| {
         let mut values = headers.get_all(name).iter();
@@ -103,6 +103,7 @@ impl Origin {
         // Each proxy appends its peer. Entries before the last untrusted address may be forged.
         for hop in list(headers, FORWARDED_FOR).rev() {
             let address = hop.parse().or_else(|_| hop.parse().map(|peer: SocketAddr| peer.ip()));
+            // An entry that is not an address counts as 0.0.0.0.
             origin.address = address.unwrap_or(IpAddr::from([0; 4])).to_canonical();
             if !state.is_trusted_proxy(origin.address) {
                 break;

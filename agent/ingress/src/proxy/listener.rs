@@ -36,6 +36,8 @@ pub(super) const MAX_BUFFER_BYTES: usize = 64 << 10;
 /// HTTP/2 flow control window of a client connection. It limits buffered request bodies.
 pub(super) const WINDOW_BYTES: u32 = 1 << 20;
 const MAX_STREAMS: u32 = 128;
+/// A new connection is charged only the minimum of the budget.
+const NO_EXTRA_BYTES: usize = 0;
 /// Maximum unsent data in a client's socket, which could otherwise be megabytes.
 const MAX_UNSENT_BYTES: u32 = 128 << 10;
 /// Delay after a failed `accept`, which usually means that no file descriptor is free.
@@ -78,7 +80,8 @@ impl Connection {
             // An HTTP/1 connection carries no other request.
             _ => self.account.eviction.clone(),
         };
-        self.shared.budget.open(origin.address, false, eviction)
+        let is_proxy = false;
+        self.shared.budget.open(origin.address, is_proxy, eviction)
     }
 }
 
@@ -89,7 +92,8 @@ struct StreamExecutor(Arc<Connection>);
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
-        match self.0.is_proxy.then(|| self.0.stream_eviction.lock().take()).flatten() {
+        let eviction = if self.0.is_proxy { self.0.stream_eviction.lock().take() } else { None };
+        match eviction {
             Some(eviction) => tokio::spawn(until_evicted(eviction, stream)),
             None => tokio::spawn(stream),
         };
@@ -112,6 +116,8 @@ pub(super) fn until_evicted(
     }
 }
 
+/// Accepts connections forever. An overloaded thread accepts them in batches, and queues their
+/// start.
 pub(super) async fn accept(shared: &Arc<Shared>, listener: TcpListener, scheme: Scheme) {
     let queue = StartQueue::new();
     loop {
@@ -142,6 +148,7 @@ struct Accepted {
     queue: Option<Arc<StartQueue>>,
 }
 
+/// Configures an accepted socket and starts serving it.
 fn admit(shared: &Arc<Shared>, accepted: Accepted, peer: SocketAddr) {
     let peer = peer.ip().to_canonical();
     let unsent = SockRef::from(&accepted.stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
@@ -160,11 +167,13 @@ fn admit(shared: &Arc<Shared>, accepted: Accepted, peer: SocketAddr) {
 
 /// Serves a trusted proxy's connection, which is charged to the proxy until it names its client.
 fn spawn_after_header(shared: &Arc<Shared>, mut accepted: Accepted, peer: IpAddr) {
-    let (eviction, owned) = (CancellationToken::new(), shared.clone());
-    let charge = shared.budget.open(peer, true, eviction.clone()).charge(0);
+    let eviction = CancellationToken::new();
+    let task_shared = shared.clone();
+    let is_proxy = true;
+    let charge = shared.budget.open(peer, is_proxy, eviction.clone()).charge(NO_EXTRA_BYTES);
     shared.connections.spawn(until_evicted(eviction, async move {
         if let Ok(header) = ProxyHeader::read(&mut accepted.stream, charge).await {
-            spawn(&owned, accepted, peer, header);
+            spawn(&task_shared, accepted, peer, header);
         }
     }));
 }
@@ -179,9 +188,11 @@ fn spawn(
     let peer = proxy_header.and_then(|header| header.client).unwrap_or(peer);
     let Ok(peer_header) = peer.to_string().try_into() else { return };
     let is_proxy = shared.state.read().trusts_headers(peer, proxy_header);
-    let (eviction, backlog) = (CancellationToken::new(), Arc::<Backlog>::default());
+    let eviction = CancellationToken::new();
+    let backlog = Arc::<Backlog>::default();
     let account = shared.budget.open(peer, is_proxy, eviction.clone());
-    let stream = MeteredStream::new(stream, backlog.clone(), account.clone().charge(0), is_proxy);
+    let charge = account.clone().charge(NO_EXTRA_BYTES);
+    let stream = MeteredStream::new(stream, backlog.clone(), charge, is_proxy);
     let connection = Connection {
         shared: shared.clone(),
         scheme,
@@ -206,6 +217,8 @@ pub(super) fn configure_socket(stream: &TcpStream) -> std::io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
+/// Waits for the connection's turn, unless it is from a trusted proxy. Then serves HTTP, with or
+/// without TLS, or relays the connection to a manager.
 async fn serve(connection: Arc<Connection>, stream: MeteredStream, queue: Option<Arc<StartQueue>>) {
     let budget = &connection.shared.budget;
     if let Some(queue) = queue.filter(|_| !connection.is_proxy) {
@@ -248,9 +261,10 @@ async fn serve_http(
         .max_send_buf_size(MAX_BUFFER_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_stream_window_size(WINDOW_BYTES / 2);
-    let owned = connection.clone();
-    let service = service_fn(move |request| handler::handle(owned.clone(), request));
+    let service_connection = connection.clone();
+    let service = service_fn(move |request| handler::handle(service_connection.clone(), request));
     let mut http = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+
     let shutdown = connection.shared.shutdown.child_token();
     let shutdown = async {
         shutdown.cancelled().await;
@@ -262,6 +276,8 @@ async fn serve_http(
         () = poll_when_woken(connection.activity.stalled()) => {}
         () = poll_when_woken(shutdown) => {}
     }
+
+    // Let the requests in progress finish, unless the connection has stalled.
     http.as_mut().graceful_shutdown();
     tokio::select! {
         _ = http => {}

@@ -83,7 +83,8 @@ impl PasswordChecks {
         self.failures.charge(client, login.account);
         let (outcome, receiver) = watch::channel(None);
         queue.checks.add(client, Arc::new(Check { client, login, outcome }));
-        if !std::mem::replace(&mut queue.has_worker, true) {
+        if !queue.has_worker {
+            queue.has_worker = true;
             let checks = self.clone();
             tokio::task::spawn_blocking(move || checks.work());
         }
@@ -101,9 +102,8 @@ impl PasswordChecks {
                 queue.rejected.truncate(MAX_CHECKS - 1);
                 queue.rejected.push_front(check.clone());
             }
-            check
-                .outcome
-                .send_replace(Some(is_valid.then_some(()).ok_or(Rejection::Unauthenticated)));
+            let outcome = if is_valid { Ok(()) } else { Err(Rejection::Unauthenticated) };
+            check.outcome.send_replace(Some(outcome));
         }
     }
 

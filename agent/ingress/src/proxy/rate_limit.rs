@@ -92,10 +92,12 @@ impl Buckets {
         let mut owner = Owner::Client(host_key(client));
         let mut full_at = buckets.get(&owner).copied();
         if full_at.is_none() {
+            // A new client starts from its group's bucket, and shares it while the table is full.
             let group = Owner::Group(buckets.hasher().hash_one(site_key(client)) as u8);
             full_at = buckets.get(&group).copied();
-            let room = if self.count < MAX_CLIENTS { MAX_ROUTE_CLIENTS } else { MIN_ROUTE_CLIENTS };
-            if buckets.len() >= room {
+            let max_buckets =
+                if self.count < MAX_CLIENTS { MAX_ROUTE_CLIENTS } else { MIN_ROUTE_CLIENTS };
+            if buckets.len() >= max_buckets {
                 owner = group;
             }
         }

@@ -86,6 +86,7 @@ impl Resource {
         let Some(Attachment { id, minor }) = self.attachment()? else { return Ok(None) };
         let mut all = status::all()?;
         let device = minor.and_then(|minor| all.remove(&minor));
+        // If the device has disappeared, look up the attachment again next time.
         self.is_known = device.is_some();
         Ok(Some(MirrorReport { attachment_id: id, ..device.unwrap_or_else(status::unconfigured) }))
     }
@@ -97,7 +98,8 @@ impl Resource {
     /// Creates the resource as a disconnected secondary on `disks`, with the attachment ID `id`.
     pub(super) fn create(&mut self, id: &str, disks: &Disks) -> Result<(), Error> {
         let name = format!("{}{id}", self.prefix);
-        let (used, mut minor) = (status::all()?, self.preferred_minor);
+        let used = status::all()?;
+        let mut minor = self.preferred_minor;
         while used.contains_key(&minor) {
             minor += 1;
         }
@@ -123,7 +125,7 @@ impl Resource {
     pub(super) fn connect(&mut self, link: &Link<'_>) -> Result<(), Error> {
         self.run_on_minor("disk-options", &[&[FENCING][..], &RESYNC_OPTIONS].concat())?;
 
-        let own = [
+        let link_args = [
             self.name()?,
             format_address(link.local),
             format_address(link.peer),
@@ -131,10 +133,11 @@ impl Resource {
             // firewall keeps them from using it.
             format!("--shared-secret={}", link.secret),
             format!("--ping-int={}", PING_INTERVAL.as_secs()),
+            // In tenths of a second.
             format!("--ping-timeout={}", PING_TIMEOUT.as_millis() / 100),
         ];
         let mut args = vec!["connect"];
-        args.extend(own.iter().map(String::as_str));
+        args.extend(link_args.iter().map(String::as_str));
         args.extend(NET_OPTIONS);
         if link.has_checksums {
             args.extend(CHECKSUM_OPTIONS);
@@ -190,6 +193,7 @@ impl Resource {
             Promotion::Alone => &[],
             Promotion::Forced => &["--force=yes"],
         };
+        // Without a peer, fencing would prevent the promotion. Restore it even after a failure.
         self.run_on_minor("disk-options", &["--fencing=dont-care"])?;
         let promoted = self.run_on_minor("primary", options);
         promoted.and(self.run_on_minor("disk-options", &[FENCING]))
@@ -226,6 +230,7 @@ impl Resource {
         Ok(format!("{}{}", self.prefix, attachment.id))
     }
 
+    /// Returns the cached attachment, and queries drbdsetup first if the cache may be outdated.
     fn attachment(&mut self) -> Result<Option<Attachment>, Error> {
         if !self.is_known {
             self.attachment = None;
@@ -244,6 +249,7 @@ impl Resource {
         self.run(&[&[command, minor.as_str()][..], options].concat()).map(drop)
     }
 
+    /// Runs drbdsetup. A failure invalidates the cached attachment.
     fn run(&mut self, args: &[&str]) -> Result<String, Error> {
         let result = self.runner.run("drbdsetup", args);
         self.is_known &= result.is_ok();
@@ -273,6 +279,7 @@ fn parse_attachment(events: &str, prefix: &str) -> Option<Attachment> {
         let id = field("name:")?.strip_prefix(prefix)?.to_owned();
         Some(Attachment { id, minor: field("minor:").and_then(|minor| minor.parse().ok()) })
     });
+    // The resource has several lines. Prefer the one of its device, which has the minor number.
     objects.max_by_key(|attachment| attachment.minor)
 }
 

@@ -103,10 +103,10 @@ fn parse_activity(text: &str, minor: u32) -> Option<Activity> {
     let details = lines.take_while(|line| !line.contains(": cs:")).collect::<Vec<_>>().join(" ");
 
     let device = parse_state(state).unwrap_or_else(unconfigured);
+    let are_disks_current = device.is_up_to_date() && device.has_current_peer();
     let replication = match state.split_whitespace().next()? {
-        _ if !device.is_up_to_date() || !device.has_current_peer() => Replication::OutOfSync,
-        "Connected" => Replication::InSync,
-        "VerifyS" | "VerifyT" => Replication::Verifying,
+        "Connected" if are_disks_current => Replication::InSync,
+        "VerifyS" | "VerifyT" if are_disks_current => Replication::Verifying,
         _ => Replication::OutOfSync,
     };
     Some(Activity {
@@ -130,6 +130,8 @@ fn percent(text: &str, label: &str) -> Option<u32> {
     text.split_once(label)?.1.split('.').next()?.trim().parse().ok()
 }
 
+/// Parses a device's first line after `cs:`: the connection, the roles, the disks and, last, the
+/// I/O flags.
 fn parse_state(state: &str) -> Option<MirrorReport> {
     let mut fields = state.split_whitespace();
     let connection = parse_connection(fields.next()?);

@@ -90,6 +90,7 @@ impl Storage {
             let dir = File::open(&self.dir)?;
             let _ = rustix::fs::ioctl_getflags(&dir)
                 .and_then(|flags| rustix::fs::ioctl_setflags(&dir, flags | IFlags::NOCOW));
+            // Sync the directory and two levels of parents, which may have just been created.
             self.dir.ancestors().take(3).try_for_each(sync)?;
             fs::create_dir(&mount_point)
         };
@@ -187,7 +188,7 @@ impl Storage {
     /// Extends the files for a device of `size_bytes`.
     fn allocate(&self, size_bytes: u64) -> Result<(), Error> {
         self.check_space(size_bytes)?;
-        // The superblock and the activity log come before the bitmap.
+        // The superblock and the activity log take one MiB. The bitmap has one bit for each block.
         let metadata_bytes = MIB + size_bytes.div_ceil(8 * BLOCK_BYTES).next_multiple_of(MIB);
         extend(&self.metadata, metadata_bytes).map_err(at(&self.metadata))?;
         extend(&self.data, size_bytes.next_multiple_of(BLOCK_BYTES)).map_err(at(&self.data))
@@ -199,8 +200,11 @@ impl Storage {
     }
 
     fn drbdmeta(&self, command: &[&str]) -> Result<(), Error> {
-        let (before, after) = (["--force", "-", "v08"], [&["flex-external"][..], command].concat());
-        self.runner.run_with_path("drbdmeta", &before, Some(&self.metadata), &after).map(drop)
+        let before_path = ["--force", "-", "v08"];
+        let after_path = [&["flex-external"][..], command].concat();
+        self.runner
+            .run_with_path("drbdmeta", &before_path, Some(&self.metadata), &after_path)
+            .map(drop)
     }
 }
 

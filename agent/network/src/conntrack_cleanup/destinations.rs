@@ -85,9 +85,11 @@ impl Destinations {
         {
             return ScanScope::All;
         }
-        let left = only_in(&before.endpoints, &self.endpoints);
-        let gone = only_in(&before.containers, &self.containers);
-        let lost = left.chain(gone).chain(only_in(&self.unresponsive, &before.unresponsive));
+
+        let removed_endpoints = only_in(&before.endpoints, &self.endpoints);
+        let removed_containers = only_in(&before.containers, &self.containers);
+        let newly_unresponsive = only_in(&self.unresponsive, &before.unresponsive);
+        let lost = removed_endpoints.chain(removed_containers).chain(newly_unresponsive);
         let closed = only_in(&before.udp_mappings, &self.udp_mappings).map(|mapping| &mapping.to);
         let unpublished = self.unpublished_since(before).into_iter().map(|(_, to)| to);
         ScanScope::Addresses(lost.chain(closed).copied().chain(unpublished).collect())
@@ -113,17 +115,23 @@ impl Destinations {
     pub(super) fn exited_since(&self, before: &Self) -> BTreeSet<IpAddr> {
         let added = self.local.difference(&before.local).map(|(address, _)| address);
         let replaced = added.filter(|address| before.remote.contains(*address));
-        let own = before.local.difference(&self.local).map(|(address, _)| address);
-        own.chain(replaced).chain(only_in(&before.containers, &self.containers)).copied().collect()
+        let removed_local = before.local.difference(&self.local).map(|(address, _)| address);
+        removed_local
+            .chain(replaced)
+            .chain(only_in(&before.containers, &self.containers))
+            .copied()
+            .collect()
     }
 
     /// Returns whether a masqueraded flow has a source port that the current rules would not
     /// assign. Established connections are exempt: they had the port first and involve only one
     /// peer.
     pub(super) fn has_wrong_port(&self, flow: &Flow) -> bool {
-        let Some((own, snat_port)) = flow.snat_ports else { return false };
+        let Some((source_port, snat_port)) = flow.snat_ports else { return false };
         let is_container = |address| self.subnets.iter().any(|subnet| subnet.contains(address));
-        if !is_container(&flow.from) || is_container(&flow.to) || !flow.is_udp && flow.seen_reply {
+        let is_outbound = is_container(&flow.from) && !is_container(&flow.to);
+        let is_established = !flow.is_udp && flow.seen_reply;
+        if !is_outbound || is_established {
             return false;
         }
 
@@ -138,12 +146,15 @@ impl Destinations {
         let protocols: &[Protocol] =
             if flow.is_udp { &[Protocol::Udp] } else { &[Protocol::Tcp, Protocol::Sctp] };
         let is_published = |protocol: &Protocol| {
-            self.published.iter().any(|(of, ports)| of == protocol && ports.contains(snat_port))
+            self.published
+                .iter()
+                .any(|(published, ports)| published == protocol && ports.contains(snat_port))
         };
-        let is_preserved =
-            |(of, ports): &(IpAddr, PortRange)| *of == flow.from && ports.contains(own);
+        let is_preserved = |(address, ports): &(IpAddr, PortRange)| {
+            *address == flow.from && ports.contains(source_port)
+        };
         match flow.is_udp && self.preserved_ports.iter().any(is_preserved) {
-            true => snat_port != own,
+            true => snat_port != source_port,
             false => protocols.iter().any(is_published) || !EPHEMERAL.contains(&snat_port),
         }
     }
@@ -151,10 +162,11 @@ impl Destinations {
     /// Returns whether a local container addresses a container on another network directly.
     pub(super) fn is_between_networks(&self, flow: &Flow) -> bool {
         let network = |address| self.subnets.iter().find(|subnet| subnet.contains(address));
-        let is_own = || self.containers.contains(&flow.from) && !self.remote.contains(&flow.from);
+        let is_from_local =
+            || self.containers.contains(&flow.from) && !self.remote.contains(&flow.from);
         flow.mark & MARK_MASK != MARK
             && network(&flow.to).is_some_and(|to| !to.contains(&flow.from))
-            && is_own()
+            && is_from_local()
     }
 
     /// Returns whether a UDP flow is forwarded to an endpoint that its published port no longer
@@ -175,9 +187,10 @@ impl Destinations {
 
     /// Returns whether a UDP flow to one of the node's addresses bypasses DNAT because it started
     /// before the port was published.
-    pub(super) fn bypasses_dnat(&self, flow: &Flow, own: &BTreeSet<IpAddr>) -> bool {
+    pub(super) fn bypasses_dnat(&self, flow: &Flow, node_addresses: &BTreeSet<IpAddr>) -> bool {
         let Flow { to, ports: Some((port, _)), is_udp: true, .. } = *flow else { return false };
-        own.contains(&to) && self.udp_mappings.iter().any(|mapping| mapping.receives(to, port))
+        node_addresses.contains(&to)
+            && self.udp_mappings.iter().any(|mapping| mapping.receives(to, port))
     }
 
     /// Returns whether a flow forwarded to `address` is still valid.
@@ -186,6 +199,8 @@ impl Destinations {
             return true;
         }
         if !self.containers.contains(&address) {
+            // An unknown address in the engine's subnets is stale. Flows to other addresses are not
+            // the engine's to delete.
             return !self.subnets.iter().any(|subnet| subnet.contains(&address));
         }
         // Keep established connections until the container exits, and pending ones unless its node

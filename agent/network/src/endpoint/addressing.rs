@@ -177,6 +177,8 @@ async fn add_rules(
 ) -> Result<(), rtnetlink::Error> {
     let mut rules = vec![(RULE_PRIORITY, table, None)];
     if has_default {
+        // First try the table without its default route, and then the main table without its routes
+        // to a LAN.
         let main = u32::from(RouteHeader::RT_TABLE_MAIN);
         rules.push((RULE_PRIORITY - 2, table, Some(RuleAttribute::SuppressPrefixLen(0))));
         rules.push((RULE_PRIORITY - 1, main, Some(RuleAttribute::SuppressIfGroup(lan::GROUP))));
@@ -190,8 +192,9 @@ async fn add_rules(
             IpAddr::V4(source) => rule.v4().source_prefix(source, 32).execute().await,
             IpAddr::V6(source) => rule.v6().source_prefix(source, 128).execute().await,
         };
-        if !added.as_ref().is_err_and(exists_already) {
-            added?;
+        match added {
+            Err(error) if exists_already(&error) => {}
+            added => added?,
         }
     }
     Ok(())

@@ -59,9 +59,10 @@ fn default_route_index(
     requests: &[AttachRequest],
     fits: impl Fn(&AttachRequest) -> bool,
 ) -> Option<usize> {
-    let fit = requests.iter().enumerate();
-    let fit = fit.filter(|(_, request)| !request.network.internal && fits(request));
-    fit.max_by_key(|(index, request)| (request.settings.gateway_priority, Reverse(*index)))
+    let candidates = requests.iter().enumerate();
+    let candidates = candidates.filter(|(_, request)| !request.network.internal && fits(request));
+    candidates
+        .max_by_key(|(index, request)| (request.settings.gateway_priority, Reverse(*index)))
         .map(|(index, _)| index)
 }
 
@@ -103,18 +104,21 @@ impl InterfacePlan {
 }
 
 /// Keeps route repair away from a container's interfaces until it is dropped.
-struct Attaching<'a>(&'a Shared, &'a str);
+struct Attaching<'a> {
+    shared: &'a Shared,
+    container: &'a str,
+}
 
 impl<'a> Attaching<'a> {
     fn begin(shared: &'a Shared, container: &'a str) -> Self {
         shared.attaching.lock().insert(container.to_owned());
-        Self(shared, container)
+        Self { shared, container }
     }
 }
 
 impl Drop for Attaching<'_> {
     fn drop(&mut self) {
-        self.0.attaching.lock().remove(self.1);
+        self.shared.attaching.lock().remove(self.container);
     }
 }
 
@@ -158,23 +162,26 @@ impl Engine {
         // Record the interfaces before creating them, so that a restarted agent can find them.
         fs::write(&path, interface_state::serialize(&all)).map_err(NetworkError::io(&path))?;
 
-        let attached = self.attach_all(container, namespace, &plan).await;
+        let attached = self.apply_plan(container, namespace, &plan).await;
         // A concurrent network removal would have missed the new interfaces.
         let attached = attached.and(self.require_networks(requests, Duration::ZERO).await);
 
         match &attached {
+            // The state file already lists exactly the remaining interfaces.
             Ok(()) if plan.removed.is_empty() => {}
             Ok(()) => {
                 let remaining = [plan.kept.as_slice(), plan.new.as_slice()].concat();
                 fs::write(&path, interface_state::serialize(&remaining))
                     .map_err(NetworkError::io(&path))?;
             }
+            // The first attach failed, so remove the state file too.
             Err(_) if before.is_empty() => {
                 if let Err(error) = self.detach(container).await {
                     tracing::warn!(container.id = container, %error, "cannot clean up after a failed network attach");
                 }
                 self.wait_for_detach(container).await;
             }
+            // A later attach failed, so undo only its additions.
             Err(_) => {
                 for created in &plan.new {
                     self.delete_interface(created).await?;
@@ -205,6 +212,8 @@ impl Engine {
         Ok(())
     }
 
+    /// Compares the recorded interfaces with `requests`. Also leases a DNS address for each LAN
+    /// interface.
     fn plan(
         &self,
         container: &str,
@@ -212,14 +221,15 @@ impl Engine {
         requests: &[AttachRequest],
     ) -> Result<InterfacePlan, NetworkError> {
         let wanted = |interface: &InterfaceRecord| {
-            requests.iter().any(|r| r.network.id == interface.network)
+            requests.iter().any(|request| request.network.id == interface.network)
         };
         let (kept, removed): (Vec<InterfaceRecord>, Vec<InterfaceRecord>) =
             before.iter().cloned().partition(wanted);
 
         let default_route = default_route_index(requests, |_| true);
         let default_route6 =
-            self::default_route_index(requests, |request| request.network.subnet6.is_some());
+            default_route_index(requests, |request| request.network.subnet6.is_some());
+        // Published ports use the preferred interface that is not on a LAN network.
         let published = default_route_index(requests, |request| request.network.lan.is_none());
         let requested_names: Vec<&str> =
             requests.iter().filter_map(|request| request.settings.name.as_deref()).collect();
@@ -232,21 +242,22 @@ impl Engine {
         let mut plan = InterfacePlan { removed, kept, new: Vec::new(), interfaces: Vec::new() };
         for (number, request) in requests.iter().enumerate() {
             let AttachRequest { network, settings, .. } = request;
-            let known = plan.kept.iter().find(|interface| interface.network == network.id).cloned();
-            let is_new = known.is_none();
+            let existing =
+                plan.kept.iter().find(|interface| interface.network == network.id).cloned();
+            let is_new = existing.is_none();
             let outer = self.shared.names.veth(container, &network.id);
-            let outer = known.as_ref().map_or(outer, |known| known.outer.clone());
+            let outer = existing.as_ref().map_or(outer, |existing| existing.outer.clone());
             let dns =
                 network.lan.as_ref().map(|_| self.dns_veth(request, &outer, is_new)).transpose()?;
 
-            let own = match known {
-                Some(known) => known,
+            let record = match existing {
+                Some(existing) => existing,
                 None => plan.add_record(request, outer, dns.as_ref(), &requested_names),
             };
 
             plan.interfaces.push(Interface {
-                inner: own.inner,
-                outer: own.outer,
+                inner: record.inner,
+                outer: record.outer,
                 address: request.address,
                 network: network.clone(),
                 is_new,
@@ -276,8 +287,9 @@ impl Engine {
         let address = address
             .ok_or_else(|| NetworkError::TooManyLanInterfaces(request.network.name.clone()))?;
 
+        let host_number = address.to_bits() & dns_network().subnet.hostmask().to_bits();
         Ok(Interface {
-            inner: format!("dns{}", address.to_bits() & dns_network().subnet.hostmask().to_bits()),
+            inner: format!("dns{host_number}"),
             outer: outer.to_owned(),
             address,
             network: dns_network(),
@@ -312,7 +324,7 @@ impl Engine {
         veth::activate(netlink, interface).await
     }
 
-    async fn attach_all(
+    async fn apply_plan(
         &self,
         container: &str,
         namespace: OwnedFd,
@@ -378,7 +390,9 @@ impl Engine {
                 tracing::warn!(container.id = container, %error, "cannot set the interface down before deleting it");
             }
         }
-        self.shared.flows.detached(interfaces.iter().flat_map(|interface| &interface.addresses));
+        self.shared
+            .flows
+            .mark_detached(interfaces.iter().flat_map(|interface| &interface.addresses));
 
         let mut detaching = self.shared.detaching.lock().await;
         detaching.retain(|_, work| !work.is_finished());

@@ -35,8 +35,8 @@ impl Engine {
         let begin = Instant::now();
         if applied.next_check.is_none_or(|next| next <= begin) {
             self.repair_routes(&mut applied).await;
-            let rest = (begin.elapsed() * PAUSE_FACTOR).min(MAX_CHECK_INTERVAL);
-            applied.next_check = Some(Instant::now() + rest);
+            let pause = (begin.elapsed() * PAUSE_FACTOR).min(MAX_CHECK_INTERVAL);
+            applied.next_check = Some(Instant::now() + pause);
         }
         let error = self.repair_rules(&mut applied).await.err();
         report(HostCheck::Firewall, "Shoal's firewall rules", error);
@@ -72,11 +72,13 @@ impl Engine {
         }
     }
 
+    /// Restores the overlay's routes, the guard and the routes to local containers.
     async fn repair_routes(&self, applied: &mut Applied) {
         let Shared { netlink, names, .. } = &*self.shared;
         if applied.route_events.take() {
             applied.are_routes_verified = false;
             applied.overlay.is_verified = false;
+            // The event may have removed these entries, so their presence is no longer known.
             applied.has_blackhole.take_if(|is_installed| *is_installed);
             applied.has_guard_rule.take_if(|is_installed| *is_installed);
         }

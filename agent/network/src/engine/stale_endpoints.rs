@@ -30,10 +30,13 @@ struct EndpointPeriod {
 }
 
 impl EndpointPeriod {
+    /// Returns the entry for [`EndpointHistory::expiring`], or `None` if the period has not ended.
     fn with_expiry(&self) -> Option<(SystemTime, Self)> {
         Some((self.until? + MAX_DETECTION_DELAY, self.clone()))
     }
 
+    /// Returns whether a node that became unresponsive at the given time may still use the
+    /// endpoint.
     fn may_be_known(&self, unresponsive_since: SystemTime) -> bool {
         self.since <= unresponsive_since
             && self.until.is_none_or(|until| unresponsive_since <= until + MAX_DETECTION_DELAY)
@@ -81,15 +84,17 @@ impl EndpointHistory {
     /// Records a desired state that was received at `now`.
     pub(super) fn update(&mut self, desired: &Desired, now: SystemTime) {
         let Some(overlay) = &desired.overlay else { return };
-        let known = &self.summary.get().unresponsive;
+        let was_unresponsive = &self.summary.get().unresponsive;
         let unresponsive = overlay.peers.iter().filter(|(_, peer)| peer.is_unresponsive);
         let unresponsive: BTreeMap<_, _> = unresponsive
-            .map(|(node, _)| (*node, known.get(node).copied().unwrap_or(now)))
+            .map(|(node, _)| (*node, was_unresponsive.get(node).copied().unwrap_or(now)))
             .collect();
 
         let mut periods = self.periods.get().clone();
         let mut was_active = self.active.snapshot();
-        if self.services.is_none() || unresponsive != *known {
+        // At first, and whenever the unresponsive nodes change, rebuild the indexes from the saved
+        // periods. Expired periods that were kept for such a node are then checked again.
+        if self.services.is_none() || unresponsive != *was_unresponsive {
             // The clock may have been set back.
             let clamped = |period: &EndpointPeriod| EndpointPeriod {
                 since: period.since.min(now),
@@ -106,6 +111,7 @@ impl EndpointHistory {
             backends(service).for_each(|backend| self.active.count(backend, is_added));
         }
 
+        // Start a period for each new backend, and end the period of each removed one.
         for ((address, service), is_added) in set_changes(&was_active, &self.active) {
             let address = *address;
             let service = service.clone();

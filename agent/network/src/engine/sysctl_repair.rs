@@ -14,19 +14,22 @@ use crate::kernel::sysctl::{self, Settings};
 use crate::model::firewall::Family;
 use crate::model::switch_port::{Port, Ports};
 
-/// Ratio of the pause after a check to its duration, which grows with the number of containers.
+/// Limits checks to about 1% of the time: the pause until the next check is this many times the
+/// duration of a check, which grows with the number of containers.
 const PAUSE_FACTOR: u32 = 100;
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 /// Minimum interval between checks without an event. The kernel announces changes of `forwarding`,
 /// `rp_filter` and `proxy_arp`, but not of the other sysctls.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Ratio of the interval between checks without an event to the pause.
+/// Without events, the pause is this many times longer, so checks take about 0.1% of the time.
 const POLL_FACTOR: u32 = 10;
 
 /// The times at which the sysctls are checked.
 pub(super) struct SysctlSchedule {
     events: RouteEvents,
+    /// No check starts before this time, even after an event.
     earliest: Instant,
+    /// A check is due at this time, even without an event.
     latest: Instant,
 }
 
@@ -35,15 +38,25 @@ impl SysctlSchedule {
         let now = Instant::now();
         Ok(Self { events: RouteEvents::subscribe()?, earliest: now, latest: now })
     }
+
+    /// Returns whether a check is due. Consumes the pending events once the pause is over.
+    fn take_due(&mut self, now: Instant) -> bool {
+        self.earliest <= now && (self.events.take() || self.latest <= now)
+    }
+
+    /// Schedules the check after the one that started at `begin` and has just finished.
+    fn schedule_next(&mut self, begin: Instant) {
+        let pause = (begin.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+        self.earliest = begin + pause;
+        self.latest = begin + POLL_INTERVAL.max(pause * POLL_FACTOR);
+    }
 }
 
 impl Engine {
     /// Repairs the sysctls if a check is due.
     pub(super) async fn repair_sysctls(&self, applied: &mut Applied) {
-        let schedule = &mut applied.sysctls;
         let begin = Instant::now();
-        let is_due =
-            schedule.earliest <= begin && (schedule.events.take() || schedule.latest <= begin);
+        let is_due = applied.sysctls.take_due(begin);
         if !is_due || applied.desired.is_none() {
             return;
         }
@@ -56,9 +69,7 @@ impl Engine {
         });
         shoal_findings::set("interface-sysctls", finding);
 
-        let pause = (begin.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
-        schedule.earliest = begin + pause;
-        schedule.latest = begin + POLL_INTERVAL.max(pause * POLL_FACTOR);
+        applied.sysctls.schedule_next(begin);
     }
 
     fn repair_interfaces(&self, ports: &Ports) -> Result<(), NetworkError> {

@@ -80,11 +80,13 @@ impl Coexist {
     /// Reconciles if other programs' rules or the traffic have changed. Otherwise, this costs one system
     /// call and two small file reads.
     pub(crate) async fn check(&mut self, traffic: &Traffic) {
-        let now = self.connection.foreign_generation();
-        let is_verified = self.verified.as_ref().is_some_and(|(generation, known)| {
+        let current = self.connection.foreign_generation();
+        let is_verified = self.verified.as_ref().is_some_and(|(generation, verified_traffic)| {
             let is_idle = *traffic == Traffic::default();
-            known == traffic
-                && (is_idle || (Some(*generation) == now && !survey::has_legacy_rules()))
+            // The generation counts only changes to nftables, so legacy rules are always rechecked.
+            let are_rules_unchanged =
+                || Some(*generation) == current && !survey::has_legacy_rules();
+            verified_traffic == traffic && (is_idle || are_rules_unchanged())
         });
         if !is_verified && self.next_check <= Instant::now() {
             self.reconcile_cached(traffic).await;
@@ -116,7 +118,8 @@ impl Coexist {
             (self.sync_iptables(&survey, traffic).await, "iptables", "iptables-save"),
             (self.sync_firewalld(&survey, traffic).await, "firewalld", "firewall-cmd --state"),
         ];
-        if results.iter().any(|(result, ..)| matches!(result, Ok(true))) {
+        let has_changed = results.iter().any(|(result, ..)| matches!(result, Ok(true)));
+        if has_changed {
             survey = Survey::take().await;
         }
 
@@ -208,6 +211,7 @@ pub(crate) async fn preview(names: &InstanceNames, traffic: &Traffic) -> Vec<Fin
         None => Zones::default(),
     };
     for table in &mut survey.nftables {
+        // The engine would register its interfaces with firewalld, so only the input chains matter.
         table.chains.retain(|chain| chain.table != "firewalld" || chain.hook == "input");
     }
     diagnose(names, traffic, &zones, &survey)

@@ -97,13 +97,15 @@ impl Iptables {
         }
         // The baseline is invalid whether or not the update succeeds.
         self.baseline = None;
-        let done = self.apply_rules(&wanted).await;
-        self.is_dirty = done.is_err();
-        done?;
+        let result = self.apply_rules(&wanted).await;
+        self.is_dirty = result.is_err();
+        result?;
         self.rules = Some(wanted);
         Ok(())
     }
 
+    /// Updates each address family incrementally if its current rules are known, and otherwise
+    /// rewrites all of them.
     async fn apply_rules(&self, wanted: &[Rules]) -> Result<(), NetworkError> {
         for family in [Family::V4, Family::V6] {
             let now = for_family(wanted, family);
@@ -162,12 +164,14 @@ impl Iptables {
         if self.next_check.is_some_and(|next| begin < next) {
             return Ok(false);
         }
+
         let mut listings = Vec::new();
         for rules in rules {
             listings.push(Listing::parse(&self.chains, &command::save(rules.family).await?));
         }
         self.next_check =
             Some(Instant::now() + begin.elapsed().min(Duration::from_secs(1)) * PAUSE_FACTOR);
+
         let mut pairs = listings.iter().zip(rules);
         let is_intact = match &self.baseline {
             Some(baseline) => listings.iter().eq(baseline),
@@ -177,6 +181,7 @@ impl Iptables {
             self.baseline = Some(listings);
             return Ok(false);
         }
+
         self.baseline = None;
         self.is_dirty = true;
         for (listing, rules) in listings.iter().zip(rules) {

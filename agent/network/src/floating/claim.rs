@@ -57,13 +57,13 @@ pub(super) struct Claim {
 impl Claim {
     /// Creates a claim, which takes over the address if an earlier keeper has left it on the host.
     pub(super) fn new(address: IpAddr, first: &AddressAssignment, host: &Interfaces) -> Self {
+        // An unverified address on the LAN must be probed first, so it is not taken over.
+        let may_take_over = first.generation != 0 && (first.routed || !first.unverified);
         Self {
             address,
             assignment: AddressAssignment::default(),
             phase: Phase::Standby,
-            placed: host
-                .find(address)
-                .filter(|_| first.generation != 0 && (first.routed || !first.unverified)),
+            placed: host.find(address).filter(|_| may_take_over),
             socket: None,
             next_frame: Instant::now(),
             next_renewal: Instant::now(),
@@ -90,10 +90,12 @@ impl Claim {
         }
         if new.generation != self.assignment.generation {
             let must_probe = new.unverified && !new.routed && self.phase != Phase::Holding;
-            self.phase = match new.node_id.is_empty() {
-                true => Phase::Standby,
-                false if must_probe => Phase::Probing(0),
-                false => Phase::Holding,
+            self.phase = if new.node_id.is_empty() {
+                Phase::Standby
+            } else if must_probe {
+                Phase::Probing(0)
+            } else {
+                Phase::Holding
             };
             self.conflict = None;
             self.next_frame = Instant::now();
@@ -101,8 +103,10 @@ impl Claim {
         self.assignment = new;
     }
 
-    /// Does whatever is due.
+    /// Probes, places, announces or removes the address when that is due, and records a failure.
     pub(super) fn advance(&mut self, host: &Interfaces) {
+        // Clear old problems. Failures other than I/O errors are detected again below if they
+        // persist.
         self.conflict.take_if(|(_, at)| at.elapsed() > PROBLEM_PERIOD);
         self.failure.take_if(|(error, at)| {
             !matches!(error, PlacementError::Io(_)) || at.elapsed() > PROBLEM_PERIOD
@@ -127,6 +131,7 @@ impl Claim {
         }
 
         if !self.is_active() {
+            // A former holder keeps the address until its connections have drained.
             let period = if routed { ROUTED_DRAIN_PERIOD } else { DRAIN_PERIOD };
             match self.placed.filter(|_| now < self.last_needed + period) {
                 Some(placed) => self.place(placed, host)?,
@@ -135,6 +140,7 @@ impl Claim {
             return Ok(());
         }
 
+        // Start over if the interface or its MAC address has changed.
         if self.placed.is_some_and(|old| old.ifindex() != link.ifindex()) {
             self.release();
         }
@@ -147,7 +153,7 @@ impl Claim {
         if let Phase::Probing(sent) = self.phase
             && now >= self.next_frame
         {
-            // A cloud's network may answer for every address.
+            // Do not probe a routed address: a cloud's network may answer for every address.
             if sent < PROBES && !self.assignment.routed {
                 self.send(|mac| vec![frame::probe(self.address, mac)]);
                 self.phase = Phase::Probing(sent + 1);
@@ -226,13 +232,16 @@ impl Claim {
 
             // A cloud's network may announce a routed address on behalf of its holder.
             let is_foreign = seen.is_announcement && !self.assignment.routed;
-            let own = self.assignment.generation;
+            let own_generation = self.assignment.generation;
+            // Only the announcements of other keepers carry a generation.
             match (seen.generation, self.phase) {
+                // Another node holds the address. Without an agent, stop draining at once.
                 (Some(_), _) if !self.is_active() && !has_agent => self.give_up(),
                 _ if !self.is_active() => {}
-                (Some(other), _) if other > own => self.phase = Phase::Displaced,
+                (Some(other), _) if other > own_generation => self.phase = Phase::Displaced,
                 // A former holder has just redirected the neighbors to itself.
-                (Some(other), _) if other < own => self.announce(),
+                (Some(other), _) if other < own_generation => self.announce(),
+                // A host outside the cluster uses the address, so probe again later.
                 (None, Phase::Probing(_)) => {
                     self.conflict = Some((seen.mac, Instant::now()));
                     self.phase = Phase::Probing(0);

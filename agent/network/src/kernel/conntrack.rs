@@ -96,8 +96,8 @@ impl Conntrack {
         let message = which.map_or(ConntrackMessage::Get(Vec::new()), filter);
         let request = netfilter_request(family.number(), 0, NLM_F_DUMP, message);
         dump_table(&self.0, &request, |entry| {
-            if let Some((flow, name)) = flow(entry) {
-                visit(flow, name);
+            if let Some((flow, key)) = flow(entry) {
+                visit(flow, key);
             }
         })
     }
@@ -181,6 +181,7 @@ impl TupleFields {
     }
 }
 
+/// Parses a conntrack entry from a dump.
 fn flow(entry: &Frame<'_>) -> Option<(Flow, FlowKey)> {
     let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) =
         parse_netfilter(entry)?

@@ -113,16 +113,20 @@ impl Program {
     /// Returns the instructions that `body` emits.
     pub(crate) fn build(body: impl FnOnce(&mut Self)) -> Vec<u64> {
         let mut program = Self(Vec::new());
+        // The kernel passes the context in register 1, which calls overwrite.
         program.emit(MOVE, CONTEXT, 1, 0, 0);
         body(&mut program);
         program.0
     }
 
+    /// Appends an instruction. From the lowest bit, it has an 8-bit opcode, 4 bits for each
+    /// register, a 16-bit offset and a 32-bit immediate (RFC 9669, section 3.1).
     fn emit(&mut self, opcode: u8, to: u8, from: u8, offset: i16, immediate: u32) {
         let head = u64::from(opcode) | u64::from(from << 4 | to) << 8;
         self.0.push(head | u64::from(offset.cast_unsigned()) << 16 | u64::from(immediate) << 32);
     }
 
+    /// Loads `value` into the `RESULT` register.
     fn load(&mut self, value: Value) {
         match value {
             Value::Byte(at) => self.emit(LOAD_FRAME_BYTE, 0, 0, 0, at),
@@ -168,6 +172,8 @@ impl Program {
             self.emit(skip, RESULT, register, 0, immediate);
         }
         body(self);
+        // Now that the body's length is known, set the offset of each jump so that it skips the
+        // body.
         let last = self.0.len() - 1;
         for jump in jumps {
             self.0[jump] |= ((last - jump) as u64) << 16;

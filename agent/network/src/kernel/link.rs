@@ -113,7 +113,7 @@ pub(crate) async fn mtu_of(handle: &Handle, address: Ipv4Addr) -> Result<u32, Ne
 /// Returns the host's IPv4 addresses with their prefix lengths.
 pub(crate) fn ipv4_addresses() -> Result<Vec<Ipv4Net>, NetworkError> {
     let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
-    let ip = |known: Option<SockaddrStorage>| Some(known?.as_sockaddr_in()?.ip());
+    let ip = |address: Option<SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip());
     let all = all.into_iter().filter_map(|entry| {
         Ipv4Net::with_netmask(ip(entry.address)?, ip(entry.netmask).unwrap_or(Ipv4Addr::BROADCAST))
             .ok()
@@ -127,9 +127,9 @@ pub(crate) fn host_addresses(
 ) -> Result<BTreeSet<IpAddr>, NetworkError> {
     let mut all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
     all.retain(|entry| is_included(&entry.interface_name));
-    let ip = |known: SockaddrStorage| {
-        let v4 = known.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
-        v4.or_else(|| Some(known.as_sockaddr_in6()?.ip().into()))
+    let ip = |address: SockaddrStorage| {
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+        v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
     };
     Ok(all
         .into_iter()
@@ -145,11 +145,11 @@ fn getifaddrs_error(error: nix::errno::Errno) -> NetworkError {
 /// Returns the name of the interface that has `address`.
 pub(crate) fn device_of(address: Ipv4Addr) -> Result<Option<String>, NetworkError> {
     let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
-    let mut own = all.into_iter().filter(|entry| {
-        let known = entry.address.as_ref().and_then(|known| known.as_sockaddr_in());
-        known.is_some_and(|known| known.ip() == address)
+    let mut matching = all.into_iter().filter(|entry| {
+        let assigned = entry.address.as_ref().and_then(|assigned| assigned.as_sockaddr_in());
+        assigned.is_some_and(|assigned| assigned.ip() == address)
     });
-    Ok(own.next().map(|entry| entry.interface_name))
+    Ok(matching.next().map(|entry| entry.interface_name))
 }
 
 /// Returns the source address for packets to `destination`, and the interface that has it.
@@ -166,6 +166,7 @@ pub(super) fn source_address(peer: Ipv4Addr) -> Option<Ipv4Addr> {
     Some(source)
 }
 
+/// Returns the errno of a netlink error, which the kernel sends as a negative number.
 pub(crate) fn errno(error: &rtnetlink::Error) -> Option<i32> {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.code.map(|code| -code.get()),
@@ -187,8 +188,8 @@ pub(crate) fn is_down_or_gone(error: &rtnetlink::Error) -> bool {
 /// support its type.
 pub(crate) fn is_missing(error: &rtnetlink::Error) -> bool {
     use nix::errno::Errno;
-    let none = [Errno::ESRCH, Errno::ENOENT, Errno::EAFNOSUPPORT, Errno::EOPNOTSUPP];
-    errno(error).is_some_and(|number| none.iter().any(|code| *code as i32 == number))
+    let codes = [Errno::ESRCH, Errno::ENOENT, Errno::EAFNOSUPPORT, Errno::EOPNOTSUPP];
+    errno(error).is_some_and(|number| codes.iter().any(|code| *code as i32 == number))
 }
 
 /// Creates the anchor interface, which holds the gateway addresses, if it is missing. It is a

@@ -72,25 +72,25 @@ pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, Ne
 
     let devices = fs::read_dir(conf).map_err(NetworkError::io(conf))?;
     let devices: Vec<PathBuf> = devices.filter_map(|device| Some(device.ok()?.path())).collect();
-    let advertised = devices.iter().map(|device| device.join("accept_ra"));
-    let advertised: Vec<PathBuf> = advertised.filter(|path| read(path) == "1").collect();
+    let accept_ra_files = devices.iter().map(|device| device.join("accept_ra"));
+    let accept_ra_files: Vec<PathBuf> = accept_ra_files.filter(|path| read(path) == "1").collect();
 
     let backup = backup_path(state, family);
     if !backup.exists() {
-        let own =
+        let per_device =
             devices.iter().map(|device| device.join("forwarding")).filter(|path| *path != all);
-        let own: Vec<PathBuf> = own.collect();
+        let per_device: Vec<PathBuf> = per_device.collect();
         let line = |path: &PathBuf| format!("{} {}\n", read(path), path.display());
         // Entries are restored in reverse order. `all` must be restored first because it overwrites
         // the others.
         let redirects = (family == Family::V4).then(|| conf.join("all/accept_redirects"));
-        let saved = advertised.iter().chain(&redirects).chain(&own).chain([&all]);
+        let saved = accept_ra_files.iter().chain(&redirects).chain(&per_device).chain([&all]);
         let before: String = saved.map(line).collect();
         write(&backup, &before)?;
     }
 
     // Do this before enabling forwarding, so that no advertised route is lost.
-    for path in advertised {
+    for path in accept_ra_files {
         write(&path, "2")?;
     }
     write(&all, "1")?;
@@ -101,15 +101,15 @@ pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, Ne
 /// created later are excluded, because their owners may rely on forwarding.
 pub(crate) fn non_forwarding_devices(state: &Path, family: Family) -> Vec<String> {
     let before = fs::read_to_string(backup_path(state, family)).unwrap_or_default();
-    let closed = before.lines().filter_map(|line| {
+    let devices = before.lines().filter_map(|line| {
         let device = line.strip_prefix("0 ")?.strip_suffix("/forwarding")?.rsplit('/').next()?;
         // Skip names that could be misparsed in firewall rules.
         let is_plain = device.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
         (is_plain && !["all", "default", "lo"].contains(&device)).then(|| device.to_owned())
     });
-    let mut closed: Vec<String> = closed.collect();
-    closed.sort();
-    closed
+    let mut devices: Vec<String> = devices.collect();
+    devices.sort();
+    devices
 }
 
 /// Raises the neighbor table limits, but never lowers them. The table is shared by all network
@@ -120,8 +120,8 @@ pub(crate) fn raise_neighbor_limits() -> Result<(), NetworkError> {
         // Raise the hard limit first, so that the other thresholds stay below it.
         for (name, min) in NEIGHBOR_THRESHOLDS {
             let path = dir.join(name);
-            let now = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
-            if now.is_some_and(|now: u32| now < min) {
+            let current = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
+            if current.is_some_and(|current: u32| current < min) {
                 write(&path, &min.to_string())?;
             }
         }
@@ -170,6 +170,7 @@ pub(crate) fn reverted_accept_ra(state: &Path) -> Settings {
     Settings(reverted.map(|path| (path, "2")).collect())
 }
 
+/// Returns the file with the settings from before [`enable_forwarding`], as `VALUE PATH` lines.
 fn backup_path(state: &Path, family: Family) -> PathBuf {
     state.join(match family {
         Family::V4 => "ipv4.before",

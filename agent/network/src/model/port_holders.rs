@@ -99,7 +99,8 @@ impl Holdings {
     ) -> impl Iterator<Item = &'a Holding> {
         let is_container = holder.is_container();
         self.overlapping(port).filter(move |held| {
-            !(held.holder.is(holder) || is_container && held.port.mode == PortMode::Ingress)
+            let gives_way = is_container && held.port.mode == PortMode::Ingress;
+            !held.holder.is(holder) && !gives_way
         })
     }
 
@@ -121,15 +122,15 @@ impl Holdings {
     ) -> (Vec<PortRange>, Obstacles) {
         // The kernel rejects rules that overlap on one address.
         let is_duplicate = |held: &&Holding| {
-            let families = held.port.host_ip.zip(port.host_ip);
+            let addresses = held.port.host_ip.zip(port.host_ip);
             held.holder.is(holder)
                 && held.port.bind_ip() == port.bind_ip()
-                && families.is_none_or(|(held_ip, wanted_ip)| held_ip == wanted_ip)
+                && addresses.is_none_or(|(held_ip, wanted_ip)| held_ip == wanted_ip)
         };
 
-        let own = self.overlapping(port).filter(is_duplicate).map(|held| (held, false));
+        let duplicates = self.overlapping(port).filter(is_duplicate).map(|held| (held, false));
         let rivals = claimed.rivals(holder, port).chain(self.rivals(holder, port));
-        let mut all: Vec<_> = rivals.map(|held| (held, true)).chain(own).collect();
+        let mut all: Vec<_> = rivals.map(|held| (held, true)).chain(duplicates).collect();
         // A holder on loopback is the weakest obstacle, so it must not hide another.
         all.sort_by_key(|(held, _)| held.port.is_on_loopback());
 

@@ -42,10 +42,11 @@ pub(super) async fn add_peer(
     Ok(())
 }
 
+/// Builds a peer's FDB entry, which maps its MAC to its outer address, and its IPv4 neighbor entry.
 fn entries(netlink: &Handle, index: u32, peer: Ipv4Addr) -> [NeighbourAddRequest; 2] {
     let mac = name::hardware_address(peer);
-    let outside = netlink.neighbours().add_bridge(index, &mac).destination(peer.into());
-    [outside.flags(NeighbourFlags::Own), neighbour(netlink, index, peer.into(), peer)]
+    let fdb = netlink.neighbours().add_bridge(index, &mac).destination(peer.into());
+    [fdb.flags(NeighbourFlags::Own), neighbour(netlink, index, peer.into(), peer)]
 }
 
 /// Adds a peer's IPv6 neighbor entry.
@@ -62,8 +63,8 @@ pub(super) async fn add_peer_ipv6(
 /// Builds a permanent neighbor entry for a peer's inner address.
 fn neighbour(netlink: &Handle, index: u32, inner: IpAddr, peer: Ipv4Addr) -> NeighbourAddRequest {
     let mac = name::hardware_address(peer);
-    let inside = netlink.neighbours().add(index, inner).link_layer_address(&mac);
-    inside.state(NeighbourState::Permanent)
+    let entry = netlink.neighbours().add(index, inner).link_layer_address(&mac);
+    entry.state(NeighbourState::Permanent)
 }
 
 /// Derives a node's unique link-local IPv6 address on the overlay from its IPv4 address.
@@ -245,6 +246,8 @@ pub(super) async fn remove_return_route(netlink: &Handle, mark: u32) -> Result<(
     delete_route(netlink, RouteMessageBuilder::<Ipv6Addr>::new().table_id(mark).build()).await
 }
 
+/// Adds the route to `address` on another node. `advertised` is the source address for host traffic
+/// if the next hop has none.
 pub(super) async fn add_route(
     netlink: &Handle,
     index: u32,

@@ -95,7 +95,7 @@ impl DnsUpdate {
 /// The node's DNS server.
 pub(crate) struct Dns {
     thread: WorkerThread,
-    source: ServerState,
+    state: ServerState,
 }
 
 /// State shared by all DNS listeners.
@@ -104,6 +104,7 @@ struct ServerState {
     /// Locked for one query or one update at a time.
     names: Arc<RwLock<DnsConfig>>,
     forwarder: Arc<Forwarder>,
+    /// Sockets of the clients whose upstream queries are sent from their own network namespace.
     pools: Arc<Mutex<PoolsByClient>>,
     fd_quota: Arc<FdQuota<IpAddr>>,
     limiter: Arc<Mutex<RateLimiter>>,
@@ -119,8 +120,8 @@ impl ServerState {
         Self { names, forwarder, pools, fd_quota: Arc::new(fd_quota), limiter, queries, counters }
     }
 
-    fn answer(&self, client: SocketAddr, query: &[u8], datagram: bool) -> Answer {
-        answer::answer(&self.names.read().zones, client.ip(), query, datagram)
+    fn answer(&self, client: SocketAddr, query: &[u8], is_udp: bool) -> Answer {
+        answer::answer(&self.names.read().zones, client.ip(), query, is_udp)
     }
 
     /// Receives and handles one batch of queries. Returns whether more may be pending.
@@ -152,14 +153,14 @@ impl Dns {
     /// Returns an error if the thread cannot be started.
     pub(crate) fn new() -> io::Result<Self> {
         let fd_quota = MAX_FDS.min(fd_quota::raise_fd_limit() / FD_LIMIT_DIVISOR);
-        let source =
+        let state =
             ServerState::new(DnsConfig::default(), FdQuota::new(fd_quota, CLIENT_SHARE_DIVISOR));
-        Ok(Self { thread: WorkerThread::start()?, source })
+        Ok(Self { thread: WorkerThread::start()?, state })
     }
 
     /// Applies an update atomically.
     pub(crate) fn update(&self, DnsUpdate { is_complete, zones, resolv_conf }: DnsUpdate) {
-        let names = &self.source.names;
+        let names = &self.state.names;
         if !is_complete {
             names.write().zones.apply(zones);
             return;
@@ -171,7 +172,7 @@ impl Dns {
 
     /// Replaces the clients whose upstream queries are sent from their own network namespace.
     pub(crate) fn set_pools(&self, pools: PoolsByClient) {
-        *locked(&self.source.pools) = pools;
+        *locked(&self.state.pools) = pools;
     }
 
     /// Spawns a task that serves queries on a listening socket until it is aborted.
@@ -179,32 +180,32 @@ impl Dns {
         let thread = &self.thread.handle;
         // Register the socket with the worker thread's runtime.
         let _entered = thread.enter();
-        let source = self.source.clone();
+        let state = self.state.clone();
         Ok(match socket_type(&socket)? {
             SocketType::STREAM => {
-                thread.spawn(serve_tcp(TcpListener::from_std(socket.into())?, source))
+                thread.spawn(serve_tcp(TcpListener::from_std(socket.into())?, state))
             }
-            _ => thread.spawn(serve_udp(UdpSocket::from_std(socket.into())?, source)),
+            _ => thread.spawn(serve_udp(UdpSocket::from_std(socket.into())?, state)),
         })
     }
 
     pub(crate) fn counters(&self) -> &DnsCounters<AtomicU64> {
-        &self.source.counters
+        &self.state.counters
     }
 
     /// Returns whether no queries are in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.source.fd_quota.is_unused()
+        self.state.fd_quota.is_unused()
     }
 }
 
 /// Serves queries on a UDP socket. Local names are answered inline and in order, and forwarded
 /// queries run concurrently. Cancel safe: no received query is left unhandled at an await point.
-async fn serve_udp(socket: UdpSocket, source: ServerState) {
+async fn serve_udp(socket: UdpSocket, state: ServerState) {
     let socket = Arc::new(socket);
     loop {
         let ready = socket.readable().await;
-        match ready.and_then(|()| source.handle_batch(&socket)) {
+        match ready.and_then(|()| state.handle_batch(&socket)) {
             // Let TCP connections, other sockets and forwarded queries make progress.
             Ok(true) => tokio::task::yield_now().await,
             Ok(false) => {}
@@ -223,26 +224,28 @@ fn answer_datagram(
     socket: &Arc<UdpSocket>,
     query: &[u8],
     client: SocketAddr,
-    source: &ServerState,
+    state: &ServerState,
 ) -> Option<Vec<u8>> {
-    match source.answer(client, query, true) {
+    let is_udp = true;
+    match state.answer(client, query, is_udp) {
         Answer::Response(response) => {
-            increment(&source.counters.local);
+            increment(&state.counters.local);
             Some(response)
         }
         Answer::Ignore => None,
         Answer::Forward => {
-            let Some(own) = source.fd_quota.try_acquire(client.ip(), 1) else {
-                increment(&source.counters.rate_limited);
+            let Some(permit) = state.fd_quota.try_acquire(client.ip(), 1) else {
+                increment(&state.counters.rate_limited);
                 return answer::server_failure(query);
             };
 
-            let source = source.clone();
+            let state = state.clone();
             let socket = Arc::clone(socket);
             let query = query.to_vec();
             tokio::spawn(async move {
-                let _permit = own;
-                if let Some(response) = forward(&source, client, &query, true).await {
+                // Hold the permit until the query has finished.
+                let _permit = permit;
+                if let Some(response) = forward(&state, client, &query, is_udp).await {
                     send_response(&socket, client, &response);
                 }
             });
@@ -256,17 +259,18 @@ fn send_response(socket: &UdpSocket, client: SocketAddr, response: &[u8]) {
     let _ = sendto(socket, response, SendFlags::DONTWAIT, &client);
 }
 
-async fn serve_tcp(listener: TcpListener, source: ServerState) {
+async fn serve_tcp(listener: TcpListener, state: ServerState) {
     loop {
         let Ok((stream, client)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
             continue;
         };
         // One descriptor for the client and one for the upstream resolver.
-        let Some(own) = source.fd_quota.try_acquire(client.ip(), 2) else { continue };
-        let served = serve_stream(stream, client, source.clone(), TCP_IDLE_TIMEOUT);
+        let Some(permit) = state.fd_quota.try_acquire(client.ip(), 2) else { continue };
+        let served = serve_stream(stream, client, state.clone(), TCP_IDLE_TIMEOUT);
         tokio::spawn(async move {
-            let _permit = own;
+            // Hold the permit until the connection is closed.
+            let _permit = permit;
             served.await;
         });
     }
@@ -276,23 +280,23 @@ async fn serve_tcp(listener: TcpListener, source: ServerState) {
 async fn serve_stream(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     client: SocketAddr,
-    source: ServerState,
-    idle: Duration,
+    state: ServerState,
+    idle_timeout: Duration,
 ) {
     loop {
-        let next = tokio::time::timeout(idle, async {
+        let next = tokio::time::timeout(idle_timeout, async {
             let length = stream.read_u16().await?;
             let mut query = vec![0; length.into()];
             stream.read_exact(&mut query).await?;
             Ok::<_, io::Error>(query)
         });
         let Ok(Ok(query)) = next.await else { return };
-        let Some(response) = respond(&source, client, &query).await else { return };
+        let Some(response) = respond(&state, client, &query).await else { return };
 
         let Ok(length) = u16::try_from(response.len()) else { return };
         let mut framed = length.to_be_bytes().to_vec();
         framed.extend(response);
-        let written = tokio::time::timeout(idle, stream.write_all(&framed)).await;
+        let written = tokio::time::timeout(idle_timeout, stream.write_all(&framed)).await;
         if !matches!(written, Ok(Ok(()))) {
             return;
         }
@@ -302,47 +306,48 @@ async fn serve_stream(
 }
 
 /// Returns the response to a TCP query, or `None` if the message is not a query.
-async fn respond(source: &ServerState, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
-    match source.answer(client, query, false) {
+async fn respond(state: &ServerState, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
+    let is_udp = false;
+    match state.answer(client, query, is_udp) {
         Answer::Response(response) => {
-            increment(&source.counters.local);
+            increment(&state.counters.local);
             Some(response)
         }
-        Answer::Forward => forward(source, client, query, false).await,
+        Answer::Forward => forward(state, client, query, is_udp).await,
         Answer::Ignore => None,
     }
 }
 
 /// Forwards a query to the client's configured resolvers, or to the host's by default.
 async fn forward(
-    source: &ServerState,
+    state: &ServerState,
     client: SocketAddr,
     query: &[u8],
-    datagram: bool,
+    is_udp: bool,
 ) -> Option<Vec<u8>> {
-    let (own, resolv_conf) = {
-        let names = source.names.read();
+    let (configured, resolv_conf) = {
+        let names = state.names.read();
         // For a client without external connectivity, this returns only internal resolvers.
-        let own = names.zones.resolvers(client.ip());
-        if own.is_empty() && !names.zones.has_external_access(client.ip()) {
-            increment(&source.counters.local);
+        let configured = names.zones.resolvers(client.ip());
+        if configured.is_empty() && !names.zones.has_external_access(client.ip()) {
+            increment(&state.counters.local);
             return answer::no_such_name(query);
         }
-        (own.to_vec(), names.resolv_conf.clone())
+        (configured.to_vec(), names.resolv_conf.clone())
     };
 
-    let servers = match own.as_slice() {
-        [] => source.forwarder.host_servers(&resolv_conf),
-        own => own.iter().map(|address| (*address, 53).into()).collect(),
+    let servers = match configured.as_slice() {
+        [] => state.forwarder.host_servers(&resolv_conf),
+        configured => configured.iter().map(|address| (*address, 53).into()).collect(),
     };
 
     let client = client.ip().to_canonical();
-    let pool = locked(&source.pools).get(&client).cloned();
+    let pool = locked(&state.pools).get(&client).cloned();
     let namespace =
-        pool.map(|pool| ClientNamespace { client, pool, uses_host_servers: own.is_empty() });
-    let response = source.forwarder.resolve(query, datagram, servers, namespace.as_ref()).await;
+        pool.map(|pool| ClientNamespace { client, pool, uses_host_servers: configured.is_empty() });
+    let response = state.forwarder.resolve(query, is_udp, servers, namespace.as_ref()).await;
 
-    let DnsCounters { forwarded, failed, .. } = &*source.counters;
+    let DnsCounters { forwarded, failed, .. } = &*state.counters;
     increment(if response.is_some() { forwarded } else { failed });
     response.or_else(|| answer::server_failure(query))
 }
@@ -358,7 +363,7 @@ mod tests {
         testing::message(number, MessageType::Query, &format!("n{number}.example.com."))
     }
 
-    fn source(names: DnsConfig) -> ServerState {
+    fn state(names: DnsConfig) -> ServerState {
         ServerState::new(names, FdQuota::new(20, 2))
     }
 
@@ -368,7 +373,7 @@ mod tests {
         let (mut client, server) = tokio::io::duplex(8);
         let (client_at, idle) = (([10, 1, 0, 9], 1).into(), Duration::from_millis(50));
         let served =
-            tokio::spawn(serve_stream(server, client_at, source(DnsConfig::default()), idle));
+            tokio::spawn(serve_stream(server, client_at, state(DnsConfig::default()), idle));
         let question = question(1);
         client.write_u16(question.len() as u16).await.unwrap();
         client.write_all(&question).await.unwrap();
@@ -418,7 +423,7 @@ mod tests {
         let desired = Desired { networks: vec![loopback], ..Desired::default() };
         let served = tokio::spawn(serve_udp(
             socket,
-            source(DnsConfig { zones: Zones::from_desired(&desired), resolv_conf }),
+            state(DnsConfig { zones: Zones::from_desired(&desired), resolv_conf }),
         ));
 
         let wait = Duration::from_secs(1);

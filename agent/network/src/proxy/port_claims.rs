@@ -95,6 +95,7 @@ impl Proxy {
             Some(Holding { holder: PortHolder::Service { .. }, .. }) if is_ingress => {
                 return Ok(());
             }
+            // An ingress port with a host IP is opened only on the node that has that address.
             Some(_) if is_ingress && lacks_address(port) => return Ok(()),
             Some(held) => return Err(held_error(port, held)),
             None => {}
@@ -124,16 +125,18 @@ impl Proxy {
                     let own = open.filter(|listen_addr| {
                         listen_addr.overlaps(&port) && !self.gateways.contains(*listen_addr)
                     });
-                    let own: Vec<_> = own.map(|listen_addr| listen_addr.port().2).collect();
-                    if error.kind() != ErrorKind::AddrInUse || own.is_empty() {
+                    let own_addresses: Vec<Option<IpAddr>> =
+                        own.map(|listen_addr| listen_addr.port()).map(|(_, _, ip)| ip).collect();
+                    if error.kind() != ErrorKind::AddrInUse || own_addresses.is_empty() {
                         return Err(bind_error(&port, error));
                     }
 
-                    // A wider address can also cover the address of a host process.
+                    // The proxy's own socket explains the error, but a wildcard port may also
+                    // conflict with a host process on another address.
                     let is_foreign = |at: IpAddr| {
                         port.bind_ip().is_none()
                             && port.host_ip.is_none_or(|ip| ip.is_ipv4() == at.is_ipv4())
-                            && own.iter().all(|ip| !addresses_overlap(*ip, Some(at)))
+                            && own_addresses.iter().all(|ip| !addresses_overlap(*ip, Some(at)))
                     };
                     if let Some(owner) = owner_at(port.protocol, port.published, is_foreign) {
                         return Err(port_in_use(&port, Some(owner)));
@@ -186,6 +189,7 @@ impl Proxy {
             return Ok(None);
         }
         match self.sockets.listen(port.protocol, port.host_ip, port.published) {
+            // The DNS server already has this socket.
             Ok(dns) if self.gateways.contains(&dns) => Err(ErrorKind::AddrInUse.into()),
             // An ingress port with a host IP is opened only on the node that has that address.
             Err(error)

@@ -53,8 +53,8 @@ impl Refusal {
 }
 
 impl Proxy {
-    /// Decides the invalid requests. A refused request stays invalid, so every call retries and
-    /// reports it.
+    /// Grants or refuses the requests that were invalidated since the last call. A refused request
+    /// is invalidated again, so every call retries and reports it.
     pub(super) fn open_ports(&mut self) -> PortOutcome {
         let (old, new) = self.requests.take_invalid();
         let before = self.revoke(old, &new);
@@ -62,17 +62,18 @@ impl Proxy {
         let mut held = Holdings::default();
 
         // A service keeps an open ingress port against other ingress ports while it requests it.
-        let mut kept = claimed.clone();
+        let mut claimed_or_open = claimed.clone();
         for request in new.iter().filter(|request| request.port.mode == PortMode::Ingress) {
             let holder = request.service.holder();
             for part in before.parts_of(&holder, &request.port) {
-                kept.insert(&holder, &request.port.slice(part));
+                claimed_or_open.insert(&holder, &request.port.slice(part));
             }
         }
 
         let mut refusals = Vec::new();
         for mut request in new {
-            let taken = if request.port.mode == PortMode::Ingress { &kept } else { &claimed };
+            let taken =
+                if request.port.mode == PortMode::Ingress { &claimed_or_open } else { &claimed };
             refusals.extend(self.grant(&mut request, taken, &mut held));
             self.requests.insert_decided(request);
         }
@@ -134,6 +135,7 @@ impl Proxy {
             }
         }
 
+        // A port on an address that this node lacks is not a conflict here.
         let is_elsewhere = !refused.is_empty() && lacks_address(port);
         let refusals = refused.into_iter().map(|(part, cause)| Refusal {
             service: request.service.id.clone(),
@@ -157,12 +159,13 @@ impl Proxy {
         let mut results = Vec::new();
         if !port.is_bound() {
             let in_use = self.unbound.ports_in_use(port);
-            let is_here = !lacks_address(port);
+            let has_address = !lacks_address(port);
             for part in free {
                 let used = in_use.iter().filter(|used| part.contains(**used));
                 let used = used.map(|used| PortRange::from(*used));
                 results.extend(used.clone().map(|range| (range, Err(ErrorKind::AddrInUse.into()))));
-                results.extend(part.without(used).into_iter().map(|range| (range, Ok(is_here))));
+                results
+                    .extend(part.without(used).into_iter().map(|range| (range, Ok(has_address))));
             }
             return results;
         }

@@ -40,24 +40,26 @@ fn run(agents: StdUnixListener) -> io::Result<()> {
 /// Serves until an agent requests a drain, or until there is neither an agent nor anything to
 /// serve.
 async fn serve(agents: UnixListener) -> io::Result<()> {
-    let mut served = Server::new()?;
+    let mut server = Server::new()?;
     loop {
         match timeout(IDLE_CHECK_INTERVAL, agents.accept()).await {
             Ok(Ok((mut agent, _))) => {
-                if served.handle_agent(&mut agent).await.is_ok() {
+                let must_drain = server.handle_agent(&mut agent).await.is_ok();
+                if must_drain {
                     break;
                 }
                 // The agent disconnected, possibly in the middle of an update.
-                served.unassigned.clear();
+                server.unassigned.clear();
             }
             Ok(Err(_)) => sleep(POLL_INTERVAL).await,
-            Err(_) if served.is_unused() => return Ok(()),
+            // No agent has connected during the interval.
+            Err(_) if server.is_unused() => return Ok(()),
             Err(_) => {}
         }
     }
 
     drop(agents);
-    served.drain().await;
+    server.drain().await;
     Ok(())
 }
 
@@ -69,12 +71,14 @@ struct Server {
     listening: BTreeMap<SocketId, ActiveListener>,
     pools: BTreeMap<Vec<SocketId>, Arc<SocketPool>>,
     has_remote_backends: bool,
+    /// Name prefix of the containers' veth interfaces. Empty until an agent has sent it.
     devices: String,
 }
 
 struct ActiveListener {
     /// The socket, for handover to the next process.
     socket: SharedSocket,
+    /// Whether the socket serves a published port rather than DNS.
     is_port: bool,
     task: JoinHandle<()>,
 }
@@ -141,6 +145,7 @@ impl Server {
             self.close(id).await;
         }
 
+        // Sockets without backends serve DNS.
         let ports = ports.into_iter().map(|(id, backends)| (id, Some(backends)));
         for (id, backends) in gateways.into_iter().map(|id| (id, None)).chain(ports) {
             let targets = backends.map(|backends| self.ports.set_backends(id, backends));
@@ -197,7 +202,8 @@ impl Server {
         let has_containers = || {
             if_nameindex().map_or(true, |all| all.iter().any(|interface| is_own(interface.name())))
         };
-        !(self.has_remote_backends || is_configured && has_containers())
+        let is_used = self.has_remote_backends || (is_configured && has_containers());
+        !is_used
     }
 
     /// Stops accepting, so that the new process gets all traffic on the shared sockets. DNS queries

@@ -132,6 +132,7 @@ impl ListenAddr {
         }
     }
 
+    /// Opens a listening socket. `prepare` sets options before the socket is bound.
     fn listen(
         self,
         prepare: impl FnOnce(&OwnedFd) -> rustix::io::Result<()>,
@@ -165,9 +166,11 @@ impl ListenAddr {
 /// Returns whether a socket has the port at `address`, or will have it once the host gets that
 /// address. Briefly binds the port.
 pub(super) fn is_in_use(protocol: Protocol, address: Option<IpAddr>, port: u16) -> bool {
+    // The proxy opens no SCTP sockets.
+    if protocol == Protocol::Sctp {
+        return false;
+    }
     let bound = match address {
-        // The proxy opens no SCTP sockets.
-        _ if protocol == Protocol::Sctp => return false,
         Some(address) => {
             let listen_addr = ListenAddr::new(protocol, (address, port));
             listen_addr.listen(|socket| listen_addr.set_freebind(socket)).map(drop)
@@ -189,10 +192,11 @@ impl Sockets {
     /// Adopts the sockets handed over by a previous agent's proxy. Unrecognized descriptors are
     /// closed.
     pub(super) fn adopt(inherited: Vec<OwnedFd>) -> Self {
-        let known =
+        let identify =
             |file: OwnedFd| Some((ListenAddr::from_socket(&file).ok()?, Socket::new(file).ok()?));
         let mut sockets = Self::default();
-        for (mut listen_addr, socket) in inherited.into_iter().filter_map(known) {
+        for (mut listen_addr, socket) in inherited.into_iter().filter_map(identify) {
+            // Sockets that share an address are DNS queues. Number them in order.
             while sockets.has(&listen_addr) {
                 listen_addr.queue += 1;
             }
@@ -239,12 +243,12 @@ impl Sockets {
             return self.open(listen_addr, || listen_addr.listen(|_| Ok(()))).map(|()| listen_addr);
         }
         let v6 = ListenAddr::new(protocol, (Ipv6Addr::UNSPECIFIED, port));
-        let both = ListenAddr { is_dual: true, ..v6 };
-        match self.open(both, || both.listen(|_| Ok(()))) {
+        let dual_stack = ListenAddr { is_dual: true, ..v6 };
+        match self.open(dual_stack, || dual_stack.listen(|_| Ok(()))) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(error),
             // The host has no IPv6.
             Err(_) => self.listen(protocol, Some(Ipv4Addr::UNSPECIFIED.into()), port),
-            Ok(()) => Ok(both),
+            Ok(()) => Ok(dual_stack),
         }
     }
 
@@ -266,7 +270,8 @@ impl Sockets {
                     io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied
                 ) =>
             {
-                // Prefer a privileged port, which local users cannot bind.
+                // Prefer a privileged port, which local users cannot bind. Then let the kernel
+                // choose, with port 0.
                 let mut others =
                     (DNS_PORT + 1..).take(MAX_PORT_ATTEMPTS).chain([0; MAX_PORT_ATTEMPTS]);
                 let free = others.find_map(|port| self.open_dns(gateway, port).ok());
@@ -276,6 +281,7 @@ impl Sockets {
         }
     }
 
+    /// Returns the port of the gateway's open DNS sockets, if it has any.
     fn dns_port(&self, gateway: IpAddr) -> Option<u16> {
         let first = ListenAddr::new(Protocol::Udp, (gateway, 0));
         let last =
@@ -298,6 +304,7 @@ impl Sockets {
         Ok(address.port())
     }
 
+    /// Opens a socket with `listen`, unless one is already open at `listen_addr`.
     fn open(
         &mut self,
         listen_addr: ListenAddr,

@@ -91,6 +91,7 @@ struct Activity {
 }
 
 impl Activity {
+    /// Completes once the connection is half-closed and has been idle for `idle_timeout`.
     async fn timed_out(&self, idle_timeout: Duration) {
         self.half_closed.notified().await;
         loop {
@@ -109,13 +110,15 @@ async fn forward_and_shutdown(
     files: &PortQuota,
     activity: &Activity,
 ) -> io::Result<()> {
-    let passed = forward(source, &mut to, files, activity).await;
+    let forwarded = forward(source, &mut to, files, activity).await;
     activity.half_closed.notify_one();
     // An aborted connection means that the container exited.
-    if passed.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::ConnectionAborted) {
+    let has_source_ended =
+        forwarded.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::ConnectionAborted);
+    if has_source_ended {
         wait_until_sent(to.as_ref()).await?;
     }
-    passed?;
+    forwarded?;
     match to.shutdown().await {
         // The peer has already closed, but its data may still need forwarding.
         Err(error) if error.kind() == ErrorKind::NotConnected => Ok(()),
@@ -194,18 +197,18 @@ impl Pipe {
             let Ok(filled) = timeout(PIPE_IDLE_TIMEOUT, fill).await else {
                 return Ok(SourceState::Idle);
             };
-            let mut left = filled?;
-            if left == 0 {
+            let mut remaining = filled?;
+            if remaining == 0 {
                 return Ok(SourceState::Eof);
             }
 
-            while left > 0 {
-                let empty = move || splice(&self.outlet, to, left);
-                let written = to.async_io(Interest::WRITABLE, empty).await?;
+            while remaining > 0 {
+                let drain = move || splice(&self.outlet, to, remaining);
+                let written = to.async_io(Interest::WRITABLE, drain).await?;
                 if written == 0 {
                     return Err(ErrorKind::WriteZero.into());
                 }
-                left -= written;
+                remaining -= written;
                 activity.transfers.fetch_add(1, Relaxed);
             }
         }
@@ -220,9 +223,9 @@ impl Pipe {
         }
         // splice(2) stops at TCP urgent data as if no more were available, while read(2) skips it
         // (tcp(7)). The buffer always fits in an empty pipe.
-        let mut past = [0; 512];
-        let length = unistd::read(from, &mut past)?;
-        Ok(unistd::write(&self.inlet, &past[..length])?)
+        let mut buffer = [0; 512];
+        let length = unistd::read(from, &mut buffer)?;
+        Ok(unistd::write(&self.inlet, &buffer[..length])?)
     }
 }
 

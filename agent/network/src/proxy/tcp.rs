@@ -31,12 +31,13 @@ pub(super) async fn serve(listener: Arc<TcpListener>, targets: Targets, files: P
             continue;
         };
         // One descriptor for the client and one for the backend. Over quota, close the connection.
-        let Some(own) = files.take(2) else { continue };
+        let Some(permit) = files.take(2) else { continue };
         counter = counter.wrapping_add(1);
         let backends = Arc::clone(&targets.borrow());
         let files = files.clone();
         tokio::spawn(async move {
-            let _permit = own;
+            // Hold the permit until the connection is closed.
+            let _permit = permit;
             forward(client, backends, counter, files).await;
         });
     }
@@ -52,7 +53,7 @@ async fn forward(
 ) {
     let header = match (backends.proxy_protocol, client.local_addr()) {
         (false, _) => Vec::new(),
-        (true, Ok(own)) => proxy_protocol::header(address, own),
+        (true, Ok(local)) => proxy_protocol::header(address, local),
         (true, Err(_)) => return,
     };
 

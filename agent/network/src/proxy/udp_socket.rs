@@ -42,6 +42,7 @@ impl DatagramSocket {
     pub(super) fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
         let socket = UdpSocket::from_std(socket)?;
         match socket.local_addr()? {
+            // A socket that is bound to one address replies from it anyway.
             address if !address.ip().is_unspecified() => {}
             SocketAddr::V4(_) => setsockopt(&socket, Ipv4PacketInfo, &true)?,
             SocketAddr::V6(_) => setsockopt(&socket, Ipv6RecvPacketInfo, &true)?,

@@ -136,12 +136,16 @@ impl Device {
 
     /// Applies the [`tuning`] of wireguard-go once. A failure only costs throughput.
     pub(super) fn tune(&mut self, overlay: &str) {
-        let index = self.kernel.is_none().then(|| link::index(overlay).ok()).flatten();
+        if self.kernel.is_some() {
+            return;
+        }
+        let index = link::index(overlay).ok();
         if index.is_none() || index == self.tuned_overlay {
             return;
         }
         let tune = || tuning::merge_segments(overlay).and(tuning::enlarge_buffers(&self.name));
         match rtnl::call(tune) {
+            // The tuning has not finished, so the next call tries again.
             Ok(false) => return,
             Ok(true) => {}
             Err(error) => tracing::info!(%error, "cannot tune wireguard-go for throughput"),

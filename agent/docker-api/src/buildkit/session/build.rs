@@ -92,6 +92,7 @@ struct Build {
     /// A failed credential helper, which only matters if the build fails too.
     credentials_error: Arc<Mutex<Option<Status>>>,
     export: Option<Export>,
+    /// The channel to the running export and its task, from the first chunk to the last.
     exporting: Option<(mpsc::Sender<Bytes>, ExportTask)>,
 }
 
@@ -186,6 +187,7 @@ impl Build {
                         Ok(())
                     });
                 }
+                // Skip empty chunks, which `export` would take for the end of the archive.
                 Some(Progress::Archive(chunk)) if chunk.is_empty() => {}
                 Some(Progress::Archive(chunk)) if self.export.is_some() => {
                     self.export(chunk).await?
@@ -200,12 +202,15 @@ impl Build {
         }
     }
 
+    /// Appends the error of a failed credential helper, if any, to the build's error.
     fn explain(&self, status: Status) -> Status {
         let Some(cause) = self.credentials_error.lock().take() else { return status };
         let message = format!("{}\n{}", status.message(), cause.message());
         Status::with_details(status.code(), message, Bytes::copy_from_slice(status.details()))
     }
 
+    /// Spawns a task that fetches `input` from the client and responds to the builder's request
+    /// `id`.
     fn provide(&mut self, id: String, input: Option<Input>) -> Result<(), Status> {
         if let Some(Input::Context(selection)) = input {
             return self.sync(id, selection);
@@ -232,6 +237,7 @@ impl Build {
         Ok(())
     }
 
+    /// Spawns a task that transfers the selected files of a directory context to the builder.
     fn sync(&mut self, id: String, selection: ContextSelection) -> Result<(), Status> {
         let context = self.contexts.get(&selection.name).cloned();
         let Some(ClientContext::Directory { session, name, .. }) = context else {
@@ -266,7 +272,8 @@ impl Build {
         });
 
         let is_last = chunk.is_empty();
-        if sender.send(chunk).await.is_ok() && !is_last {
+        let is_sent = sender.send(chunk).await.is_ok();
+        if is_sent && !is_last {
             self.exporting = Some((sender, task));
             return Ok(());
         }

@@ -76,6 +76,7 @@ pub(super) async fn sync(
         let list = ContextList { context: name.clone(), files: batch.collect() };
         inputs.send(Part::List(list)).await;
     }
+    // An empty batch ends the list.
     inputs.send(Part::List(ContextList { context: name.clone(), files: Vec::new() })).await;
     let cached = cached.await.map_err(|_| Status::cancelled("the build has ended"))?;
 
@@ -83,6 +84,7 @@ pub(super) async fn sync(
     let mut small = Vec::new();
     let mut links = Vec::new();
     for (index, file) in files.iter().enumerate() {
+        // The bitmap has one bit for each listed file, starting at the lowest bit.
         let is_cached = cached.get(index / 8).is_some_and(|bits| bits & (1 << (index % 8)) != 0);
         match file.kind() {
             Kind::File if is_cached => {}
@@ -96,6 +98,7 @@ pub(super) async fn sync(
     }
 
     transfer.fetch(&small, &files).await?;
+    // Hard links come last, so that their targets precede them in the archive.
     for link in links {
         transfer.add(link, &[]).await?;
     }
@@ -119,7 +122,7 @@ impl Transfer {
     async fn fetch(&mut self, mut ids: &[u32], files: &[Stat]) -> Result<(), Status> {
         let mut pending = BTreeMap::<u32, Vec<u8>>::new();
         let mut buffered = 0;
-        while !(ids.is_empty() && pending.is_empty()) {
+        while !ids.is_empty() || !pending.is_empty() {
             // Requests are sent in batches, so that they share HTTP/2 frames.
             if pending.len() <= MAX_PENDING_FILES / 2 {
                 let (batch, rest) = ids.split_at(ids.len().min(MAX_PENDING_FILES / 2));
@@ -139,6 +142,7 @@ impl Transfer {
             }
             contents.extend_from_slice(&data);
 
+            // An empty packet ends the file.
             if data.is_empty() {
                 buffered -= contents.len();
                 check_readable(file, contents.len() as u64)?;

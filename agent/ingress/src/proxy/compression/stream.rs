@@ -152,6 +152,7 @@ impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Compressed<B> {
                 }
                 Poll::Pending => {
                     let Some(turns) = self.turns_until_flush.take() else { return Poll::Pending };
+                    // While data keeps arriving, give the task another turn before flushing.
                     if turns > 0 && self.bytes_in_turn > 0 {
                         self.turns_until_flush = Some(turns - 1);
                         self.end_turn();

@@ -58,7 +58,7 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
     let mut pause = INITIAL_RETRY_INTERVAL;
     // The interface on which disabling offload was tried. A recreated interface has offload enabled
     // again.
-    let mut tried = None;
+    let mut offload_tried_on = None;
 
     loop {
         peers.mark_unchanged();
@@ -72,10 +72,12 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
                 PROBE_INTERVAL.min(pause * 2)
             };
 
-            let mut known = peers.borrow().clone();
-            known.retain(|node, _| reachable.contains(node));
-            if tried != Some(paths.device) && check_offload(&paths, known).await {
-                tried = Some(paths.device);
+            let mut reachable_peers = peers.borrow().clone();
+            reachable_peers.retain(|node, _| reachable.contains(node));
+            if offload_tried_on != Some(paths.device)
+                && check_offload(&paths, reachable_peers).await
+            {
+                offload_tried_on = Some(paths.device);
             }
 
             for (node, size) in path_mtus.iter().filter(|(node, _)| !before.contains_key(*node)) {
@@ -140,25 +142,28 @@ pub(super) async fn largest_sizes(
 /// Tries disabling checksum offload if TCP fails only over the overlay. Returns whether it was
 /// tried.
 async fn check_offload(paths: &OverlayPaths, mut nodes: BTreeMap<Ipv4Addr, Peer>) -> bool {
-    let encapsulated = connected(paths, &nodes, true).await;
+    const VIA_OVERLAY: bool = true;
+    const DIRECTLY: bool = false;
+
+    let encapsulated = connected(paths, &nodes, VIA_OVERLAY).await;
     nodes.retain(|node, _| !encapsulated.contains(node));
     // Ignore peers that are also unreachable without the overlay.
-    let plain = connected(paths, &nodes, false).await;
+    let plain = connected(paths, &nodes, DIRECTLY).await;
     nodes.retain(|node, _| plain.contains(node));
     if nodes.is_empty() {
         return false;
     }
 
-    let fixed = async {
+    let try_without_offload = async {
         offload::set_tx_checksum(paths.device, false)?;
-        let fixed = connected(paths, &nodes, true).await;
+        let fixed = connected(paths, &nodes, VIA_OVERLAY).await;
         if fixed.is_empty() {
             offload::set_tx_checksum(paths.device, true)?;
         }
         Ok::<_, io::Error>(fixed)
     };
 
-    match fixed.await {
+    match try_without_offload.await {
         Ok(fixed) if fixed.is_empty() => {
             let nodes: Vec<&Ipv4Addr> = nodes.keys().collect();
             tracing::warn!(

@@ -73,11 +73,14 @@ impl Diagnosis<'_> {
         // Container traffic passes iptables through the engine's own chains.
         for table in survey.iptables.iter().filter(|table| table.variant.family == Family::V4) {
             let ufw_chain = table.rules.0.get("ufw-before-input");
-            let tool = match table.variant.is_legacy {
-                _ if table.is_firewalld() => Tool::Firewalld,
-                _ if ufw_chain.is_some_and(|chain| !chain.rules.is_empty()) => Tool::Ufw,
-                true => Tool::Iptables("iptables-legacy"),
-                false => Tool::Iptables("iptables"),
+            let tool = if table.is_firewalld() {
+                Tool::Firewalld
+            } else if ufw_chain.is_some_and(|chain| !chain.rules.is_empty()) {
+                Tool::Ufw
+            } else if table.variant.is_legacy {
+                Tool::Iptables("iptables-legacy")
+            } else {
+                Tool::Iptables("iptables")
             };
             findings.extend(self.closed_ports(tool, &table.rules, "INPUT"));
         }
@@ -86,17 +89,17 @@ impl Diagnosis<'_> {
             for chain in &table.chains {
                 let tool =
                     if chain.table == "firewalld" { Tool::Firewalld } else { Tool::Nft(chain) };
-                let is_seen = |family: &&Family| {
+                let passes_chain = |family: &&Family| {
                     chain.family == "inet" || chain.family == family.expand("FAMILY")
                 };
-                let mut families = self.traffic.families.iter().filter(is_seen);
-                findings.extend(
-                    families.find_map(|family| self.containers(tool, &table.rules, chain, *family)),
-                );
+                let mut families = self.traffic.families.iter().filter(passes_chain);
+                findings.extend(families.find_map(|family| {
+                    self.blocked_containers(tool, &table.rules, chain, *family)
+                }));
 
                 if chain.hook == "input" && chain.family != "ip6" {
                     findings.extend(self.closed_ports(tool, &table.rules, &chain.name));
-                    findings.extend(self.mirrors(tool, &table.rules, chain));
+                    findings.extend(self.blocked_mirrors(tool, &table.rules, chain));
                 }
             }
         }
@@ -115,7 +118,7 @@ impl Diagnosis<'_> {
     }
 
     /// Returns a finding if the chain drops traffic from or to containers.
-    fn containers(
+    fn blocked_containers(
         &self,
         tool: Tool<'_>,
         rules: &Ruleset,
@@ -128,7 +131,7 @@ impl Diagnosis<'_> {
 
         let drops = |from: &str, to: &str, protocol: Protocol, states: &[&str]| {
             let (input_device, output_device) = (Some(from), Some(to));
-            // DNS queries are the only packets for the host itself.
+            // A packet without an output interface is for the host itself. Only DNS queries are.
             let port = to.is_empty().then_some(crate::model::DNS_PORT);
             let packet = Packet {
                 family,
@@ -148,14 +151,15 @@ impl Diagnosis<'_> {
         }
 
         let accept = |key: &str| [&veths, &overlay].map(|device| format!("{key} \"{device}\""));
-        let mut missing = [accept("iifname"), accept("oifname")].concat();
+        let mut missing_rules = [accept("iifname"), accept("oifname")].concat();
         let trust = firewalld::interfaces(self.names)
             .map(|interface| format!("--change-interface={interface}"));
         let mut firewalld_fix = firewall_cmd(&format!("--zone=trusted {}", trust.join(" ")));
 
         let blocked = if chain.hook == "input" {
-            missing = vec![format!("iifname \"{veths}\" ct status dnat")];
-            drops(&veths, "", Protocol::Udp, &["new", "dnat"])
+            missing_rules = vec![format!("iifname \"{veths}\" ct status dnat")];
+            let to_host = "";
+            drops(&veths, to_host, Protocol::Udp, &["new", "dnat"])
                 .then_some("the DNS queries of containers")?
         } else if paths
             .into_iter()
@@ -169,12 +173,21 @@ impl Diagnosis<'_> {
                 .then_some("all published ports")?
         };
 
-        let fix = if matches!(tool, Tool::Firewalld) { firewalld_fix } else { nft(chain, missing) };
+        let fix = if matches!(tool, Tool::Firewalld) {
+            firewalld_fix
+        } else {
+            nft_fix(chain, missing_rules)
+        };
         Some(HostCheck::Firewall.error(format!("{} blocks {blocked}", tool.name()), fix))
     }
 
     /// Returns a finding if an input chain that the engine cannot change blocks mirrored volumes.
-    fn mirrors(&self, tool: Tool<'_>, rules: &Ruleset, chain: &BaseChain) -> Option<Finding> {
+    fn blocked_mirrors(
+        &self,
+        tool: Tool<'_>,
+        rules: &Ruleset,
+        chain: &BaseChain,
+    ) -> Option<Finding> {
         let overlay = self.names.overlay();
         let node = Some(IpAddr::V4(NODE_SUBNET.addr()));
         let is_blocked = |port: &&u16| {
@@ -191,33 +204,34 @@ impl Diagnosis<'_> {
         };
 
         let blocked = self.traffic.mirror_ports.iter().filter(is_blocked).take(MAX_PORTS);
-        let missing =
+        let missing_rules =
             Vec::from_iter(blocked.map(|port| format!("iifname \"{overlay}\" tcp dport {port}")));
         let problem = format!("{} blocks the replication of mirrored volumes", tool.name());
-        (!missing.is_empty()).then(|| HostCheck::Firewall.error(problem, nft(chain, missing)))
+        (!missing_rules.is_empty())
+            .then(|| HostCheck::Firewall.error(problem, nft_fix(chain, missing_rules)))
     }
 
     /// Returns one finding for each purpose whose IPv4 ports the input chain blocks.
     fn closed_ports(&self, tool: Tool<'_>, rules: &Ruleset, chain: &str) -> Vec<Finding> {
         let mut closed: BTreeMap<(&str, Block), Vec<&Listener>> = BTreeMap::new();
         for listener in &self.traffic.listeners {
-            let user = match listener.purpose {
+            let purpose = match listener.purpose {
                 Purpose::Cluster | Purpose::Vxlan => "other nodes need",
                 Purpose::Http => "the HTTP ingress needs",
                 Purpose::Published => "a service publishes with the PROXY protocol",
                 Purpose::Agent => "the agent listens on",
             };
             if let Some(block) = self.block(rules, chain, listener) {
-                closed.entry((user, block)).or_default().push(listener);
+                closed.entry((purpose, block)).or_default().push(listener);
             }
         }
 
         let mut findings = Vec::new();
-        for ((user, Block { device, has_exceptions }), mut listeners) in closed {
+        for ((purpose, Block { device, has_exceptions }), mut listeners) in closed {
             listeners.truncate(MAX_PORTS);
             let blocked_ports: Vec<String> = listeners.iter().map(ToString::to_string).collect();
             let problem =
-                format!("{} blocks {}, which {user}", tool.name(), blocked_ports.join(", "));
+                format!("{} blocks {}, which {purpose}", tool.name(), blocked_ports.join(", "));
             let fix = self.open_command(tool, &device, &listeners);
             if has_exceptions {
                 let problem = format!("{problem}, except for the clients that it trusts");
@@ -242,11 +256,15 @@ impl Diagnosis<'_> {
 
     /// Returns how the chain blocks the listener's clients, if it does.
     fn block(&self, rules: &Ruleset, chain: &str, listener: &Listener) -> Option<Block> {
-        let toward = match listener.address {
-            _ if listener.is_for_peers() => *self.traffic.peers.first()?,
-            Some(IpAddr::V6(_)) => return None,
-            Some(IpAddr::V4(address)) if !address.is_unspecified() => address,
-            _ => EXTERNAL_CLIENT,
+        // The route toward this address gives the interface on which the clients arrive.
+        let toward = if listener.is_for_peers() {
+            *self.traffic.peers.first()?
+        } else {
+            match listener.address {
+                Some(IpAddr::V6(_)) => return None,
+                Some(IpAddr::V4(address)) if !address.is_unspecified() => address,
+                _ => EXTERNAL_CLIENT,
+            }
         };
         let route =
             (self.route_to)(toward).or_else(|| (self.route_to)(*self.traffic.peers.first()?));
@@ -294,6 +312,7 @@ impl Diagnosis<'_> {
         devices.chain(sources).take(MAX_SOURCES).any(|probe| !rules.drops(chain, &probe))
     }
 
+    /// Returns the instruction that opens the listeners' ports with `tool`.
     fn open_command(&self, tool: Tool<'_>, device: &str, listeners: &[&Listener]) -> String {
         let per_listener = |format: &dyn Fn(&Listener) -> String| -> Vec<String> {
             listeners.iter().map(|listener| format(listener)).collect()
@@ -320,7 +339,7 @@ impl Diagnosis<'_> {
                 });
                 format!("run `{}`, and add the same to the saved rules", commands.join(" && "))
             }
-            Tool::Nft(chain) => nft(
+            Tool::Nft(chain) => nft_fix(
                 chain,
                 per_listener(&|listener| format!("{} dport {}", listener.protocol, listener.ports)),
             ),
@@ -334,7 +353,7 @@ fn firewall_cmd(options: &str) -> String {
 }
 
 /// Returns a fix that inserts an accept rule for each match.
-fn nft(BaseChain { family, table, name, .. }: &BaseChain, matches: Vec<String>) -> String {
+fn nft_fix(BaseChain { family, table, name, .. }: &BaseChain, matches: Vec<String>) -> String {
     let rules = matches
         .iter()
         .map(|condition| format!("insert rule {family} {table} {name} {condition} accept"));

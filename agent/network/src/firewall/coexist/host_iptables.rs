@@ -101,8 +101,8 @@ impl<'a> Filter<'a> {
         self.rules.get(chain).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Returns the commands that reconcile one chain. Rules are counted rather than compared
-    /// because `iptables-save` normalizes them, except for those with a mirror's port.
+    /// Returns the commands that reconcile one chain. Most rules are only counted, because
+    /// `iptables-save` normalizes them. Rules with a mirror's port are compared.
     fn change(&self, addition: &AcceptChain, is_wanted: bool) -> String {
         let AcceptChain { hook, chain, rules } = addition;
         let jump = format!("-j {chain}");
@@ -112,14 +112,16 @@ impl<'a> Filter<'a> {
         let refusal = existing.iter().position(|rule| rejects_all(rule));
         let is_refused = refusal.is_some() || self.policies.get(hook) == Some(&"DROP");
 
-        let without = format!("-D {hook} {jump}\n").repeat(jumps);
-        if !(is_wanted && is_refused) {
-            let gone = if exists { format!("-F {chain}\n-X {chain}\n") } else { String::new() };
-            return without + &gone;
+        let delete_jumps = format!("-D {hook} {jump}\n").repeat(jumps);
+        let is_needed = is_wanted && is_refused;
+        if !is_needed {
+            let delete_chain =
+                if exists { format!("-F {chain}\n-X {chain}\n") } else { String::new() };
+            return delete_jumps + &delete_chain;
         }
 
-        let before = &existing[..refusal.unwrap_or(existing.len())];
-        let is_reached = before.iter().any(|rule| **rule == jump);
+        let before_refusal = &existing[..refusal.unwrap_or(existing.len())];
+        let is_reached = before_refusal.iter().any(|rule| **rule == jump);
         let mut with_port = rules.iter().filter(|rule| rule.contains(" --dport "));
         let is_current = self.rules(chain).len() == rules.len()
             && with_port.all(|rule| self.rules(chain).contains(&rule.as_str()));
@@ -130,11 +132,11 @@ impl<'a> Filter<'a> {
         // Declaring an existing chain flushes it.
         let mut text = format!(":{chain} - [0:0]\n");
         text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));
-        text.push_str(&without);
+        text.push_str(&delete_jumps);
         text.push_str(&match refusal {
             None => format!("-A {hook} {jump}\n"),
             Some(_) => {
-                let position = before.iter().filter(|rule| **rule != jump).count() + 1;
+                let position = before_refusal.iter().filter(|rule| **rule != jump).count() + 1;
                 format!("-I {hook} {position} {jump}\n")
             }
         });
@@ -207,10 +209,10 @@ mod tests {
     #[test]
     fn removes_chains_when_not_needed() {
         let whole = with_own(OWN, "-A FORWARD -j SHOAL-FORWARD\n");
-        let gone =
+        let delete_chain =
             "*filter\n-D FORWARD -j SHOAL-FORWARD\n-F SHOAL-FORWARD\n-X SHOAL-FORWARD\nCOMMIT\n";
-        assert_eq!(change_of(&whole, false), gone);
-        assert_eq!(change_of(&whole.replace("FORWARD DROP", "FORWARD ACCEPT"), true), gone);
+        assert_eq!(change_of(&whole, false), delete_chain);
+        assert_eq!(change_of(&whole.replace("FORWARD DROP", "FORWARD ACCEPT"), true), delete_chain);
         assert_eq!(change_of(DOCKER, false), "");
         assert_eq!(change_of(&DOCKER.replace("FORWARD DROP", "FORWARD ACCEPT"), true), "");
         assert_eq!(change_of("", true), "");

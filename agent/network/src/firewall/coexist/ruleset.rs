@@ -99,7 +99,8 @@ enum Outcome {
 impl Ruleset {
     /// Returns whether the base chain is certain to drop or reject the packet.
     pub(super) fn drops(&self, chain: &str, packet: &Packet<'_>) -> bool {
-        match self.traverse(chain, packet, false) {
+        let needs_port = false;
+        match self.traverse(chain, packet, needs_port) {
             Outcome::Returned => self.0.get(chain).is_some_and(|chain| chain.has_drop_policy),
             outcome => outcome == Outcome::Dropped,
         }
@@ -108,7 +109,8 @@ impl Ruleset {
     /// Returns whether a rule that names the packet's port accepts it from some client.
     pub(super) fn opens_port(&self, chain: &str, packet: &Packet<'_>) -> bool {
         let packet = Packet { input_device: None, source: None, destination: None, ..*packet };
-        self.traverse(chain, &packet, true) == Outcome::Accepted
+        let needs_port = true;
+        self.traverse(chain, &packet, needs_port) == Outcome::Accepted
     }
 
     /// Returns the values of `field` that rules single out for anything but dropping.
@@ -155,9 +157,9 @@ impl Ruleset {
                 },
             });
 
-            if best == Outcome::Accepted
-                || conditions.iter().all(|condition| condition.matches(packet).is_some())
-            {
+            // After a rule that may not match, a later rule can still give a better outcome.
+            let is_certain = conditions.iter().all(|condition| condition.matches(packet).is_some());
+            if best == Outcome::Accepted || is_certain {
                 return best;
             }
         }
@@ -183,7 +185,10 @@ impl Field {
         };
 
         Some(match self {
-            Self::Family => (value == "ipv4") == (packet.family == Family::V4),
+            Self::Family => match packet.family {
+                Family::V4 => value == "ipv4",
+                Family::V6 => value != "ipv4",
+            },
             Self::InputDevice => is_device(packet.input_device?),
             Self::OutputDevice => is_device(packet.output_device?),
             Self::Source => subnet(value)?.contains(&packet.source?),

@@ -56,7 +56,8 @@ impl Survey {
                     && chain.table == "filter"
                     && is_iptables(chain)
             };
-            if (lacks_nft || chains.iter().any(is_filter))
+            let may_have_table = lacks_nft || chains.iter().any(is_filter);
+            if may_have_table
                 && let Some(table) = (Variant { family, is_legacy: false }).filter_table().await
             {
                 chains.retain(|chain| !is_filter(chain));
@@ -89,9 +90,9 @@ impl Survey {
 
     /// Returns firewalld's rules, if it manages this network namespace.
     pub(super) fn firewalld(&self) -> Option<&Ruleset> {
-        let is_own =
+        let is_firewalld =
             |table: &&NftTable| table.chains.iter().any(|chain| chain.table == "firewalld");
-        let native = self.nftables.iter().find(is_own).map(|table| &table.rules);
+        let native = self.nftables.iter().find(is_firewalld).map(|table| &table.rules);
         native.or_else(|| Some(&self.iptables.iter().find(|table| table.is_firewalld())?.rules))
     }
 }

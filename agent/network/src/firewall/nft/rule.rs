@@ -91,6 +91,7 @@ impl Term {
 
     /// Returns the kernel's expressions for the term.
     pub(super) fn expressions(self, family: Family) -> Vec<Attributes> {
+        // The position of the source address in the IP header. The destination follows it.
         let (offset, length) = if family == Family::V4 { (12, 4) } else { (8, 16) };
         let source = || load(NETWORK_HEADER, offset, length);
         let in_ports = |protocol: Protocol, offset: u32, ports: PortRange| {

@@ -50,14 +50,14 @@ fn select_chains(view: &FirewallModel) -> String {
         chains.push_str(BLOCK_HOST_VXLAN);
     }
 
-    if let Some(others) = &view.peers {
+    if let Some(peers) = &view.peers {
         chains.push_str(OVERLAY);
-        if others.overlay_address.is_some() {
+        if peers.overlay_address.is_some() {
             chains.push_str(chains::NODE_ADDRESS);
         }
         if view.family == Family::V4 {
             chains.push_str(OVERLAY_V4);
-            if let Some(private) = others.private_addr {
+            if let Some(private) = peers.private_addr {
                 chains.push_str(
                     &chains::PROBES_BEHIND_NAT.replace("PRIVATE_IP", &private.to_string()),
                 );
@@ -72,18 +72,18 @@ fn insert_optional_rules(template: &str, view: &FirewallModel) -> String {
     let family = view.family;
     let peers = view.peers.as_ref();
     let ipv4_peers = peers.filter(|_| family == Family::V4);
-    let node_ip = peers.and_then(|others| others.overlay_address);
+    let node_ip = peers.and_then(|peers| peers.overlay_address);
     let with_peers = |rules: &'static str| peers.map_or("", |_| rules);
     let with_ipv4_peers = |rules: &'static str| ipv4_peers.map_or("", |_| rules);
     let with_node_ip = |rules: &'static str| node_ip.map_or("", |_| rules);
 
     let restricted = if view.restricted_devices.is_empty() { "" } else { RESTRICT_HOST_FORWARDING };
     let between_nodes = match ipv4_peers {
-        Some(others) if others.accept_vxlan => VXLAN_FROM_PEERS,
+        Some(peers) if peers.accept_vxlan => VXLAN_FROM_PEERS,
         Some(_) => DROP_VXLAN,
         None => "",
     };
-    let (container_vxlan, neighbours, authenticated) = match family {
+    let (container_vxlan, neighbours, untrack_auth_header) = match family {
         Family::V4 => (BLOCK_CONTAINER_VXLAN, "", ""),
         Family::V6 => ("", NEIGHBOURS, UNTRACK_AUTH_HEADER),
     };
@@ -102,7 +102,7 @@ fn insert_optional_rules(template: &str, view: &FirewallModel) -> String {
         .replace("    PEER_ZONES\n", with_peers(PEER_ZONES))
         .replace("    UNTRACK_VXLAN_IN\n", with_ipv4_peers(UNTRACK_VXLAN_IN))
         .replace("    TUNNEL_OUTPUT\n", with_ipv4_peers(TUNNEL_OUTPUT))
-        .replace("    UNTRACK_AUTH_HEADER\n", authenticated)
+        .replace("    UNTRACK_AUTH_HEADER\n", untrack_auth_header)
         .replace("    NEIGHBOURS\n", neighbours)
         .replace("    BETWEEN_NODES\n", between_nodes)
         .replace("    REJECT_DNS\n", &reject_dns_rules(view))
@@ -117,8 +117,8 @@ fn insert_optional_rules(template: &str, view: &FirewallModel) -> String {
 /// some placeholders contain others.
 fn insert_values(template: &str, names: &InstanceNames, view: &FirewallModel) -> String {
     let peers = view.peers.as_ref();
-    let node_ip = peers.and_then(|others| others.overlay_address);
-    let own_address = peers.map(|others| others.local_addr.to_string()).unwrap_or_default();
+    let node_ip = peers.and_then(|peers| peers.overlay_address);
+    let own_address = peers.map(|peers| peers.local_addr.to_string()).unwrap_or_default();
     let no_address = match view.family {
         Family::V4 => UNSPECIFIED,
         Family::V6 => NOT_LINK_LOCAL,

@@ -67,16 +67,16 @@ impl<K: Hash + Eq> Cache<K> {
     /// Returns the cached response with its TTLs reduced by its age. The caller must replace the
     /// message ID.
     pub(super) fn get(&self, key: &K, now: Instant) -> Option<Vec<u8>> {
-        let kept = [&self.young, &self.old]
+        let mut candidates = [&self.young, &self.old]
             .into_iter()
             .filter_map(|generation| generation.entries.get(key));
-        let entry = kept.into_iter().find(|entry| now < entry.expires_at)?;
+        let entry = candidates.find(|entry| now < entry.expires_at)?;
         let age = now.saturating_duration_since(entry.cached_at).as_secs();
         let mut response = entry.response.clone();
         for at in &entry.ttl_offsets {
             let field = response.get_mut(*at..)?.first_chunk_mut()?;
-            let left = u64::from(u32::from_be_bytes(*field)).saturating_sub(age);
-            *field = u32::try_from(left).unwrap_or(u32::MAX).to_be_bytes();
+            let remaining_ttl = u64::from(u32::from_be_bytes(*field)).saturating_sub(age);
+            *field = u32::try_from(remaining_ttl).unwrap_or(u32::MAX).to_be_bytes();
         }
         Some(response)
     }
@@ -128,6 +128,7 @@ fn lifetime(response: &[u8]) -> Option<(Vec<usize>, Duration)> {
         Name::read(&mut lookahead).ok()?;
         let ttl_offset = lookahead.index() + 4;
         let record = Record::read(&mut decoder).ok()?;
+        // The TTL field of an OPT record holds flags (RFC 6891, section 6.1.3).
         if record.record_type() != RecordType::OPT {
             ttl_offsets.push(ttl_offset);
             shortest = Some(shortest.unwrap_or(record.ttl).min(record.ttl));

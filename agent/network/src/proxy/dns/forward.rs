@@ -65,6 +65,7 @@ struct QueryKey {
     client: Option<IpAddr>,
     servers: Vec<SocketAddr>,
     datagram: bool,
+    /// The query without its two-byte ID.
     rest: Vec<u8>,
 }
 
@@ -72,10 +73,10 @@ impl Forwarder {
     /// Returns the host's resolvers.
     pub(super) fn host_servers(&self, resolv_conf: &Path) -> Vec<SocketAddr> {
         let mut host = locked(&self.host);
-        let is_new = |host: &&HostResolvers| {
+        let is_fresh = |host: &&HostResolvers| {
             host.read.elapsed() < RELOAD_INTERVAL && host.resolv_conf == resolv_conf
         };
-        if let Some(host) = host.as_ref().filter(is_new) {
+        if let Some(host) = host.as_ref().filter(is_fresh) {
             return host.servers.clone();
         }
         let servers = read_nameservers(resolv_conf);
@@ -120,10 +121,9 @@ impl Forwarder {
         if in_flight.get(&question).is_some_and(|current| Arc::ptr_eq(current, &answer)) {
             in_flight.remove(&question);
             drop(in_flight);
-            if let Some(response) =
-                response.as_ref().filter(|_| question.rest.len() <= MAX_CACHED_QUERY_LEN)
-                && question.client.is_none()
-            {
+            let is_cacheable =
+                question.rest.len() <= MAX_CACHED_QUERY_LEN && question.client.is_none();
+            if is_cacheable && let Some(response) = &response {
                 locked(&self.cache).put(question, response, Instant::now());
             }
         }
@@ -138,13 +138,17 @@ impl Forwarder {
         // As in libc, try the next resolver after a failure or refusal.
         let mut refusal = None;
         for server in &question.servers {
+            // The host's loopback resolvers are reachable only from the host's namespace.
             let is_loopback = server.ip().is_loopback();
-            let namespace = namespace.filter(|own| !(own.uses_host_servers && is_loopback));
+            let namespace =
+                namespace.filter(|namespace| !(namespace.uses_host_servers && is_loopback));
 
             // Do not reuse the client's ID: a known ID would help it poison the shared cache.
             let upstream = async {
                 match namespace {
-                    Some(own) => own.pool.query(*server, &question.rest, question.datagram).await,
+                    Some(namespace) => {
+                        namespace.pool.query(*server, &question.rest, question.datagram).await
+                    }
                     None => self.resolvers.query(*server, &question.rest, question.datagram).await,
                 }
             };

@@ -64,15 +64,16 @@ impl Resolvers {
         &self,
         server: SocketAddr,
         question: &[u8],
-        datagram: bool,
+        is_udp: bool,
     ) -> Option<Vec<u8>> {
-        if !datagram {
+        if !is_udp {
             return query_tcp(TcpStream::connect(server).await.ok()?, question).await;
         }
         let answer = self.port(server).ok()?.send_query(question)?;
         answer.await.ok()
     }
 
+    /// Returns the socket for a new query to `server`, and opens one if necessary.
     fn port(&self, server: SocketAddr) -> io::Result<Arc<UpstreamSocket>> {
         let now = Instant::now();
         let mut ports = locked(&self.ports);
@@ -80,13 +81,16 @@ impl Resolvers {
             if port.accepts_queries(now) {
                 return Ok(port);
             }
+            // The socket has expired or is full. Retire it, so that it closes after its last
+            // response.
             locked(&port.state).until = now;
         }
+
         ports.retain(|_, port| port.strong_count() > 0);
-        let is_kept = ports.contains_key(&server) || ports.len() < MAX_IDLE_SOCKETS;
-        let until = if is_kept { now + PORT_LIFETIME } else { now };
+        let is_reusable = ports.contains_key(&server) || ports.len() < MAX_IDLE_SOCKETS;
+        let until = if is_reusable { now + PORT_LIFETIME } else { now };
         let port = Arc::new(UpstreamSocket::open(server, until)?);
-        if is_kept {
+        if is_reusable {
             ports.insert(server, Arc::downgrade(&port));
         }
         tokio::spawn(Arc::clone(&port).listen(Arc::clone(&self.batch)));
@@ -119,7 +123,7 @@ impl UpstreamSocket {
             id = random_id();
         }
         let query = [&id.to_be_bytes(), question].concat();
-        // No need to wait for writability: this few queries fit in the send buffer.
+        // No need to wait for writability: `MAX_PENDING` queries fit in the send buffer.
         if send(&self.socket, &query, SendFlags::DONTWAIT).is_err() {
             state.fail_all();
             return None;
@@ -179,6 +183,7 @@ impl State {
         self.waiting.clear();
     }
 
+    /// Returns whether the socket has expired and has no pending query. Removes canceled queries.
     fn is_finished(&mut self, now: Instant) -> bool {
         if now < self.until {
             return false;

@@ -60,8 +60,12 @@ impl RuleBuilder<'_> {
             let rule = format!("-i {veths} -m conntrack --ctstate RELATED -j {errors}");
             self.add(Table::Filter, chain, rule);
         }
-        let own = bytecode::is_own_error(self.view.family);
-        self.add(Table::Filter, "ICMP-ERRORS", format!("-m bpf --bytecode \"{own}\" -j RETURN"));
+        let is_own_error = bytecode::is_own_error(self.view.family);
+        self.add(
+            Table::Filter,
+            "ICMP-ERRORS",
+            format!("-m bpf --bytecode \"{is_own_error}\" -j RETURN"),
+        );
         self.add(Table::Filter, "ICMP-ERRORS", "-j DROP".to_owned());
     }
 
@@ -70,8 +74,8 @@ impl RuleBuilder<'_> {
     pub(super) fn input(&mut self) {
         if self.view.family == Family::V4 {
             self.block_container_vxlan();
-            if let Some(others) = &self.view.peers {
-                self.restrict_vxlan_to_peers(others);
+            if let Some(peers) = &self.view.peers {
+                self.restrict_vxlan_to_peers(peers);
             }
         }
         if self.view.peers.is_some() {
@@ -105,18 +109,25 @@ impl RuleBuilder<'_> {
     /// The overlay is for container traffic. Nodes only probe it, with ICMP echo and with TCP
     /// connections that may be reset. They connect to each other's overlay address.
     fn reject_overlay_to_host(&mut self) {
-        let to = self.overlay_address().map(|own| format!("! -d {own} ")).unwrap_or_default();
+        let not_to_node =
+            self.overlay_address().map(|address| format!("! -d {address} ")).unwrap_or_default();
         let device = self.names.overlay();
         let icmp = self.icmp();
         let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
 
-        let reset = format!("{to}-i {device} -p tcp {is_new} -j REJECT --reject-with tcp-reset");
+        let reset =
+            format!("{not_to_node}-i {device} -p tcp {is_new} -j REJECT --reject-with tcp-reset");
         self.add(Table::Filter, "INPUT", reset);
-        self.add(Table::Filter, "INPUT", format!("{to}-i {device} ! -p {icmp} {is_new} -j DROP"));
+        self.add(
+            Table::Filter,
+            "INPUT",
+            format!("{not_to_node}-i {device} ! -p {icmp} {is_new} -j DROP"),
+        );
     }
 
     fn drop_container_errors_and_broadcasts(&mut self) {
         let veths = self.veths();
+        // Destination unreachable and redirect for IPv4, and packet too big for IPv6.
         let icmp_errors: &[&str] = match self.view.family {
             Family::V4 => &["-p icmp -m icmp --icmp-type 3", "-p icmp -m icmp --icmp-type 5"],
             Family::V6 => &["-p ipv6-icmp -m icmp6 --icmpv6-type 2"],
@@ -208,10 +219,10 @@ impl RuleBuilder<'_> {
     /// Disables tracking of packets with an IPv6 Authentication Header (RFC 4302). Conntrack parses
     /// past the header but rules do not, so such a packet could create an unchecked flow.
     pub(super) fn untrack_auth_header(&mut self) {
-        for which in
+        for packets in
             [format!("-i {} -p 51", self.veths()), "-p 51 -m addrtype --dst-type LOCAL".into()]
         {
-            self.add(Table::Raw, "PREROUTING", format!("{which} -j CT --notrack"));
+            self.add(Table::Raw, "PREROUTING", format!("{packets} -j CT --notrack"));
         }
     }
 
@@ -243,15 +254,16 @@ impl RuleBuilder<'_> {
             Family::V6 => "icmp6-port-unreachable",
         };
 
-        let refused = view.refused.iter().map(|(protocol, port, at)| ((protocol, at), *port));
-        for ((protocol, at), port) in PortRange::join(refused) {
+        let refused =
+            view.refused.iter().map(|(protocol, port, address)| ((protocol, address), *port));
+        for ((protocol, address), port) in PortRange::join(refused) {
             let port = port.iptables();
-            let at = at.map(|at| format!("-d {at} ")).unwrap_or_default();
-            let (first, refusal) = match protocol {
+            let address = address.map(|address| format!("-d {address} ")).unwrap_or_default();
+            let (only_syn, refusal) = match protocol {
                 Protocol::Tcp => ("--tcp-flags FIN,SYN,RST,ACK SYN ", "tcp-reset"),
                 Protocol::Udp | Protocol::Sctp => ("", unreachable),
             };
-            let matches = format!("{at}-p {protocol} -m {protocol} --dport {port} {first}");
+            let matches = format!("{address}-p {protocol} -m {protocol} --dport {port} {only_syn}");
             let rule = format!("{matches}-j REJECT --reject-with {refusal}");
             self.add(Table::Filter, "INPUT", rule);
         }
@@ -265,17 +277,22 @@ impl RuleBuilder<'_> {
         let vxlan = format!("-p udp -m udp --dport {}", overlay::PORT);
         // Replies from remote containers leave with this node's address, and NAT on this node may
         // give them the overlay port.
-        let elsewhere = self.view.peers.as_ref().map(|_| self.names.overlay());
+        let overlay_device = self.view.peers.as_ref().map(|_| self.names.overlay());
 
         // Also match the VXLAN header, because checksum offload can overwrite the port after
         // filtering.
         let [flags, vni] = overlay::HEADER;
+        // In u32 syntax, this reads the length of the IP header and skips to the UDP header.
         let udp = "0x0>>0x16&0x3c@";
         let vxlan_header =
             format!("-p udp -m u32 --u32 \"{udp}0x8={flags:#x}&&{udp}0xc={vni:#x}\"");
-        for from in [veths].into_iter().chain(elsewhere) {
-            for known in [&vxlan, &vxlan_header] {
-                self.add(Table::Filter, "FORWARD", format!("-i {from} {known} -j {subnet_only}"));
+        for from in [veths].into_iter().chain(overlay_device) {
+            for signature in [&vxlan, &vxlan_header] {
+                self.add(
+                    Table::Filter,
+                    "FORWARD",
+                    format!("-i {from} {signature} -j {subnet_only}"),
+                );
             }
         }
         self.block_host_vxlan();
@@ -292,40 +309,41 @@ impl RuleBuilder<'_> {
     }
 
     /// Accepts overlay packets only from peer nodes.
-    fn restrict_vxlan_to_peers(&mut self, others: &OverlayPeers) {
-        let nodes = self.chains.named("VXLAN-IN");
-        let rule = format!("-p udp -m udp --dport {} -j {nodes}", overlay::PORT);
+    fn restrict_vxlan_to_peers(&mut self, peers: &OverlayPeers) {
+        let vxlan_in = self.chains.named("VXLAN-IN");
+        let rule = format!("-p udp -m udp --dport {} -j {vxlan_in}", overlay::PORT);
         // The table that vouches for packets from the overlay must also check their sender.
         self.add(Table::Mangle, "INPUT", rule);
-        for (peer, _) in others.marks.iter().filter(|_| others.accept_vxlan) {
+        for (peer, _) in peers.marks.iter().filter(|_| peers.accept_vxlan) {
             self.add(Table::Mangle, "VXLAN-IN", format!("-s {peer} -j RETURN"));
         }
         self.add(Table::Mangle, "VXLAN-IN", "-j DROP".to_owned());
 
-        // Track only the inner packets, not the encapsulating ones.
-        if others.marks.is_empty() {
+        if peers.marks.is_empty() {
             return;
         }
 
+        // Track only the inner packets, not the encapsulating ones.
         let vxlan = self.chains.named("VXLAN-OUT");
         let rule = format!("-p udp -m udp --dport {}", overlay::PORT);
         // Nodes never send IP options. A container can add them by aiming checksum offload at the
         // header length, after its node's rules have checked different ports.
         let options = format!("{rule} -m bpf --bytecode \"{}\" -j DROP", bytecode::has_options());
         self.add(Table::Raw, "PREROUTING", options);
-        let into = format!("{rule} -m addrtype --dst-type LOCAL -j CT --notrack");
-        self.add(Table::Raw, "PREROUTING", into);
+        let inbound = format!("{rule} -m addrtype --dst-type LOCAL -j CT --notrack");
+        self.add(Table::Raw, "PREROUTING", inbound);
         self.add(Table::Raw, "OUTPUT", format!("{rule} -j {vxlan}"));
-        for (peer, _) in &others.marks {
+        for (peer, _) in &peers.marks {
             self.add(Table::Raw, "VXLAN-OUT", format!("-d {peer} -j CT --notrack"));
         }
 
+        // Forward overlay packets to a peer only if they come from another peer.
         let relayed = self.chains.named("VXLAN-FWD");
         self.add(Table::Filter, "FORWARD", format!("{rule} -j {relayed}"));
-        for (peer, _) in &others.marks {
+        for (peer, _) in &peers.marks {
             self.add(Table::Filter, "VXLAN-FWD", format!("-s {peer} -j RETURN"));
         }
-        for (peer, _) in &others.marks {
+        for (peer, _) in &peers.marks {
             self.add(Table::Filter, "VXLAN-FWD", format!("-d {peer} -j DROP"));
         }
     }
@@ -367,10 +385,10 @@ impl RuleBuilder<'_> {
         // Replies pass every firewall, so a spoofed first packet must not let a container open a
         // connection in the reply direction.
         let reply = "-m conntrack --ctstate DNAT --ctdir REPLY";
-        let begins = format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN {reply} -j DROP");
-        self.add(Table::Filter, "NETWORKS", begins);
+        let reply_syn = format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN {reply} -j DROP");
+        self.add(Table::Filter, "NETWORKS", reply_syn);
 
-        self.handshake();
+        self.require_handshake();
         let established = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
         self.add(Table::Filter, "NETWORKS", established.to_owned());
     }
@@ -391,9 +409,9 @@ impl RuleBuilder<'_> {
         }
 
         self.add(Table::Filter, "NETWORKS", "-m addrtype --src-type LOCAL -j DROP".to_owned());
-        if let Some(others) = &self.view.peers {
+        if let Some(peers) = &self.view.peers {
             self.add(Table::Filter, "NETWORKS", format!("-i {device} -o {device} -j DROP"));
-            self.overlay_ingress(others);
+            self.overlay_ingress(peers);
         }
 
         let reset = format!("-o {anchor} -p tcp -j REJECT --reject-with tcp-reset");
@@ -408,6 +426,7 @@ impl RuleBuilder<'_> {
             self.add(Table::Filter, "NETWORKS", format!("-s {subnet} ! -d {subnet} -j DROP"));
         }
 
+        // Reset segments that reach a port in the masquerade range by DNAT without a handshake.
         let (first, last) = self.view.source_ports.possible.clone().into_inner();
         let dnat = format!("-m conntrack --ctstate DNAT --ctorigdstport {first}:{last}");
         self.add(
@@ -435,9 +454,9 @@ impl RuleBuilder<'_> {
             "NETWORKS",
             "-m conntrack --ctstate INVALID,UNTRACKED -j DROP".to_owned(),
         );
-        let midway =
+        let without_handshake =
             format!("{NO_HANDSHAKE} -m conntrack --ctstate NEW -j REJECT --reject-with tcp-reset");
-        self.add(Table::Filter, "NETWORKS", midway);
+        self.add(Table::Filter, "NETWORKS", without_handshake);
 
         // Masquerading a protocol without ports would capture all traffic of that protocol from the
         // peer to the node.
@@ -449,7 +468,7 @@ impl RuleBuilder<'_> {
 
     /// Blocks data on an outbound TCP connection until the server's SYN-ACK sets a conntrack label.
     /// The server could otherwise take the data as part of another client's connection.
-    fn handshake(&mut self) {
+    fn require_handshake(&mut self) {
         let early = "-m conntrack --ctstate SNAT ! --ctstatus ASSURED";
         let rule = format!("-p tcp {early} -j {}", self.chains.named("HANDSHAKE"));
         self.add(Table::Filter, "NETWORKS", rule);
@@ -467,6 +486,7 @@ impl RuleBuilder<'_> {
             self.add(Table::Filter, "HANDSHAKE", format!("{rule} -j RETURN"));
         }
 
+        // Allow short replies without FIN, PSH or URG, such as bare ACKs.
         let bare = "-p tcp -m tcp --tcp-flags FIN,PSH,URG NONE -m length --length 0:100";
         self.add(
             Table::Filter,
@@ -478,13 +498,14 @@ impl RuleBuilder<'_> {
 
     /// Accepts only the overlay traffic that a peer may legitimately forward: within one network,
     /// from the peer's host, or to the target of a published port.
-    fn overlay_ingress(&mut self, others: &OverlayPeers) {
+    fn overlay_ingress(&mut self, peers: &OverlayPeers) {
         let device = self.names.overlay();
         let anchor = self.names.anchor();
         let overlay_in = self.chains.named("OVERLAY-IN");
         self.add(Table::Filter, "NETWORKS", format!("-i {device} ! -o {anchor} -j {overlay_in}"));
-        for (node, newcomer) in &others.stale_endpoints {
-            let rule = format!("-d {newcomer} -m mac --mac-source {} -j DROP", node_mac(*node));
+        // An unresponsive node may still forward to an address that now belongs to another service.
+        for (node, reassigned) in &peers.stale_endpoints {
+            let rule = format!("-d {reassigned} -m mac --mac-source {} -j DROP", node_mac(*node));
             self.add(Table::Filter, "OVERLAY-IN", rule);
         }
 
@@ -494,15 +515,15 @@ impl RuleBuilder<'_> {
         {
             self.add(Table::Filter, "OVERLAY-IN", format!("-s {subnet} -d {subnet} -j ACCEPT"));
         }
-        for (at, protocol, port) in &view.targets {
+        for (address, protocol, port) in &view.targets {
             let port = port.iptables();
-            let rule = format!("-d {at} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");
+            let rule = format!("-d {address} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");
             self.add(Table::Filter, "OVERLAY-IN", rule);
         }
 
         if view.family == Family::V4 {
             self.add(Table::Filter, "OVERLAY-IN", format!("-s {NODE_SUBNET} -j ACCEPT"));
-            for (peer, _) in &others.marks {
+            for (peer, _) in &peers.marks {
                 self.add(Table::Filter, "OVERLAY-IN", format!("-s {peer} -j ACCEPT"));
             }
         }

@@ -71,6 +71,7 @@ impl Zones {
         zones
     }
 
+    /// Adds or removes the records of `sources`, and returns the short names that have disappeared.
     fn edit_records(&mut self, sources: &Sources, is_added: bool) -> LostNames {
         let mut lost = LostNames::new();
         for (service, tasks) in &sources.services {
@@ -127,9 +128,9 @@ impl Zones {
     }
 
     fn set_networks(&mut self, networks: Vec<Network>) {
-        let open = networks.iter().filter(|network| !network.internal);
+        let external = networks.iter().filter(|network| !network.internal);
         self.external_subnets =
-            open.flat_map(Network::gateways).map(|gateway| gateway.trunc()).collect();
+            external.flat_map(Network::gateways).map(|gateway| gateway.trunc()).collect();
         self.domains = networks
             .iter()
             .map(|network| (network.id.clone(), network.name.to_lowercase()))
@@ -153,7 +154,10 @@ impl Zones {
             service: container.service.clone(),
             networks: attachments.iter().map(|attachment| attachment.network.clone()).collect(),
             resolvers: dns.iter().copied().filter(is_allowed).collect(),
-            links: links.iter().map(|(own, to)| (own.to_lowercase(), to.to_lowercase())).collect(),
+            links: links
+                .iter()
+                .map(|(alias, target)| (alias.to_lowercase(), target.to_lowercase()))
+                .collect(),
             has_external_access,
             ..Client::default()
         };
@@ -162,7 +166,7 @@ impl Zones {
             let ipv6 = self
                 .networks
                 .get(&attachment.network)
-                .and_then(|dual| dual.ipv6_for(attachment.address));
+                .and_then(|network| network.ipv6_for(attachment.address));
             [Some(IpAddr::V4(attachment.address)), ipv6.map(IpAddr::V6)]
         });
         addresses.flatten().map(|address| (address, client())).collect()

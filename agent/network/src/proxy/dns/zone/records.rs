@@ -188,6 +188,7 @@ impl Editor<'_> {
         self.short_name(service, &format!("tasks.{}", service.short_name), record);
     }
 
+    /// Edits a record both in the network's names and in the short names of the service's stack.
     fn short_name(&mut self, service: &ServiceNames, name: &str, record: Record) {
         self.name(name, record);
         let Some(stack) = &service.stack else { return };
