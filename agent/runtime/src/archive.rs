@@ -242,17 +242,17 @@ pub(crate) fn run_if_helper() {
     if std::env::args_os().next().is_none_or(|name| name != NAME) {
         return;
     }
-    let done = match read_request() {
+    let result = match read_request() {
         Ok((files, layer, archive, sources)) => run(&files, &layer, &archive, &sources),
         Err(error) => Err(ArchiveError::HelperFailed(error.to_string())),
     };
 
-    let code = match done {
+    let code = match result {
         Ok(()) => 0,
         Err(error) => {
-            let stringify = serde_json::to_vec(&error).unwrap_or_default();
+            let report = serde_json::to_vec(&error).unwrap_or_default();
             // This fails only if the agent is no longer listening.
-            let _ = io::stderr().write_all(&stringify);
+            let _ = io::stderr().write_all(&report);
             1
         }
     };
@@ -273,7 +273,8 @@ fn run(
 ) -> Result<(), ArchiveError> {
     let writable =
         sources.writable_dirs().map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
-    let root = enter(files, layer, *archive == Archive::Export)
+    let excludes_mounts = *archive == Archive::Export;
+    let root = enter(files, layer, excludes_mounts)
         .map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
     let root = PathResolver::new(root).with_mounts(writable, &sources.unconfined);
 
@@ -319,6 +320,7 @@ fn enter(files: &ContainerFs, layer: &Path, bare: bool) -> Result<SafeDir, Setup
             // reused in between.
             let opened = bare.then(|| fs::File::open(bare_root));
             let users = sys::namespace_of(pid, "user");
+            // A different start time or namespace inode means that the PID was reused.
             let mounts = sys::namespace_of(pid, "mnt")
                 .ok()
                 .filter(|_| process_start_time(*pid) == Some(*start_time));
@@ -330,14 +332,15 @@ fn enter(files: &ContainerFs, layer: &Path, bare: bool) -> Result<SafeDir, Setup
             let is_same_root = |root: &fs::File| {
                 root_identity.is_some() && identity(root.metadata()) == *root_identity
             };
-            if !bare_tree.as_ref().is_none_or(is_same_root) {
+            if bare_tree.as_ref().is_some_and(|root| !is_same_root(root)) {
                 return Err(SetupError::ShimExited);
             }
 
-            // The kernel may not support user namespaces.
-            let own = sys::namespace_of("self", "user").and_then(|own| inode(&own)).ok();
-            if own.is_some() {
-                user = Some(users?).filter(|users| inode(users).ok() != own);
+            // Join the container's user namespace only if it differs from the host's. The kernel
+            // may not support user namespaces at all.
+            let host_userns = sys::namespace_of("self", "user").and_then(|file| inode(&file)).ok();
+            if host_userns.is_some() {
+                user = Some(users?).filter(|users| inode(users).ok() != host_userns);
             }
 
             setns(&mounts, CloneFlags::CLONE_NEWNS)?;
@@ -409,10 +412,10 @@ fn mount_stopped(
     }
     let root = mount_root(at, &files.rootfs, at, files.users.zip(handle), "")?;
 
-    let mut nesting = MountTracker::new(&files.mounts);
-    let mut in_memory = Vec::new();
+    let mut tracker = MountTracker::new(&files.mounts);
+    let mut tmpfs_mounts = Vec::new();
     for mount in &files.mounts {
-        match bind(&root, &mut nesting, mount, handle) {
+        match bind(&root, &mut tracker, mount, handle) {
             // Skip a mount whose mount point is missing and cannot be created in a read-only
             // directory.
             Err(error)
@@ -424,15 +427,16 @@ fn mount_stopped(
                     error,
                 ));
             }
-            Ok(tmpfs) => in_memory.extend(tmpfs),
+            Ok(tmpfs) => tmpfs_mounts.extend(tmpfs),
         }
     }
 
-    for tmpfs in in_memory {
+    // Files copied into a tmpfs would vanish with this process, so refuse to write there.
+    for tmpfs in tmpfs_mounts {
         sys::restrict_mount(tmpfs.as_fd(), MsFlags::MS_RDONLY, false)?;
     }
     for path in &files.covered {
-        hide(&root, &nesting, path)
+        hide(&root, &tracker, path)
             .with_context(|| format!("mask mount point {}", path.display()))?;
     }
     if files.read_only {

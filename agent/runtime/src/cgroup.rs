@@ -99,11 +99,12 @@ impl Cgroups {
         // On a v2-only host the hierarchy enforces limits, whichever controllers are delegated to
         // it.
         let is_unified = hierarchies.iter().all(|hierarchy| hierarchy.v2);
-        let has_devices = hierarchies.iter().any(|hierarchy| hierarchy.controls_devices);
+        let v1_controls_devices = hierarchies.iter().any(|hierarchy| hierarchy.controls_devices);
         for hierarchy in hierarchies.iter_mut().filter(|hierarchy| hierarchy.v2) {
             hierarchy.enforces_limits = is_unified
                 || ["memory", "cpu"].iter().any(|name| has_controller(&hierarchy.mount, name));
-            hierarchy.controls_devices = hierarchy.enforces_limits || !has_devices;
+            // On a hybrid host, v2 also controls devices if no v1 hierarchy does.
+            hierarchy.controls_devices = hierarchy.enforces_limits || !v1_controls_devices;
         }
 
         // Without device control, containers could open the host's disks.
@@ -118,8 +119,9 @@ impl Cgroups {
     }
 
     pub(crate) fn mode(&self) -> CgroupMode {
-        let v1 = self.hierarchies.iter().any(|hierarchy| !hierarchy.v2);
-        match (v1, self.hierarchies.iter().any(|hierarchy| hierarchy.v2)) {
+        let has_v1 = self.hierarchies.iter().any(|hierarchy| !hierarchy.v2);
+        let has_v2 = self.hierarchies.iter().any(|hierarchy| hierarchy.v2);
+        match (has_v1, has_v2) {
             (false, _) => CgroupMode::V2,
             (true, true) => CgroupMode::Hybrid,
             (true, false) => CgroupMode::V1,
@@ -169,7 +171,8 @@ impl Cgroups {
         limits: &LinuxResources,
     ) -> Result<String, RuntimeError> {
         let name = format!("{name}{SHARED_SUFFIX}");
-        for (hierarchy, path) in &self.group(&name, "").paths {
+        let default_parent = "";
+        for (hierarchy, path) in &self.group(&name, default_parent).paths {
             if hierarchy.v2 {
                 enable_controllers(&hierarchy.mount, path)?;
             }
@@ -234,6 +237,7 @@ impl Cgroups {
     }
 }
 
+/// Returns the hierarchy that a mount represents. For v2, the caller decides what it controls.
 fn hierarchy(
     MountEntry { root, mount_point, fs_type, options, .. }: &MountEntry,
 ) -> Option<Hierarchy> {
@@ -280,6 +284,7 @@ fn enable_controllers(root: &Path, path: &Path) -> Result<(), RuntimeError> {
     Ok(())
 }
 
+/// Enables all available controllers for the children of the cgroup `level`, as far as possible.
 fn enable_at(level: &Path) {
     let available = fs::read_to_string(level.join("cgroup.controllers")).unwrap_or_default();
     let file = level.join("cgroup.subtree_control");
@@ -308,12 +313,14 @@ fn inherit_cpuset(root: &Path, path: &Path) -> Result<(), RuntimeError> {
         let parent = level.clone();
         level.push(part);
         for file in ["cpuset.cpus", "cpuset.mems"] {
-            let own = level.join(file);
-            let text = fs::read_to_string(&own).map_err(RuntimeError::io("read", &own))?;
+            let child_file = level.join(file);
+            let text =
+                fs::read_to_string(&child_file).map_err(RuntimeError::io("read", &child_file))?;
             if text.trim().is_empty() {
                 let inherited =
-                    fs::read(parent.join(file)).map_err(RuntimeError::io("read", &own))?;
-                fs::write(&own, inherited).map_err(RuntimeError::io("write", &own))?;
+                    fs::read(parent.join(file)).map_err(RuntimeError::io("read", &child_file))?;
+                fs::write(&child_file, inherited)
+                    .map_err(RuntimeError::io("write", &child_file))?;
             }
         }
     }

@@ -88,6 +88,7 @@ pub(crate) fn run(
         successor.map(|command| PidNsEntry { command, terminal: terminal.is_some() });
     if let Some(terminal) = terminal {
         let attached = terminal::attach_stdio(&terminal).and_then(|()| match &pid_ns_entry {
+            // `PidNsEntry` sets it later, in the process that enters the PID namespace.
             Some(_) => Ok(()),
             None => terminal::set_controlling().context("set the controlling terminal"),
         });
@@ -129,9 +130,9 @@ fn prepare(
         unshare(CloneFlags::CLONE_NEWCGROUP).context("new cgroup namespace")?;
     }
 
-    let processes = joined.pids.as_ref().map(File::try_clone).transpose();
-    let processes = processes.context("duplicate the shared PID namespace descriptor")?;
-    let joins_processes = processes.is_some();
+    let shared_pid_ns = joined.pids.as_ref().map(File::try_clone).transpose();
+    let shared_pid_ns = shared_pid_ns.context("duplicate the shared PID namespace descriptor")?;
+    let joins_pid_ns = shared_pid_ns.is_some();
     for namespace in joined.entered.drain(..) {
         setns(namespace, CloneFlags::empty()).context("enter another container's namespace")?;
     }
@@ -140,25 +141,25 @@ fn prepare(
     }
     set_host_names(&plan)?;
 
-    let (root, nesting) =
+    let (root, tracker) =
         mounts::set_up(dir, &plan, user.as_ref().map(|user| user.user.as_fd()), joined)?;
 
     let host = Root::current().context("open the host's root")?;
     // A shared /proc may be read-only and does not contain this process.
-    set_sysctls(if joins_processes { &host } else { &root }, &plan)?;
+    set_sysctls(if joins_pid_ns { &host } else { &root }, &plan)?;
     host.procfs()
         .context("open the host's /proc")
-        .and_then(|own| process::set_process_attrs(&plan, &own))?;
+        .and_then(|procfs| process::set_process_attrs(&plan, &procfs))?;
     drop(host);
 
     let prepared = process::prepare(&root, &plan)?;
     let terminal = match plan.terminal {
-        true => Some(share_console(&root, &nesting, &plan, prepared.uid(), report)?),
+        true => Some(share_console(&root, &tracker, &plan, prepared.uid(), report)?),
         false => None,
     };
 
-    masked_paths::protect(&root, &nesting, &plan)?;
-    drop(nesting);
+    masked_paths::protect(&root, &tracker, &plan)?;
+    drop(tracker);
     mounts::switch_root(&root)?;
     send_rootfs(report).context("send the rootfs to the shim")?;
 
@@ -172,8 +173,8 @@ fn prepare(
         process::chown_stdio(&root, prepared.uid())?;
     }
 
-    if let Some(processes) = processes {
-        setns(processes, CloneFlags::CLONE_NEWPID).context("enter the shared PID namespace")?;
+    if let Some(shared_pid_ns) = shared_pid_ns {
+        setns(shared_pid_ns, CloneFlags::CLONE_NEWPID).context("enter the shared PID namespace")?;
     }
     if let Some(user) = user {
         enter_user_namespace(user.user.as_fd())?;
@@ -196,12 +197,12 @@ fn set_host_names(plan: &Plan) -> Result<(), SetupError> {
 /// Opens the container's terminal, sends its master side to the shim and returns the slave side.
 fn share_console(
     root: &Root,
-    nesting: &MountTracker,
+    tracker: &MountTracker,
     plan: &Plan,
     uid: u32,
     report: &UnixStream,
 ) -> Result<OwnedFd, SetupError> {
-    let Terminal { master, slave } = open_console(root, nesting, plan, uid)?;
+    let Terminal { master, slave } = open_console(root, tracker, plan, uid)?;
     // Send while still host root. A mapped user can be blocked by other processes with the
     // same UID that have too many descriptors in flight (unix(7), "ETOOMANYREFS").
     sys::send_descriptor(report, TERMINAL, master.as_fd())
@@ -233,7 +234,7 @@ pub(crate) fn enter_user_namespace(handle: BorrowedFd<'_>) -> Result<(), SetupEr
 /// Opens the container's terminal and mounts it at /dev/console (runtime-spec, "process.terminal").
 fn open_console(
     root: &Root,
-    nesting: &MountTracker,
+    tracker: &MountTracker,
     plan: &Plan,
     uid: u32,
 ) -> Result<Terminal, SetupError> {
@@ -244,7 +245,7 @@ fn open_console(
     let uid = plan.ids.map_or(uid, |ids| ids.to_host((uid, 0)).0);
     nix::unistd::fchown(&terminal.slave, Some(nix::unistd::Uid::from_raw(uid)), None)
         .map_err(|error| context(error.into()))?;
-    mounts::mount_console(root, nesting, &terminal.slave).map_err(context)?;
+    mounts::mount_console(root, tracker, &terminal.slave).map_err(context)?;
     Ok(terminal)
 }
 

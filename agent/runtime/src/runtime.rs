@@ -82,6 +82,7 @@ impl Runtime {
     /// Returns an error if the directory cannot be created or the host has no cgroups.
     pub fn open(config: RuntimeConfig) -> Result<Self, RuntimeError> {
         if apparmor::is_enabled() {
+            // Load the default profile in the background, before the first container needs it.
             thread::spawn(apparmor::is_default_loaded);
         }
 
@@ -280,6 +281,7 @@ impl Runtime {
         let layer = upperdir_lock::upper_dir(rootfs);
 
         let deadline = Instant::now() + SETUP_TIMEOUT;
+        // Wait until either the container has its files mounted, or its layer is free to mount.
         let (running, claim) = loop {
             let runtime = self.clone();
             let name = id.to_owned();
@@ -344,10 +346,13 @@ impl Runtime {
         // Do both concurrently: a process in the cgroup may be blocking the shim or holding a lock
         // on the cgroup directory.
         thread::scope(|scope| {
-            let first = thread::Builder::new().spawn_scoped(scope, || self.kill_init(id));
-            let killed = self.group(id).kill().map_err(RuntimeError::io("kill", &self.dir(id)));
-            let first = first.ok().and_then(|first| first.join().ok());
-            first.unwrap_or_else(|| self.kill_init(id)).and(killed)
+            let init_killer = thread::Builder::new().spawn_scoped(scope, || self.kill_init(id));
+            let cgroup_result =
+                self.group(id).kill().map_err(RuntimeError::io("kill", &self.dir(id)));
+
+            // If the thread could not be started or has panicked, kill init from this thread.
+            let init_result = init_killer.ok().and_then(|thread| thread.join().ok());
+            init_result.unwrap_or_else(|| self.kill_init(id)).and(cgroup_result)
         })
     }
 
@@ -371,6 +376,7 @@ impl Runtime {
         let number = [libc::SIGKILL as u8];
         match self.request_with_timeout(id, Request::Signal, &number, Some(KILL_TIMEOUT)) {
             Err(RuntimeError::Shim { source, .. }) if is_timeout(&source) => self.kill_shim(id),
+            // A shim that is gone is no error, because the caller also kills the cgroup.
             Ok(_) | Err(RuntimeError::Shim { .. } | RuntimeError::Missing(_)) => {}
             Err(error) => return Err(error),
         }
@@ -438,6 +444,8 @@ impl Runtime {
         }
     }
 
+    /// Asks the shim for the state. It replies `PID STARTED`, where `STARTED` is 0 before the
+    /// start.
     fn query_state(&self, id: &str) -> Result<ContainerState, RuntimeError> {
         match self.request(id, Request::State, &[])? {
             (shim_protocol::OK, text) => {
@@ -567,25 +575,26 @@ impl Runtime {
         }
     }
 
+    /// Removes the container's cgroup and its directory. Attempts both even if the first fails.
     fn remove_state(&self, id: &str) -> Result<(), RuntimeError> {
         let dir = self.dir(id);
-        let group = self.group(id).delete();
+        let cgroup_removed = self.group(id).delete();
 
-        let until = Instant::now() + EXIT_RECORD_TIMEOUT;
-        let removed = loop {
+        let deadline = Instant::now() + EXIT_RECORD_TIMEOUT;
+        let dir_removed = loop {
             match reclaim::dir(&dir, || fs::remove_dir_all(&dir)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => break Ok(()),
                 // The shim may still be writing its exit record.
                 Err(error)
                     if error.kind() == io::ErrorKind::DirectoryNotEmpty
-                        && Instant::now() < until =>
+                        && Instant::now() < deadline =>
                 {
                     thread::sleep(Duration::from_millis(5));
                 }
                 other => break other.map_err(RuntimeError::io("remove", &dir)),
             }
         };
-        group.and(removed)
+        cgroup_removed.and(dir_removed)
     }
 
     /// Lists the IDs of all containers in any state, including those with only a leftover cgroup.
@@ -637,6 +646,7 @@ fn has_pending_sigkill(pid: i32) -> bool {
     let status = String::from_utf8_lossy(&status);
     let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"));
     let pending = pending.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    // Bit 0 of the mask stands for signal 1.
     pending.is_some_and(|mask| mask & (1 << (libc::SIGKILL - 1)) != 0)
 }
 

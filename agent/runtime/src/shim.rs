@@ -137,6 +137,7 @@ struct Shim<'a> {
     init: Process,
     /// The process that replaces init at start when joining another container's PID namespace.
     successor: Option<Successor>,
+    /// Whether [`Self::kill_init`] has reaped init, whose PID may then be reused.
     is_reaped: bool,
     /// Pipe for sending init the start command. `None` once it has been sent.
     start_pipe: Option<fs::File>,
@@ -167,6 +168,7 @@ struct Shim<'a> {
 }
 
 impl<'a> Shim<'a> {
+    /// Forks the container's init and waits until it is ready to start. Also returns its PID.
     fn create(
         settings: &'a Settings,
         joined: SharedNamespaces,
@@ -199,6 +201,7 @@ impl<'a> Shim<'a> {
         let forked = sys::clone3(namespaces, cgroup.as_ref().map(AsFd::as_fd));
         let init = match forked.context("cannot create new namespaces")? {
             Forked::Child => {
+                // Close the shim's descriptors in init.
                 drop((start_pipe, report, outcome, outer, listener, cgroup, signals, sink, layer));
                 drop(held_socket);
                 inner.install();
@@ -216,8 +219,11 @@ impl<'a> Shim<'a> {
             }
         };
 
+        // Close init's descriptors in the shim.
         drop((start_reader, report_out, outcome_out, inner, user, joined));
-        // Init has not been reaped, so its PID cannot have been reused.
+
+        // Send the new network namespace early, so that the agent can configure it during the
+        // setup. Init has not been reaped, so its PID cannot have been reused.
         if namespaces & libc::CLONE_NEWNET as u64 != 0
             && let Ok(network) = sys::namespace_of(init.pid(), "net")
         {
@@ -279,12 +285,14 @@ impl<'a> Shim<'a> {
                         .context("cannot lock the mounts")?;
                 }
                 Ok((Some(init::READY), _)) => return Ok(()),
+                // This is `init::FAILED`, which is followed by the error text.
                 Ok((Some(_), _)) => {
                     let mut message = String::new();
                     // A partial error message is better than none.
                     let _ = self.report.read_to_string(&mut message);
                     return Err(SetupError::ReportedByInit(message));
                 }
+                // Init has closed the socket without a message.
                 Ok((None, _)) => {
                     let signal = match self.kill_init() {
                         Some(Termination::Killed(signal)) => Some(signal),
@@ -330,7 +338,7 @@ impl<'a> Shim<'a> {
         sys::trim_heap();
         loop {
             let ready = self.wait_for_events();
-            let has = |wanted| ready.iter().any(|(token, _)| *token == wanted);
+            let is_ready = |wanted| ready.iter().any(|(token, _)| *token == wanted);
             self.relay.handle(&ready);
             if std::mem::take(&mut self.relay.has_lost_owner) {
                 // This fails only if init has already exited.
@@ -338,10 +346,10 @@ impl<'a> Shim<'a> {
             }
 
             self.read_requests(&ready);
-            if has(Token::Listener) {
+            if is_ready(Token::Listener) {
                 self.accept();
             }
-            if has(Token::Signals) {
+            if is_ready(Token::Signals) {
                 if wait_for_signals(&self.signals).contains(&libc::SIGTERM) {
                     // Without the file, the exit counts as the container's own.
                     let _ = fs::File::create(ExitStatus::terminated_path(&self.settings.dir));
@@ -350,7 +358,8 @@ impl<'a> Shim<'a> {
                     // The sockets close first, and the layer stays locked until it is unmounted.
                     let (root, layer) = self.finish(end);
                     drop(root);
-                    return drop(layer);
+                    drop(layer);
+                    return;
                 }
             }
         }
@@ -370,8 +379,10 @@ impl<'a> Shim<'a> {
             if pid == self.init.pid() {
                 return Some(end);
             }
-            // A watchdog that exits by itself has already killed the container.
-            if let Some((_, fence)) = self.mirror_watchdog.take_if(|(own, _)| own.pid == pid)
+            // Restart a mirror watchdog that was killed. If it has exited by itself, it has already
+            // killed the container.
+            if let Some((_, fence)) =
+                self.mirror_watchdog.take_if(|(watchdog, _)| watchdog.pid == pid)
                 && matches!(end, Termination::Killed(_))
                 && self.start_mirror_watchdog(fence).is_err()
             {
@@ -439,7 +450,9 @@ fn make_pipe() -> Result<(OwnedFd, OwnedFd), SetupError> {
 
 /// Both ends of a process's stdio pipes. Empty for a terminal, which the process opens itself.
 struct Pipes {
+    /// The process's ends.
     inner: ChildPipes,
+    /// The shim's ends.
     outer: Streams,
 }
 
@@ -458,15 +471,15 @@ impl Pipes {
             });
         }
 
-        let (stdout, stdout_in) = make_pipe()?;
-        let (stderr, stderr_in) = make_pipe()?;
+        let (stdout, stdout_writer) = make_pipe()?;
+        let (stderr, stderr_writer) = make_pipe()?;
         let (input, outer_input) = match settings.stdin {
             true => make_pipe().map(|(read, write)| (Some(read), Some(write)))?,
             false => (None, None),
         };
 
         Ok(Self {
-            inner: ChildPipes { input, output: Some((stdout_in, stderr_in)) },
+            inner: ChildPipes { input, output: Some((stdout_writer, stderr_writer)) },
             outer: Streams {
                 output: [Some(stdout), Some(stderr)],
                 input: outer_input,

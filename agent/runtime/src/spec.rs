@@ -224,9 +224,9 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
         .linux(linux)
         .build()?;
 
-    let some = |text: String| (!text.is_empty()).then_some(text);
-    spec.set_hostname(some(options.hostname));
-    spec.set_domainname(some(options.domainname));
+    let non_empty = |text: String| (!text.is_empty()).then_some(text);
+    spec.set_hostname(non_empty(options.hostname));
+    spec.set_domainname(non_empty(options.domainname));
     if !options.annotations.is_empty() {
         spec.set_annotations(Some(options.annotations.into_iter().collect()));
     }
@@ -256,20 +256,27 @@ fn process_spec(options: &ContainerOptions) -> Result<Process, SpecError> {
 fn all_mounts(options: &ContainerOptions) -> Result<Vec<Mount>, SpecError> {
     let shm = if options.shm_size == 0 { SHM_SIZE } else { options.shm_size };
     let mut mounts = default_mounts(shm, options.privileged)?;
-    mounts.retain(|own| !(options.no_shared_memory && is_shared_memory(own)));
+    if options.no_shared_memory {
+        mounts.retain(|default| !is_shared_memory(default));
+    }
     // A user mount replaces the default mount at the same destination.
-    mounts
-        .retain(|own| options.mounts.iter().all(|mount| mount.destination() != own.destination()));
+    mounts.retain(|default| {
+        options.mounts.iter().all(|mount| mount.destination() != default.destination())
+    });
     mounts.extend(options.mounts.iter().cloned());
     Ok(mounts)
 }
 
 fn linux_spec(options: &ContainerOptions) -> Result<Linux, SpecError> {
-    let open = options.privileged || options.unconfined_paths;
+    let is_unconfined = options.privileged || options.unconfined_paths;
     let devices = options.devices.iter().map(device).collect::<Result<Vec<_>, _>>()?;
     let linux = LinuxBuilder::default()
-        .masked_paths(if open { Vec::new() } else { masked().map_err(SpecError::MaskedPaths)? })
-        .readonly_paths(if open {
+        .masked_paths(if is_unconfined {
+            Vec::new()
+        } else {
+            masked().map_err(SpecError::MaskedPaths)?
+        })
+        .readonly_paths(if is_unconfined {
             Vec::new()
         } else {
             read_only().map_err(SpecError::MaskedPaths)?
@@ -285,10 +292,11 @@ fn linux_spec(options: &ContainerOptions) -> Result<Linux, SpecError> {
 /// leak host activity as interrupt counts do (GHSA-6fw5-f8r9-fgfm).
 fn masked() -> io::Result<Vec<String>> {
     let cpus = entries(Path::new("/sys/devices/system/cpu"))?.into_iter();
-    let counts = cpus.map(|cpu| cpu.join("thermal_throttle")).filter(|path| path.exists());
-    let counts = counts.filter_map(|path| path.to_str().map(str::to_owned));
-    let all = MASKED.into_iter().chain(ALSO_MASKED).map(str::to_owned);
-    Ok(all.chain(counts).chain(pci::resource_files()?).collect())
+    let throttle_counters =
+        cpus.map(|cpu| cpu.join("thermal_throttle")).filter(|path| path.exists());
+    let throttle_counters = throttle_counters.filter_map(|path| path.to_str().map(str::to_owned));
+    let fixed = MASKED.into_iter().chain(ALSO_MASKED).map(str::to_owned);
+    Ok(fixed.chain(throttle_counters).chain(pci::resource_files()?).collect())
 }
 
 /// Lists a directory in sorted order. A missing directory yields no entries.
@@ -322,8 +330,10 @@ fn read_only() -> io::Result<Vec<String>> {
             break;
         }
         let path = format!("/proc/{name}");
-        let is_own = !name.starts_with('.') && entry.file_type() != FileType::Symlink;
-        if is_own && !MASKED.iter().chain(&ALSO_MASKED).any(|hidden| *hidden == path) {
+        // Symlinks such as /proc/self and /proc/net lead into the directory of a process.
+        let is_global = !name.starts_with('.') && entry.file_type() != FileType::Symlink;
+        let is_masked = MASKED.iter().chain(&ALSO_MASKED).any(|masked| *masked == path);
+        if is_global && !is_masked {
             paths.insert(path);
         }
     }
@@ -626,7 +636,7 @@ fn block_io(limits: &BlockIo) -> Result<LinuxBlockIo, OciSpecError> {
 }
 
 /// Parses a device cgroup rule such as `c 1:3 rwm`.
-fn rule(text: &str) -> Result<LinuxDeviceCgroup, SpecError> {
+fn parse_device_rule(text: &str) -> Result<LinuxDeviceCgroup, SpecError> {
     let invalid = || SpecError::DeviceRule(text.to_owned());
     let fields: Vec<&str> = text.split_whitespace().collect();
     let [kind, numbers, access] = fields[..] else { return Err(invalid()) };
@@ -679,6 +689,7 @@ fn devices(options: &ContainerOptions) -> Result<Vec<LinuxDeviceCgroup>, SpecErr
         return Ok(vec![device_rule(true, LinuxDeviceType::A, None, None, "rwm")?]);
     }
 
+    // Deny everything first. Each later rule allows something.
     let character = LinuxDeviceType::C;
     let mut rules = vec![device_rule(false, LinuxDeviceType::A, None, None, "rwm")?];
     // Allow creating the placeholder that replaces devices in images. Overlayfs recreates the node
@@ -699,7 +710,7 @@ fn devices(options: &ContainerOptions) -> Result<Vec<LinuxDeviceCgroup>, SpecErr
         rules.push(device_rule(true, kind, Some(major), Some(minor), &with_mknod(&device.access))?);
     }
     for text in &options.device_rules {
-        rules.push(rule(text)?);
+        rules.push(parse_device_rule(text)?);
     }
     Ok(rules)
 }

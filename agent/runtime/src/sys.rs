@@ -73,10 +73,10 @@ pub(crate) fn prctl(option: libc::c_int, value: libc::c_ulong) -> io::Result<()>
 /// cannot read or modify the keys inherited from the host.
 pub(crate) fn leave_session_keyring() -> io::Result<()> {
     const KEYCTL_JOIN_SESSION_KEYRING: libc::c_long = 1;
-    let new = std::ptr::null::<libc::c_char>();
+    let no_name = std::ptr::null::<libc::c_char>();
     // SAFETY: the name is null, so the kernel reads no memory.
-    let left = unsafe { libc::syscall(libc::SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, new) };
-    match check(left) {
+    let result = unsafe { libc::syscall(libc::SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, no_name) };
+    match check(result) {
         // The kernel lacks keyring support, or a seccomp filter on the host blocks `keyctl`.
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => Ok(()),
         other => other.map(drop),
@@ -93,6 +93,7 @@ pub(crate) fn set_name(name: &CStr) {
 pub(crate) fn set_capabilities(effective: u64, permitted: u64, inheritable: u64) -> io::Result<()> {
     const VERSION_3: u32 = 0x2008_0522;
     let header = [VERSION_3, 0];
+    // The kernel takes the low 32 bits of all three sets, and then their high 32 bits.
     let half = |set: u64, high: bool| (if high { set >> 32 } else { set }) as u32;
     let mut data = [0u32; 6];
     for (index, high) in [false, true].into_iter().enumerate() {
@@ -112,6 +113,7 @@ pub(crate) fn permitted_capabilities() -> io::Result<u64> {
     let mut data = [0u32; 6];
     // SAFETY: both arrays have the layout of the kernel's structures, version 3.
     check(unsafe { libc::syscall(libc::SYS_capget, header.as_ptr(), data.as_mut_ptr()) })?;
+    // Each half holds the effective, permitted and inheritable bits, in that order.
     Ok(u64::from(data[1]) | u64::from(data[4]) << 32)
 }
 
@@ -281,6 +283,7 @@ pub(crate) fn close_from_on_exec(first: u32) -> io::Result<()> {
 pub(crate) fn close_others(kept: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut kept: Vec<u32> = kept.iter().map(|fd| fd.as_raw_fd() as u32).collect();
     kept.sort_unstable();
+    // Close each gap between two kept descriptors, and then everything above the last.
     let mut first = 3;
     for fd in kept.into_iter().chain([u32::MAX]) {
         if fd > first {

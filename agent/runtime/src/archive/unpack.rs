@@ -50,9 +50,9 @@ pub(super) fn unpack(
             continue;
         }
 
-        let first =
+        let link_target =
             (entry.kind == Kind::HardLink).then(|| target.destination(&sanitize(entry.target())));
-        unpacker.add(&target.destination(&relative), first, entry, &mut archive)?;
+        unpacker.add(&target.destination(&relative), link_target, entry, &mut archive)?;
     }
 
     unpacker.finish_dirs(None)?;
@@ -103,13 +103,19 @@ impl Target {
     fn find(root: &PathResolver, path: &Path, must_be_dir: bool) -> Result<Self, ArchiveError> {
         let resolved = root.canonicalize(path).map_err(ArchiveError::file(path))?;
         let missing = |path: &Path| ArchiveError::MissingDir(path.display().to_string());
-        match split(&resolved) {
+        if root.dir(&resolved).is_ok() {
             // Keep the unresolved path so that its symlinks still cannot reach mounts inside it.
-            _ if root.dir(&resolved).is_ok() => Ok(Self::Into(Path::new("/").join(path))),
-            _ if must_be_dir => Err(missing(&Path::new("/").join(path))),
-            (parent, _) if root.dir(parent).is_err() => Err(missing(parent)),
-            _ => Ok(Self::Under(resolved)),
+            return Ok(Self::Into(Path::new("/").join(path)));
         }
+        if must_be_dir {
+            return Err(missing(&Path::new("/").join(path)));
+        }
+
+        let (parent, _) = split(&resolved);
+        if root.dir(parent).is_err() {
+            return Err(missing(parent));
+        }
+        Ok(Self::Under(resolved))
     }
 
     fn destination(&self, relative: &Path) -> PathBuf {
@@ -153,12 +159,12 @@ struct Unpacker<'a> {
 
 impl Unpacker<'_> {
     /// Extracts an entry to a container path. An existing file is replaced atomically and never
-    /// written to, because it could be a FIFO, a device or a kernel file. `first` is the target of
-    /// a hard link.
+    /// written to, because it could be a FIFO, a device or a kernel file. `link_target` is the
+    /// target of a hard link.
     fn add(
         &mut self,
         path: &Path,
-        first: Option<PathBuf>,
+        link_target: Option<PathBuf>,
         mut entry: Entry,
         archive: &mut Archive<impl BufRead>,
     ) -> Result<(), ArchiveError> {
@@ -166,7 +172,7 @@ impl Unpacker<'_> {
         let failed = ArchiveError::file(path);
         let is_dir = entry.kind == Kind::Directory;
         let (parent, name) = split(path);
-        let dir = self.dir(parent)?;
+        let dir = self.open_or_create_dir(parent)?;
 
         match dir.lstat(name) {
             // Never replace a directory with a file, or a file with a directory.
@@ -197,11 +203,11 @@ impl Unpacker<'_> {
             return Ok(());
         }
 
-        let create = |temp_name: &OsStr| match &first {
-            Some(first) => {
-                let (first, first_name) = split(first);
-                let first = self.root.dir(first)?;
-                linkat(first, first_name, &*dir, temp_name, AtFlags::empty())?;
+        let create = |temp_name: &OsStr| match &link_target {
+            Some(target) => {
+                let (target_dir, target_name) = split(target);
+                let target_dir = self.root.dir(target_dir)?;
+                linkat(target_dir, target_name, &*dir, temp_name, AtFlags::empty())?;
                 Ok(true)
             }
             None => self.create_entry(&dir, temp_name, &entry, archive),
@@ -233,7 +239,7 @@ impl Unpacker<'_> {
 
     /// Opens a directory, creating it and its parents if necessary. Archives may omit directory
     /// entries.
-    fn dir(&mut self, path: &Path) -> Result<Rc<SafeDir>, ArchiveError> {
+    fn open_or_create_dir(&mut self, path: &Path) -> Result<Rc<SafeDir>, ArchiveError> {
         if self.open.0 == path {
             return Ok(self.open.1.clone());
         }
@@ -242,7 +248,7 @@ impl Unpacker<'_> {
         let dir = match self.root.dir(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && path.parent().is_some() => {
                 let (parent, name) = split(path);
-                let parent = self.dir(parent)?;
+                let parent = self.open_or_create_dir(parent)?;
                 let created = mkdirat(&*parent, name, Mode::from_raw_mode(0o755));
                 created.map_err(|error| failed(error.into()))?;
                 self.root.dir(path)
@@ -260,10 +266,10 @@ impl Unpacker<'_> {
 
     /// Finalizes the pending directories that do not contain `next`.
     fn finish_dirs(&mut self, next: Option<&Path>) -> Result<(), ArchiveError> {
-        let is_left = |pending: &mut PendingDir| {
+        let is_complete = |pending: &mut PendingDir| {
             next.is_none_or(|next| next == pending.path || !next.starts_with(&pending.path))
         };
-        while let Some(pending) = self.dirs.pop_if(is_left) {
+        while let Some(pending) = self.dirs.pop_if(is_complete) {
             let finished = self.root.dir(&pending.path).and_then(|created| {
                 pending.check(&created)?;
                 self.set_metadata(created, &pending.entry)
@@ -295,6 +301,7 @@ impl Unpacker<'_> {
             if !keep_privileges {
                 mode -= Mode::SUID | Mode::SGID;
             } else if !self.keep_owners && entry.gid != 0 {
+                // The file now belongs to root's group, which the archive did not ask for.
                 mode -= Mode::SGID;
             }
         }

@@ -27,18 +27,18 @@ fn check_controller(
     path: &Path,
     controller: &str,
 ) -> Result<bool, RuntimeError> {
-    let has = has_controller(path, controller);
-    if !has && has_controller(&hierarchy.mount, controller) {
+    let is_available = has_controller(path, controller);
+    if !is_available && has_controller(&hierarchy.mount, controller) {
         return Err(RuntimeError::Invalid(format!(
             "cannot set {controller} limits on {}: an ancestor cgroup has processes of its own \
              and cannot delegate controllers (cgroups(7))",
             path.display()
         )));
     }
-    if !has {
+    if !is_available {
         tracing::warn!(cgroup = %path.display(), controller, "the kernel does not support this controller; ignoring the limit");
     }
-    Ok(has)
+    Ok(is_available)
 }
 
 fn v1(controller: &str, path: &Path, limits: &LinuxResources) -> Result<(), RuntimeError> {
@@ -62,15 +62,17 @@ fn v1(controller: &str, path: &Path, limits: &LinuxResources) -> Result<(), Runt
 fn v1_memory(path: &Path, limits: &LinuxResources) -> Result<(), RuntimeError> {
     let Some(memory) = limits.memory() else { return Ok(()) };
     let limit = memory.limit().map(|limit| ("memory.limit_in_bytes", limit));
-    let both = "memory.memsw.limit_in_bytes";
-    let swap = memory.swap().filter(|_| path.join(both).exists()).map(|swap| (both, swap));
+    let swap_file = "memory.memsw.limit_in_bytes";
+    let swap =
+        memory.swap().filter(|_| path.join(swap_file).exists()).map(|swap| (swap_file, swap));
 
     // The memory+swap limit must never be below the memory limit, so raise it first and
     // lower it last.
     let text = std::fs::read_to_string(path.join("memory.limit_in_bytes"));
-    let now: i64 = text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(i64::MAX);
-    let rises = limit.is_some_and(|(_, limit)| limit > now);
-    let order = if rises { [swap, limit] } else { [limit, swap] };
+    let current_limit: i64 =
+        text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(i64::MAX);
+    let is_raised = limit.is_some_and(|(_, limit)| limit > current_limit);
+    let order = if is_raised { [swap, limit] } else { [limit, swap] };
     for (file, value) in order.into_iter().flatten() {
         write(path, file, value)?;
     }
@@ -168,12 +170,12 @@ fn weight_file<'a>(path: &Path, files: &[&'a str]) -> Option<&'a str> {
 }
 
 fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(), RuntimeError> {
-    let has = |controller| check_controller(hierarchy, path, controller);
+    let can_use = |controller| check_controller(hierarchy, path, controller);
 
     v2_memory(hierarchy, path, limits)?;
     if let Some(block_io) = limits.block_io()
         && sets_io_limit(block_io)
-        && has("io")?
+        && can_use("io")?
     {
         v2_block_io(path, block_io)?;
     }
@@ -182,7 +184,7 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
 
     match limits.pids().as_ref().map(oci_spec::runtime::LinuxPids::limit) {
         None => Ok(()),
-        Some(_) if !has("pids")? => Ok(()),
+        Some(_) if !can_use("pids")? => Ok(()),
         Some(limit) if limit > 0 => write(path, "pids.max", limit),
         Some(_) => write(path, "pids.max", "max"),
     }

@@ -17,9 +17,9 @@ use crate::sys::{attach_mount, clone_opened, restrict_mount};
 
 /// Applies the spec's masked paths, read-only paths and read-only root. Must run after all setup
 /// that writes.
-pub(super) fn protect(root: &Root, nesting: &MountTracker, plan: &Plan) -> Result<(), SetupError> {
+pub(super) fn protect(root: &Root, tracker: &MountTracker, plan: &Plan) -> Result<(), SetupError> {
     let Some(linux) = plan.spec.linux() else { return Ok(()) };
-    let find = |path: &String| find(root, nesting, Path::new(path));
+    let find = |path: &String| find(root, tracker, Path::new(path));
     for path in linux.readonly_paths().iter().flatten() {
         find(path)
             .and_then(|target| target.as_ref().map_or(Ok(()), read_only))
@@ -46,8 +46,8 @@ pub(super) fn protect(root: &Root, nesting: &MountTracker, plan: &Plan) -> Resul
 
 /// Opens a path, or returns `None` if this kernel has no such file. Symlinks are rejected so that
 /// they cannot fake its absence.
-fn find(root: &Root, nesting: &MountTracker, resolved: &Path) -> io::Result<Option<OwnedFd>> {
-    let (outer, rest) = nesting.within(root, resolved)?;
+fn find(root: &Root, tracker: &MountTracker, resolved: &Path) -> io::Result<Option<OwnedFd>> {
+    let (outer, rest) = tracker.within(root, resolved)?;
     match outer.open_no_symlinks(&rest, OFlags::PATH) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
@@ -62,10 +62,10 @@ fn read_only(target: &OwnedFd) -> io::Result<()> {
 
 /// Masks the part of a volume or bind mount that another mount would cover if the container were
 /// running.
-pub(crate) fn hide(root: &Root, nesting: &MountTracker, path: &Path) -> io::Result<()> {
+pub(crate) fn hide(root: &Root, tracker: &MountTracker, path: &Path) -> io::Result<()> {
     // At runtime this path is on one of the container's kernel filesystems, regardless of symlinks
     // in the image.
-    if is_kernel_path(path) && !nesting.is_mounted(path) {
+    if is_kernel_path(path) && !tracker.is_mounted(path) {
         return Ok(());
     }
 
@@ -74,8 +74,8 @@ pub(crate) fn hide(root: &Root, nesting: &MountTracker, path: &Path) -> io::Resu
             || matches!(error.raw_os_error(), Some(libc::ENOTDIR | libc::ELOOP))
     };
     let found =
-        nesting.resolve(root, path).and_then(|resolved| match nesting.is_mounted(&resolved) {
-            true => find(root, nesting, &resolved),
+        tracker.resolve(root, path).and_then(|resolved| match tracker.is_mounted(&resolved) {
+            true => find(root, tracker, &resolved),
             false => Ok(None),
         });
     let target = match found {

@@ -61,7 +61,7 @@ const REPLACEABLE: [&str; 8] = [
 pub(super) fn set_up(
     dir: &Path,
     plan: &Plan,
-    user: Option<BorrowedFd<'_>>,
+    userns: Option<BorrowedFd<'_>>,
     joined: SharedNamespaces,
 ) -> Result<(Root, MountTracker), SetupError> {
     // Clone the sources before making mounts private, because `rslave` and `rshared` need host
@@ -74,29 +74,30 @@ pub(super) fn set_up(
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)
         .context("make mounts private")?;
 
-    let at = dir.join("rootfs");
+    let root_dir = dir.join("rootfs");
     let label = file_labels::mount_option(plan);
     let mut mounts: Vec<Mount> = entries().cloned().collect();
-    prepare_sources(dir, plan, user, &at, &label, &mut mounts, &mut trees)?;
+    prepare_sources(dir, plan, userns, &root_dir, &label, &mut mounts, &mut trees)?;
 
-    let root = mount_root(&at, &plan.rootfs, &dir.join("layers"), plan.ids.zip(user), &label)?;
+    let root =
+        mount_root(&root_dir, &plan.rootfs, &dir.join("layers"), plan.ids.zip(userns), &label)?;
     create_marker_files(&root).context("create /.dockerenv and /etc/mtab")?;
 
-    let mut nesting = MountTracker::new(&mounts);
+    let mut tracker = MountTracker::new(&mounts);
     for (entry, tree) in mounts.iter().zip(trees) {
         let mounted = match tree {
-            Some(tree) => attach(&root, &mut nesting, entry, &tree, user),
-            None => mount_new(&root, &mut nesting, entry, plan, dir),
+            Some(tree) => attach(&root, &mut tracker, entry, &tree, userns),
+            None => mount_new(&root, &mut tracker, entry, plan, dir),
         };
         mounted.map_err(|error| mount_error(entry, error))?;
     }
-    if nesting.has_shared {
-        check_deferred_mounts(&root, &nesting, plan)?;
+    if tracker.has_shared {
+        check_deferred_mounts(&root, &tracker, plan)?;
     }
 
-    create_devices(&root, &nesting, plan)?;
+    create_devices(&root, &tracker, plan)?;
     hooks::run(dir, &plan.spec)?;
-    Ok((root, nesting))
+    Ok((root, tracker))
 }
 
 fn mount_error(entry: &Mount, error: io::Error) -> SetupError {
@@ -111,7 +112,7 @@ fn mount_error(entry: &Mount, error: io::Error) -> SetupError {
 /// Clones the existing mount that `entry` refers to. Returns `None` if it needs a new filesystem.
 fn clone_tree(entry: &Mount, joined: &SharedNamespaces) -> io::Result<Option<OwnedFd>> {
     let options = Options::from_mount(entry);
-    let copy = || {
+    let clone_bind_source = || {
         if let (Some(source), Some(wanted)) = (entry.source(), options.propagation) {
             propagation::check(source, wanted)?;
         }
@@ -119,30 +120,31 @@ fn clone_tree(entry: &Mount, joined: &SharedNamespaces) -> io::Result<Option<Own
     };
 
     let is_procfs = entry.typ().as_deref() == Some("proc");
+    // A container that joins another's IPC or PID namespace also gets its /dev/shm or /proc.
     let tree = match (&joined.shared_memory, &joined.processes, &joined.pids) {
         (Some(mounts), ..) if is_shared_memory(entry) => Some(shared_memory::clone_shm(mounts)),
         (_, Some(mounts), Some(pids)) if is_procfs => {
             Some(shared_procfs::clone_procfs(mounts, pids))
         }
-        _ => options.is_bind(entry).then(copy),
+        _ => options.is_bind(entry).then(clone_bind_source),
     };
     tree.transpose()
 }
 
 /// Substitutes private devices, relabels sources and mounts images. `trees` holds the source of
-/// each mount, and `at` is the future root.
+/// each mount, and `root_dir` is the future root.
 fn prepare_sources(
     dir: &Path,
     plan: &Plan,
-    user: Option<BorrowedFd<'_>>,
-    at: &Path,
+    userns: Option<BorrowedFd<'_>>,
+    root_dir: &Path,
     label: &str,
     mounts: &mut [Mount],
     trees: &mut [Option<OwnedFd>],
 ) -> Result<(), SetupError> {
     for ((number, entry), tree) in mounts.iter_mut().enumerate().zip(trees) {
         if let Some(tree) = tree.as_mut().filter(|_| has_option(entry, PRIVATE_DEVICE)) {
-            private_device::substitute(entry, tree, at, plan.ids, label)
+            private_device::substitute(entry, tree, root_dir, plan.ids, label)
                 .map_err(|error| mount_error(entry, error))?;
         }
 
@@ -154,7 +156,7 @@ fn prepare_sources(
 
         if image_mount::is_image_mount(entry) {
             let mapped = dir.join(format!("image-{number}"));
-            let image = image_mount::tree(entry, at, &mapped, user, label);
+            let image = image_mount::tree(entry, root_dir, &mapped, userns, label);
             *tree = Some(image.map_err(|error| mount_error(entry, error))?);
         }
     }
@@ -162,11 +164,11 @@ fn prepare_sources(
 }
 
 /// Creates the default devices and those in the spec.
-fn create_devices(root: &Root, nesting: &MountTracker, plan: &Plan) -> Result<(), SetupError> {
-    create_default_devices(root, nesting).context("populate /dev")?;
+fn create_devices(root: &Root, tracker: &MountTracker, plan: &Plan) -> Result<(), SetupError> {
+    create_default_devices(root, tracker).context("populate /dev")?;
     let linux = plan.spec.linux().as_ref();
     for device in linux.and_then(|linux| linux.devices().as_ref()).into_iter().flatten() {
-        create_device(root, nesting, device, plan.ids)
+        create_device(root, tracker, device, plan.ids)
             .with_context(|| format!("create device {}", device.path().display()))?;
     }
     Ok(())
@@ -176,7 +178,7 @@ fn create_devices(root: &Root, nesting: &MountTracker, plan: &Plan) -> Result<()
 /// in the image may have put one there.
 fn check_deferred_mounts(
     root: &Root,
-    nesting: &MountTracker,
+    tracker: &MountTracker,
     plan: &Plan,
 ) -> Result<(), SetupError> {
     let linux = plan.spec.linux().iter();
@@ -184,7 +186,7 @@ fn check_deferred_mounts(
     let console = plan.terminal.then_some("/dev/console");
     for path in paths.flatten().map(String::as_str).chain(console) {
         // Check the nearest existing ancestor, because the path may be created later.
-        let checked = nesting.within(root, Path::new(path)).and_then(|(outer, rest)| {
+        let checked = tracker.within(root, Path::new(path)).and_then(|(outer, rest)| {
             let mut nearest = rest
                 .ancestors()
                 .flat_map(|ancestor| outer.open_no_symlinks(ancestor, OFlags::PATH));
@@ -198,23 +200,23 @@ fn check_deferred_mounts(
 }
 
 /// Mounts a container's rootfs. With a user namespace, the layers are first ID-mapped under
-/// `mapped`, and this process then creates files as the container's root user. `extra` is appended
-/// to the mount options.
+/// `mapped`, and this process then creates files as the container's root user. `extra_options` is
+/// appended to the mount options.
 pub(crate) fn mount_root(
     at: &Path,
     rootfs: &Rootfs,
     mapped: &Path,
     users: Option<(IdRange, BorrowedFd<'_>)>,
-    extra: &str,
+    extra_options: &str,
 ) -> Result<Root, SetupError> {
     clear_volatile_marker(rootfs);
     match users {
-        Some((ids, user)) => {
-            let mapped = idmap::map_layers(rootfs, mapped, user)?;
+        Some((ids, userns)) => {
+            let mapped = idmap::map_layers(rootfs, mapped, userns)?;
             idmap::set_fs_ids(ids)?;
-            mount_overlay(at, &mapped, extra)?;
+            mount_overlay(at, &mapped, extra_options)?;
         }
-        None => mount_overlay(at, rootfs, extra)?,
+        None => mount_overlay(at, rootfs, extra_options)?,
     }
     let root = Root::at(at).with_context(|| format!("open {}", at.display()))?;
     Ok(root.with_users(users.map(|(ids, _)| ids)))
@@ -248,8 +250,8 @@ pub(crate) fn mount_layers(root: &Path, lower: &[PathBuf], extra: &str) -> Resul
     let names = lower.iter().map(|layer| layer.strip_prefix(&common).unwrap_or(layer));
     let names: Vec<String> = names.map(|name| name.display().to_string()).collect();
     let options = format!("lowerdir={}{extra}", names.join(":"));
-    let page = 4096;
-    if options.len() >= page {
+    let page_size = 4096;
+    if options.len() >= page_size {
         return Err(SetupError::TooManyLayers(lower.len()));
     }
     std::env::set_current_dir(&common).with_context(|| format!("enter {}", common.display()))?;
@@ -318,46 +320,49 @@ pub(super) fn is_dir(opened: &OwnedFd) -> io::Result<bool> {
 /// mounts, and is returned so that the caller can make it read-only afterwards.
 pub(crate) fn bind(
     root: &Root,
-    nesting: &mut MountTracker,
+    tracker: &mut MountTracker,
     entry: &Mount,
-    user: Option<BorrowedFd<'_>>,
+    userns: Option<BorrowedFd<'_>>,
 ) -> io::Result<Option<OwnedFd>> {
     if entry.typ().as_deref() != Some("tmpfs") {
-        return attach(root, nesting, entry, &clone_source(entry)?, user).map(|()| None);
+        return attach(root, tracker, entry, &clone_source(entry)?, userns).map(|()| None);
     }
-    let (target, resolved) = open_mount_point(root, nesting, entry.destination(), false)?;
+    let is_file = false;
+    let (target, resolved) = open_mount_point(root, tracker, entry.destination(), is_file)?;
     let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_create(&context)?;
     let tree = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
     attach_mount(tree.as_fd(), target.as_fd())?;
-    nesting.add_new_fs(entry.destination(), resolved, tree.try_clone()?, false);
+    let has_submounts = false;
+    tracker.add_new_fs(entry.destination(), resolved, tree.try_clone()?, has_submounts);
     Ok(Some(tree))
 }
 
+/// Attaches the detached mount `tree` at its target, and applies its propagation and restrictions.
 fn attach(
     root: &Root,
-    nesting: &mut MountTracker,
+    tracker: &mut MountTracker,
     entry: &Mount,
     tree: &OwnedFd,
-    user: Option<BorrowedFd<'_>>,
+    userns: Option<BorrowedFd<'_>>,
 ) -> io::Result<()> {
     let options = Options::from_mount(entry);
     let is_directory = is_dir(tree)?;
     let (target, resolved) =
-        match open_mount_point(root, nesting, entry.destination(), !is_directory) {
+        match open_mount_point(root, tracker, entry.destination(), !is_directory) {
             Err(_) if has_option(entry, OPTIONAL) => return Ok(()),
             opened => opened?,
         };
     check_target(entry.destination(), &target, is_procfs(tree.as_fd())?)?;
 
-    if let Some(user) = user.filter(|_| options.map_owners) {
-        map_owners(tree.as_fd(), user)?;
+    if let Some(userns) = userns.filter(|_| options.map_owners) {
+        map_owners(tree.as_fd(), userns)?;
     }
     attach_mount(tree.as_fd(), target.as_fd())?;
     if is_directory {
         // ID-mapped mounts are volumes, which have no host submounts.
         let has_mounts = options.flags.contains(MsFlags::MS_REC) && !options.map_owners;
-        nesting.add(entry.destination(), resolved, tree, has_mounts)?;
+        tracker.add(entry.destination(), resolved, tree, has_mounts)?;
     }
 
     let propagation = options.propagation.unwrap_or(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
@@ -365,7 +370,7 @@ fn attach(
     // Without MS_REC, submounts keep their propagation from the host.
     let is_isolated =
         propagation.contains(MsFlags::MS_REC) && !propagation.contains(MsFlags::MS_SHARED);
-    nesting.has_shared |= !is_isolated;
+    tracker.has_shared |= !is_isolated;
 
     if options.flags.contains(MS_NOSYMFOLLOW) {
         forbid_symlinks(tree)?;
@@ -382,8 +387,9 @@ fn attach(
 fn forbid_symlinks(tree: &OwnedFd) -> io::Result<()> {
     // A remount clears the restrictions that it does not repeat. statvfs(3) uses the same bits.
     let current = MsFlags::from_bits_retain(rustix::fs::fstatvfs(tree)?.f_flag.bits() as _);
-    let kept = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MS_NOSYMFOLLOW | (current & kept);
+    let restrictions =
+        MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MS_NOSYMFOLLOW | (current & restrictions);
     Ok(mount(NONE, &by_fd(tree), NONE, flags, NONE)?)
 }
 
@@ -391,7 +397,7 @@ fn forbid_symlinks(tree: &OwnedFd) -> io::Result<()> {
 /// the opened descriptor is certain to be that mount.
 fn mount_new(
     root: &Root,
-    nesting: &mut MountTracker,
+    tracker: &mut MountTracker,
     entry: &Mount,
     plan: &Plan,
     scratch: &Path,
@@ -408,7 +414,8 @@ fn mount_new(
         }
     }
 
-    let (target, resolved) = open_mount_point(root, nesting, entry.destination(), false)?;
+    let is_file = false;
+    let (target, resolved) = open_mount_point(root, tracker, entry.destination(), is_file)?;
     check_target(entry.destination(), &target, kind == "proc")?;
     if !is_dir(&target)? {
         return Err(Errno::ENOTDIR.into());
@@ -427,7 +434,8 @@ fn mount_new(
     let tree = Root::at(scratch)?.as_fd().try_clone_to_owned()?;
     file_labels::relabel(entry, &tree)?;
     attach_mount(tree.as_fd(), target.as_fd())?;
-    nesting.add_new_fs(entry.destination(), resolved, tree, kind == "cgroup");
+    let has_submounts = kind == "cgroup";
+    tracker.add_new_fs(entry.destination(), resolved, tree, has_submounts);
     Ok(())
 }
 
@@ -439,7 +447,7 @@ fn check_target(path: &Path, target: &OwnedFd, brings_procfs: bool) -> io::Resul
             false => Err(io::Error::other("only a procfs can be mounted there")),
         };
     }
-    let replaceable = REPLACEABLE.iter().any(|own| path == Path::new(own));
+    let replaceable = REPLACEABLE.iter().any(|file| path == Path::new(file));
     match is_procfs(target.as_fd())? && !replaceable {
         true => Err(inside_procfs_error()),
         false => Ok(()),
@@ -459,22 +467,23 @@ fn open_existing(root: &Root, path: &Path) -> io::Result<OwnedFd> {
     }
 }
 
-/// Resolves and opens a mount point. Returns its descriptor and its symlink-free path.
+/// Resolves and opens a mount point. Returns its descriptor and its symlink-free path. A missing
+/// mount point is created, as a file if `is_file` is set.
 fn open_mount_point(
     root: &Root,
-    nesting: &mut MountTracker,
+    tracker: &mut MountTracker,
     path: &Path,
     is_file: bool,
 ) -> io::Result<(OwnedFd, PathBuf)> {
-    let open = |nesting: &MountTracker, resolved: &MountPoint| match resolved.is_link {
+    let open = |tracker: &MountTracker, resolved: &MountPoint| match resolved.is_link {
         true => {
-            let (outer, rest) = nesting.within(root, &resolved.path)?;
+            let (outer, rest) = tracker.within(root, &resolved.path)?;
             outer.open_no_symlinks(&rest, OFlags::PATH | OFlags::NOFOLLOW)
         }
-        false => open_target(root, nesting, &resolved.path, is_file),
+        false => open_target(root, tracker, &resolved.path, is_file),
     };
-    let (target, resolved) = nesting.claim_mount_point(root, path, is_file, open)?;
-    if nesting.has_shared {
+    let (target, resolved) = tracker.claim_mount_point(root, path, is_file, open)?;
+    if tracker.has_shared {
         propagation::check_not_shared(target.as_fd())?;
     }
     Ok((target, resolved))
@@ -483,37 +492,38 @@ fn open_mount_point(
 /// Opens a resolved mount point, creating it and its parents if necessary.
 fn open_target(
     root: &Root,
-    nesting: &MountTracker,
+    tracker: &MountTracker,
     resolved: &Path,
     is_file: bool,
 ) -> io::Result<OwnedFd> {
-    let (root, path) = nesting.within_for_create(root, resolved)?;
+    let (root, path) = tracker.within_for_create(root, resolved)?;
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return root.open_no_symlinks(&path, OFlags::PATH);
     };
 
-    let linked = |error: io::Error| match error.raw_os_error() {
+    let explain_symlink = |error: io::Error| match error.raw_os_error() {
         Some(libc::ELOOP) => image_symlink_error(),
         _ => error,
     };
-    let dir = root.create_dir_all(dir).map_err(linked)?;
+    let dir = root.create_dir_all(dir).map_err(explain_symlink)?;
 
-    let plain = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    let within = SafeDir::from(dir.try_clone()?);
-    let open = || within.resolve(Path::new(name), OFlags::PATH, plain).map_err(linked);
+    let no_symlinks = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    let parent = SafeDir::from(dir.try_clone()?);
+    let open =
+        || parent.resolve(Path::new(name), OFlags::PATH, no_symlinks).map_err(explain_symlink);
     match open() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         other => return other,
     }
 
-    let make = || match is_file {
+    let create = || match is_file {
         true => {
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
             openat(&dir, name, flags, Mode::from_bits_truncate(0o644)).map(drop)
         }
         false => mkdirat(&dir, name, Mode::from_bits_truncate(0o755)),
     };
-    match root.create_in(&dir, make)? {
+    match root.create_in(&dir, create)? {
         Ok(()) | Err(Errno::EEXIST) => open(),
         Err(error) => Err(root.creation_error(error)),
     }
@@ -523,20 +533,23 @@ fn open_target(
 fn mount_cgroups(at: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
     // In the host cgroup namespace, mounting changes global options such as `nsdelegate`, so reuse
     // the current options (cgroups(7)).
-    let hosts = if plan.cgroup_namespace { None } else { MountEntry::find_by_fs_type("cgroup2")? };
-    let unified = hosts.map(|mount| unified_options(&mount.options)).unwrap_or_default();
+    let host_mount =
+        if plan.cgroup_namespace { None } else { MountEntry::find_by_fs_type("cgroup2")? };
+    let v2_options = host_mount.map(|mount| unified_options(&mount.options)).unwrap_or_default();
     if plan.cgroup_v1.is_empty() {
-        return Ok(mount(Some("cgroup"), at, Some("cgroup2"), flags, Some(&*unified))?);
+        return Ok(mount(Some("cgroup"), at, Some("cgroup2"), flags, Some(&*v2_options))?);
     }
 
+    // With cgroup v1, a tmpfs holds one mount per hierarchy. It stays writable until they exist.
     let mode = Some("mode=755,size=64k");
     let writable = flags - MsFlags::MS_RDONLY;
     mount(Some("tmpfs"), at, Some("tmpfs"), writable, mode)?;
     for (name, options) in &plan.cgroup_v1 {
         let at = at.join(name);
         nix::unistd::mkdir(&at, Mode::from_bits_truncate(0o755))?;
+        // The entry without controllers is the v2 hierarchy of a hybrid host.
         let (kind, data) =
-            if options.is_empty() { ("cgroup2", &unified) } else { ("cgroup", options) };
+            if options.is_empty() { ("cgroup2", &v2_options) } else { ("cgroup", options) };
         mount(Some("cgroup"), &at, Some(kind), flags, Some(data.as_str()))?;
     }
 
@@ -546,11 +559,11 @@ fn mount_cgroups(at: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
 
 /// Removes generic mount options, leaving the cgroup2-specific options.
 fn unified_options(options: &str) -> String {
-    let of_any_mount = |option: &&str| {
+    let is_generic = |option: &&str| {
         ["ro", "rw", "nosuid", "nodev", "noexec", "nosymfollow", "seclabel"].contains(option)
             || option.ends_with("time")
     };
-    options.split(',').filter(|option| !of_any_mount(option)).collect::<Vec<_>>().join(",")
+    options.split(',').filter(|option| !is_generic(option)).collect::<Vec<_>>().join(",")
 }
 
 /// Creates /.dockerenv and /etc/mtab in the rootfs, as Docker does, unless the image already has
@@ -569,8 +582,8 @@ fn create_marker_files(root: &Root) -> io::Result<()> {
 
 /// Creates the default devices and symlinks (runtime-spec, config-linux.md, "Default Devices").
 /// /dev is a private tmpfs unless the spec mounts something else there.
-fn create_default_devices(root: &Root, nesting: &MountTracker) -> io::Result<()> {
-    let (root, rest) = nesting.within(root, Path::new("/dev"))?;
+fn create_default_devices(root: &Root, tracker: &MountTracker) -> io::Result<()> {
+    let (root, rest) = tracker.within(root, Path::new("/dev"))?;
     let dev = root.open_no_symlinks(&rest, OFlags::PATH | OFlags::DIRECTORY)?;
     for (name, major, minor) in [
         ("null", 1, 3),
@@ -604,7 +617,7 @@ fn create_default_devices(root: &Root, nesting: &MountTracker) -> io::Result<()>
 /// Creates the node for a host device. An existing file, such as /dev/null, is kept.
 fn create_device(
     root: &Root,
-    nesting: &MountTracker,
+    tracker: &MountTracker,
     device: &LinuxDevice,
     ids: Option<IdRange>,
 ) -> io::Result<()> {
@@ -612,7 +625,7 @@ fn create_device(
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     };
-    let (outer, dir) = nesting.within_for_create(root, &nesting.resolve(root, dir)?)?;
+    let (outer, dir) = tracker.within_for_create(root, &tracker.resolve(root, dir)?)?;
     let dir = outer.create_dir_all(&dir)?;
 
     let kind = match device.typ() {
@@ -621,10 +634,12 @@ fn create_device(
     };
     let mode = Mode::from_bits_truncate(device.file_mode().unwrap_or(0o600) & 0o777);
     let number = makedev(device.major() as u64, device.minor() as u64);
-    if !root.create_in(&dir, || create_node(&dir, name, kind, mode, number))?? {
+    let is_new = root.create_in(&dir, || create_node(&dir, name, kind, mode, number))??;
+    if !is_new {
         return Ok(());
     }
 
+    // Verify the node before changing its owner, because the directory may be a shared volume.
     let created =
         openat(&dir, name, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, NO_MODE)?;
     let stat = fstat(&created)?;
@@ -648,9 +663,9 @@ fn create_node(
     mode: Mode,
     number: u64,
 ) -> io::Result<bool> {
-    let before = umask(NO_MODE);
+    let saved_umask = umask(NO_MODE);
     let created = mknodat(dir, name.as_ref(), kind, mode, number);
-    umask(before);
+    umask(saved_umask);
     match created {
         Ok(()) => Ok(true),
         Err(Errno::EEXIST) => Ok(false),
@@ -674,10 +689,10 @@ pub(super) fn switch_root(root: &Root) -> Result<(), SetupError> {
 /// replaced (CVE-2025-52565).
 pub(super) fn mount_console(
     root: &Root,
-    nesting: &MountTracker,
+    tracker: &MountTracker,
     terminal: &OwnedFd,
 ) -> io::Result<()> {
-    let target = open_target(root, nesting, Path::new("/dev/console"), true)?;
+    let target = open_target(root, tracker, Path::new("/dev/console"), true)?;
     attach_mount(clone_opened(terminal.as_fd(), false)?.as_fd(), target.as_fd())
 }
 

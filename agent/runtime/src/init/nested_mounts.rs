@@ -47,6 +47,7 @@ pub(crate) struct MountTracker {
     /// Host system directories such as `/etc`, whose symlinks are trusted. Symlinks in their
     /// subdirectories are not.
     system_dirs: SharedDirs,
+    /// The work done so far, which [`MAX_STEPS`] limits.
     steps: Cell<usize>,
 }
 
@@ -94,8 +95,8 @@ impl MountTracker {
         open: impl FnOnce(&Self, &MountPoint) -> io::Result<OwnedFd>,
     ) -> io::Result<(OwnedFd, PathBuf)> {
         let resolved = self.resolve_mount_point(root, path, is_file)?;
-        if let Some(own) = self.pending.iter().position(|target| target == path) {
-            self.pending.remove(own);
+        if let Some(index) = self.pending.iter().position(|target| target == path) {
+            self.pending.remove(index);
         }
         self.check_shadowing(root, path, &resolved.path)?;
         // Open the target while the earlier mount is still tracked. Only a mount on its descriptor
@@ -160,32 +161,42 @@ impl MountTracker {
             )))
         };
 
-        let mut within = self.mounted.iter().filter(|(_, other)| below(resolved, other).is_some());
-        if let Some((hidden, _)) = within.find(|(requested, _)| !requested.starts_with(path)) {
+        let mut covered = self.mounted.iter().filter(|(_, other)| below(resolved, other).is_some());
+        if let Some((hidden, _)) = covered.find(|(requested, _)| !requested.starts_with(path)) {
             return refusal(format!("it would hide the mount at {}", hidden.display()));
         }
 
-        let is_plain = |outer: &DirMount| resolved == path && outer.resolved == outer.path;
-        let Some((outer, _)) = self.containing(resolved).filter(|(outer, _)| !is_plain(outer))
-        else {
+        // A later mount that hides this mount fails the check above when its turn comes. Looking
+        // ahead only prevents a stray mount point, which is harmless on the container's own rootfs.
+        let Some((outer, _)) = self.containing(resolved) else { return Ok(()) };
+        // Without symlinks, the mount point is created exactly where it was requested.
+        let is_symlink_free = resolved == path && outer.resolved == outer.path;
+        if is_symlink_free {
             return Ok(());
-        };
+        }
+
         for later in self.pending.iter().filter(|later| !path.starts_with(later)) {
             match self.resolve(root, later) {
-                Ok(cover) if below(&cover, resolved).is_some() => {
+                Ok(later_resolved) if below(&later_resolved, resolved).is_some() => {
                     return refusal(format!("the mount at {} would hide it", later.display()));
                 }
+                // A target in the same mount might cover this mount, so it must resolve.
                 Err(error) if later.starts_with(&outer.path) => return Err(error),
                 // Fail if the lookup was abandoned because the budget is exhausted.
-                Err(_) => self.charge(0)?,
+                Err(_) => self.check_budget()?,
                 Ok(_) => {}
             }
         }
         Ok(())
     }
 
+    /// Records `steps` of work, and fails if the budget is exhausted.
     fn charge(&self, steps: usize) -> io::Result<()> {
         self.steps.set(self.steps.get() + steps);
+        self.check_budget()
+    }
+
+    fn check_budget(&self) -> io::Result<()> {
         match self.steps.get() <= MAX_STEPS {
             true => Ok(()),
             false => Err(io::Error::other("the mount paths take too long to resolve")),
@@ -216,7 +227,7 @@ impl MountTracker {
         }
 
         let mut walk = Walk {
-            nesting: self,
+            tracker: self,
             root,
             requested: path,
             current: from.into(),
@@ -245,11 +256,11 @@ impl MountTracker {
         resolved: &Path,
     ) -> io::Result<(Root, PathBuf)> {
         let (outer, rest) = self.within(root, resolved)?;
-        let mut refused = ResolveFlags::NO_SYMLINKS;
-        refused.set(
-            ResolveFlags::NO_XDEV,
-            !self.containing(resolved).is_some_and(|(outer, _)| outer.has_mounts),
-        );
+        let has_submounts = self.containing(resolved).is_some_and(|(outer, _)| outer.has_mounts);
+        let refused = match has_submounts {
+            true => ResolveFlags::NO_SYMLINKS,
+            false => ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV,
+        };
         Ok((outer.with_restrictions(refused), rest))
     }
 
@@ -258,6 +269,7 @@ impl MountTracker {
         self.mounted.iter().any(|(_, mount)| resolved.starts_with(mount))
     }
 
+    /// Returns the innermost mount that contains `resolved`, and the path relative to that mount.
     fn containing<'p>(&self, resolved: &'p Path) -> Option<(&DirMount, &'p Path)> {
         let mut innermost_first = self.dir_mounts.iter().rev();
         innermost_first
@@ -274,7 +286,8 @@ impl MountTracker {
             OFlags::PATH,
             ResolveFlags::NO_SYMLINKS,
         );
-        (!outer.is_new && !fd.is_ok_and(|fd| self.system_dirs.contains_fd(fd))).then_some(outer)
+        let is_trusted = outer.is_new || fd.is_ok_and(|fd| self.system_dirs.contains_fd(fd));
+        (!is_trusted).then_some(outer)
     }
 
     /// Records a bind mount attached at `resolved` for the target `path`.
@@ -316,10 +329,12 @@ impl MountTracker {
 
 /// Resolves a mount target one component at a time.
 struct Walk<'a> {
-    nesting: &'a MountTracker,
+    tracker: &'a MountTracker,
     root: &'a Root,
     requested: &'a Path,
+    /// The resolved path so far.
     current: PathBuf,
+    /// The number of symlinks followed.
     links: usize,
     /// The mounts in which untrusted symlinks were followed. The result must stay inside them, or
     /// another writer could redirect a mount over `/bin`, or a secret into a publicly served
@@ -333,7 +348,7 @@ impl Walk<'_> {
         const COMPONENT_COST: usize = 32;
         for part in path.components() {
             let depth = self.current.components().count();
-            self.nesting.charge(COMPONENT_COST + depth + self.nesting.dir_mounts.len() / 16)?;
+            self.tracker.charge(COMPONENT_COST + depth + self.tracker.dir_mounts.len() / 16)?;
             match part {
                 Component::RootDir => self.current = "/".into(),
                 Component::ParentDir => drop(self.current.pop()),
@@ -347,20 +362,29 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Follows the symlink `name` in the current directory, and decides whether it is confined to
+    /// its mount.
     fn follow(&mut self, name: &OsStr, target: &Path) -> io::Result<()> {
         self.links += 1;
         if self.links > MAX_SYMLINKS {
             return Err(Errno::LOOP.into());
         }
 
-        let outer = self.nesting.untrusted_mount(&self.current);
-        let is_trusted = !is_kernel_path(self.requested)
-            && outer.is_some_and(|outer| self.nesting.unconfined.contains(&outer.path));
+        let outer = self.tracker.untrusted_mount(&self.current);
+        // No exemption applies to a mount under /proc, /sys or /dev.
+        let is_kernel_target = is_kernel_path(self.requested);
+        let is_unconfined = !is_kernel_target
+            && outer.is_some_and(|outer| self.tracker.unconfined.contains(&outer.path));
         match outer {
-            Some(_) if is_trusted => {}
-            Some(_) if !is_kernel_path(self.requested) && self.image_has(name, target)? => {}
+            // The mount has the `TRUSTED_SYMLINKS` option.
+            Some(_) if is_unconfined => {}
+            // The path would lead to the same place without the mount.
+            Some(_) if !is_kernel_target && self.image_has_same_link(name, target)? => {}
+            // A container may have planted the symlink. `finish` checks that it stays in its mount.
             Some(outer) => self.bounds.push(outer),
-            None if is_kernel_path(self.requested) => return Err(image_symlink_error()),
+            // The image must not redirect a mount under /proc, /sys or /dev.
+            None if is_kernel_target => return Err(image_symlink_error()),
+            // A symlink in the rootfs, a new filesystem or a host system directory is not confined.
             None => {}
         }
 
@@ -370,7 +394,7 @@ impl Walk<'_> {
         }
         let link = self.current.join(name);
         self.walk(target)?;
-        if is_trusted {
+        if is_unconfined {
             return Ok(());
         }
 
@@ -386,14 +410,14 @@ impl Walk<'_> {
 
     /// Returns whether the image has an equivalent symlink at this path, such as `/var/run` under a
     /// volume at `/var`.
-    fn image_has(&self, name: &OsStr, target: &Path) -> io::Result<bool> {
+    fn image_has_same_link(&self, name: &OsStr, target: &Path) -> io::Result<bool> {
         let image = self.root.for_mount(&sys::clone_opened(self.root.as_fd(), false)?)?;
-        let own = image
+        let image_target = image
             .open_no_symlinks(&self.current, OFlags::PATH)
             .ok()
-            .and_then(|own| read_link(own, name));
-        Ok(own
-            .is_some_and(|own| from_root(&self.current, &own) == from_root(&self.current, target)))
+            .and_then(|dir| read_link(dir, name));
+        let Some(image_target) = image_target else { return Ok(false) };
+        Ok(from_root(&self.current, &image_target) == from_root(&self.current, target))
     }
 
     fn link_here(&self, name: &OsStr) -> Option<PathBuf> {
@@ -401,18 +425,19 @@ impl Walk<'_> {
     }
 
     fn open_here(&self) -> io::Result<OwnedFd> {
-        let (mount, rest) = self.nesting.within(self.root, &self.current)?;
+        let (mount, rest) = self.tracker.within(self.root, &self.current)?;
         mount.open_no_symlinks(&rest, OFlags::PATH)
     }
 
+    /// Returns the resolved path, unless an untrusted symlink has led out of its mount.
     fn finish(self) -> io::Result<PathBuf> {
-        let mut places = self.nesting.mounted.iter().rev().map(|(_, resolved)| resolved);
-        let innermost = places.find(|resolved| self.current.starts_with(resolved));
-        if let Some(left) = self.bounds.iter().find(|outer| Some(&outer.resolved) != innermost) {
+        let mut mount_points = self.tracker.mounted.iter().rev().map(|(_, resolved)| resolved);
+        let innermost = mount_points.find(|resolved| self.current.starts_with(resolved));
+        if let Some(escaped) = self.bounds.iter().find(|outer| Some(&outer.resolved) != innermost) {
             return Err(io::Error::other(format!(
                 "a symlink in the mount at {} leads out of that mount; if you created the \
                  symlink, use its target instead",
-                left.path.display()
+                escaped.path.display()
             )));
         }
         Ok(self.current)
@@ -422,7 +447,7 @@ impl Walk<'_> {
 /// Returns whether `path` is under /proc, /sys or /dev, where image symlinks must not be followed
 /// (CVE-2019-19921, CVE-2023-27561).
 pub(super) fn is_kernel_path(path: &Path) -> bool {
-    ["/proc", "/sys", "/dev"].iter().any(|own| path.starts_with(own))
+    ["/proc", "/sys", "/dev"].iter().any(|dir| path.starts_with(dir))
 }
 
 pub(super) fn image_symlink_error() -> io::Error {

@@ -50,6 +50,7 @@ pub(crate) struct Prepared {
     last_capability: u32,
     no_new_privileges: bool,
     seccomp: Option<Program>,
+    /// Whether to run the command under a minimal init (`--init`).
     init: bool,
     apparmor: String,
 }
@@ -81,37 +82,42 @@ impl PidNsEntry {
 }
 
 /// Sets the OOM score adjustment, and the AppArmor profile and SELinux label for the next exec.
-/// `own` is a procfs that contains this process.
-pub(crate) fn set_process_attrs(plan: &Plan, own: &Procfs) -> Result<(), SetupError> {
+/// `procfs` must contain this process.
+pub(crate) fn set_process_attrs(plan: &Plan, procfs: &Procfs) -> Result<(), SetupError> {
     let process = plan.spec.process().as_ref();
     // Always write the score, so that containers do not inherit the agent's OOM protection.
     let adjust = process.and_then(|process| process.oom_score_adj());
-    let adjusted = own.write("self/oom_score_adj", &adjust.unwrap_or(0).to_string());
+    let adjusted = procfs.write("self/oom_score_adj", &adjust.unwrap_or(0).to_string());
+    // A failure matters only if the spec requests a score.
     if let (Some(adjust), Err(error)) = (adjust, adjusted) {
         return Err(SetupError::during(format!("set oom_score_adj {adjust}"), error));
     }
 
     let confine = || {
-        if let Some(mut attribute) = apparmor(&plan.apparmor, own, "exec")? {
+        if let Some(mut attribute) = open_apparmor_attr(&plan.apparmor, procfs, "exec")? {
             attribute.write_all(format!("exec {}", plan.apparmor).as_bytes())?;
         }
         match plan.label.as_str() {
             "" => Ok(()),
-            label => own.write("self/attr/exec", label),
+            label => procfs.write("self/attr/exec", label),
         }
     };
     confine().context("set the AppArmor profile or SELinux label")
 }
 
 /// Opens this process's AppArmor attribute file, or returns `None` if `profile` is empty.
-fn apparmor(profile: &str, own: &Procfs, attribute: &str) -> std::io::Result<Option<File>> {
+fn open_apparmor_attr(
+    profile: &str,
+    procfs: &Procfs,
+    attribute: &str,
+) -> std::io::Result<Option<File>> {
     if profile.is_empty() {
         return Ok(None);
     }
     // With stacked security modules, AppArmor has its own subdirectory.
-    let opened = match own.open(&format!("self/attr/apparmor/{attribute}")) {
+    let opened = match procfs.open(&format!("self/attr/apparmor/{attribute}")) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            own.open(&format!("self/attr/{attribute}"))
+            procfs.open(&format!("self/attr/{attribute}"))
         }
         other => other,
     };
@@ -146,7 +152,7 @@ fn exec_env(mut env: Vec<String>, had_terminal: bool, request: &ExecRequest) -> 
         env.push(DEFAULT_TERM.to_owned());
     }
     for entry in &request.env {
-        env.retain(|own| name(own) != name(entry));
+        env.retain(|existing| name(existing) != name(entry));
         if entry.contains('=') {
             env.push(entry.clone());
         }
@@ -154,15 +160,16 @@ fn exec_env(mut env: Vec<String>, had_terminal: bool, request: &ExecRequest) -> 
     env
 }
 
-/// Prepares an exec in a running container whose root this process has entered. `given` is the
-/// device and inode of the container's original root.
+/// Prepares an exec in a running container whose root this process has entered. `original_root` is
+/// the device and inode of the root that the container was created with.
 pub(crate) fn prepare_exec(
     plan: &Plan,
     request: &ExecRequest,
-    given: Option<(u64, u64)>,
+    original_root: Option<(u64, u64)>,
 ) -> Result<Prepared, SetupError> {
     let mut root = Root::current().context("open the root")?;
-    let is_original = fstat(&root).is_ok_and(|found| Some((found.st_dev, found.st_ino)) == given);
+    let is_original =
+        fstat(&root).is_ok_and(|found| Some((found.st_dev, found.st_ino)) == original_root);
     if let Some(ids) = plan.ids {
         super::idmap::set_fs_ids(ids)?;
         root = root.with_trust_scope(if is_original {
@@ -173,14 +180,15 @@ pub(crate) fn prepare_exec(
     }
 
     let process = plan.spec.process().as_ref().ok_or(SetupError::NoProcess)?;
-    let own = process.env().clone().unwrap_or_default();
-    let env = exec_env(own, plan.terminal, request);
-    let own_cwd = process.cwd().clone();
-    let cwd = if request.cwd.is_empty() { own_cwd } else { PathBuf::from(&request.cwd) };
+    let container_env = process.env().clone().unwrap_or_default();
+    let env = exec_env(container_env, plan.terminal, request);
+    let container_cwd = process.cwd().clone();
+    let cwd = if request.cwd.is_empty() { container_cwd } else { PathBuf::from(&request.cwd) };
     let user = if request.user.is_empty() { &plan.user } else { &request.user };
     let args = request.args.clone();
 
-    let mut prepared = build(&root, plan, process, args, env, cwd, user, false)?;
+    let with_init = false;
+    let mut prepared = build(&root, plan, process, args, env, cwd, user, with_init)?;
     if request.privileged {
         prepared.capabilities = u64::MAX;
         prepared.seccomp = None;
@@ -189,6 +197,8 @@ pub(crate) fn prepare_exec(
     Ok(prepared)
 }
 
+/// Resolves the user and completes the environment. Also applies the resource limits to this
+/// process, and gives its standard streams to that user.
 #[allow(clippy::too_many_arguments)]
 fn build(
     root: &Root,
@@ -243,26 +253,26 @@ fn set_rlimits(process: &Process) -> Result<(), SetupError> {
     }
 
     if limits.clone().all(|limit| limit.typ() != PosixRlimitType::RlimitNofile) {
-        default_open_files().context("set the limit of open files")?;
+        set_default_open_files().context("set the limit of open files")?;
     }
     if limits.clone().all(|limit| limit.typ() != PosixRlimitType::RlimitSigpending) {
-        default_pending().context("set the limit of pending signals")?;
+        set_default_pending_signals().context("set the limit of pending signals")?;
     }
     Ok(())
 }
 
 /// Sets the soft open file limit to 1024, as in Docker 29, instead of inheriting the agent's. Some
 /// programs iterate over every possible descriptor, and others fail above 1024 (select(2)).
-fn default_open_files() -> std::io::Result<()> {
+fn set_default_open_files() -> std::io::Result<()> {
     let hard = sys::hard_rlimit(libc::RLIMIT_NOFILE)?.min(512 << 10);
     sys::set_rlimit(libc::RLIMIT_NOFILE, hard.min(1024), hard)
 }
 
 /// Limits pending signals to a quarter of the host's limit. The kernel counts them per UID, which
 /// container root shares with host root, and timers need them too (timer_create(2)).
-fn default_pending() -> std::io::Result<()> {
-    let part = sys::hard_rlimit(libc::RLIMIT_SIGPENDING)? / 4;
-    sys::set_rlimit(libc::RLIMIT_SIGPENDING, part, part)
+fn set_default_pending_signals() -> std::io::Result<()> {
+    let limit = sys::hard_rlimit(libc::RLIMIT_SIGPENDING)? / 4;
+    sys::set_rlimit(libc::RLIMIT_SIGPENDING, limit, limit)
 }
 
 /// Chowns the stdio pipes and terminal to `uid` so that /dev/stdout can be reopened. Replaces the
@@ -348,6 +358,9 @@ impl Prepared {
         })
     }
 
+    /// Drops privileges step by step and execs the command. Returns only on failure. A working
+    /// directory that resolves through trusted symlinks only is entered with full privileges. Any
+    /// other is entered later, as the command's user.
     fn become_command(self, pid_ns_entry: Option<&PidNsEntry>) -> Result<ExecFailure, Failure> {
         let root =
             Root::current().map_err(|error| Failure::Denied(format!("open the root: {error}")))?;
@@ -358,40 +371,46 @@ impl Prepared {
 
         self.drop_bounding_capabilities()?;
 
-        let current = || match self.init {
-            true => apparmor(&self.apparmor, &root.procfs()?, "current"),
+        let open_init_profile = || match self.init {
+            true => open_apparmor_attr(&self.apparmor, &root.procfs()?, "current"),
             false => Ok(None),
         };
-        let confine = |error: std::io::Error| {
+        let profile_error = |error: std::io::Error| {
             Failure::Denied(format!("apply the AppArmor profile to init: {error}"))
         };
         // Open the file before seccomp can forbid it. When forking into another PID namespace, the
         // child must open its own.
-        let opened = if pid_ns_entry.is_none() { current().map_err(confine)? } else { None };
+        let profile_file =
+            if pid_ns_entry.is_none() { open_init_profile().map_err(profile_error)? } else { None };
 
         self.switch_user()?;
         let permitted = sys::permitted_capabilities()
             .map_err(|error| Failure::Denied(format!("read capabilities: {error}")))?;
-        let kept = if self.identity.uid == 0 { self.capabilities & permitted } else { 0 };
-        // As in Docker, a setuid program can regain the capabilities in the bounding set.
+        // Only root keeps capabilities. As in Docker, a setuid program can regain those in the
+        // bounding set.
+        let command_caps = if self.identity.uid == 0 { self.capabilities & permitted } else { 0 };
+        // Without no_new_privs, loading a seccomp filter requires CAP_SYS_ADMIN (seccomp(2)), so
+        // hold it until the filter is loaded.
         let filter_needs_admin = self.seccomp.is_some() && !self.no_new_privileges;
-        let admin = 1u64 << 21;
-        let before = if filter_needs_admin { kept | admin } else { kept };
+        let admin = CapabilitySet::SYS_ADMIN.bits();
+        let setup_caps = if filter_needs_admin { command_caps | admin } else { command_caps };
         // Drop CAP_CHECKPOINT_RESTORE for now: a container path could use it to reach the mapped
         // host libraries through /proc/self/map_files. Root regains it on execve.
-        let in_use = kept & !CapabilitySet::CHECKPOINT_RESTORE.bits();
+        let effective_caps = command_caps & !CapabilitySet::CHECKPOINT_RESTORE.bits();
 
         let set_capabilities = |effective, permitted| {
             sys::set_capabilities(effective, permitted, 0)
                 .map_err(|error| Failure::Denied(format!("set capabilities: {error}")))
         };
-        set_capabilities(in_use, before)?;
+        // Look up the container's paths without the extra capabilities.
+        set_capabilities(effective_caps, setup_caps)?;
 
         if image_cwd.is_none() {
             self.enter_cwd(&root, &self.cwd)?;
         }
         let program = self.find_executable()?;
-        set_capabilities(before, before)?;
+        // Raise them again for loading the filter.
+        set_capabilities(setup_caps, setup_caps)?;
 
         if self.no_new_privileges {
             sys::prctl(libc::PR_SET_NO_NEW_PRIVS, 1).map_err(|e| Failure::Denied(e.to_string()))?;
@@ -403,14 +422,14 @@ impl Prepared {
         // the flag (fs.suid_dumpable).
         sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(|error| Failure::Denied(error.to_string()))?;
 
-        let args: Vec<CString> = strings(&self.args);
-        let env: Vec<CString> = strings(&self.env);
+        let args: Vec<CString> = c_strings(&self.args);
+        let env: Vec<CString> = c_strings(&self.env);
         sys::close_from_on_exec(3).map_err(|e| Failure::Denied(e.to_string()))?;
         if let Some(filter) = &self.seccomp {
             filter.load().map_err(|error| Failure::Denied(format!("load seccomp: {error}")))?;
         }
-        if before != in_use {
-            set_capabilities(in_use, kept)?;
+        if setup_caps != effective_caps {
+            set_capabilities(effective_caps, command_caps)?;
         }
 
         if let Some(pid_ns_entry) = pid_ns_entry {
@@ -420,13 +439,17 @@ impl Prepared {
         }
 
         if self.init {
-            let opened = if pid_ns_entry.is_some() { current().map_err(confine)? } else { opened };
+            let profile_file = if pid_ns_entry.is_some() {
+                open_init_profile().map_err(profile_error)?
+            } else {
+                profile_file
+            };
             // The init process has the command's privileges and seccomp filter. It never execs, so
             // change its profile now, or the container could not signal it.
-            if let Some(mut attribute) = opened {
+            if let Some(mut attribute) = profile_file {
                 attribute
                     .write_all(format!("changeprofile {}", self.apparmor).as_bytes())
-                    .map_err(confine)?;
+                    .map_err(profile_error)?;
             }
             super::reaper::fork_command(pid_ns_entry.is_some());
         }
@@ -502,7 +525,7 @@ impl Prepared {
         };
 
         if name.contains('/') {
-            return match executable(Path::new(name)) {
+            return match check_executable(Path::new(name)) {
                 Ok(()) => c_string(Path::new(name)),
                 Err(failure) => Err(failure),
             };
@@ -512,7 +535,7 @@ impl Prepared {
         let mut failure = Failure::NotFound;
         for dir in path.unwrap_or(DEFAULT_PATH).split(':').filter(|dir| !dir.is_empty()) {
             let candidate = Path::new(dir).join(name);
-            match executable(&candidate) {
+            match check_executable(&candidate) {
                 Ok(()) => return c_string(&candidate),
                 Err(Failure::NotFound) => {}
                 Err(other) => failure = other,
@@ -527,7 +550,7 @@ enum Failure {
     Denied(String),
 }
 
-fn executable(path: &Path) -> Result<(), Failure> {
+fn check_executable(path: &Path) -> Result<(), Failure> {
     let found = match fs::metadata(path) {
         Ok(found) => found,
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
@@ -544,7 +567,7 @@ fn executable(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn strings(texts: &[String]) -> Vec<CString> {
+fn c_strings(texts: &[String]) -> Vec<CString> {
     // C strings cannot contain NUL, so truncate there.
     let cut = |text: &String| text.split('\0').next().unwrap_or_default().to_owned();
     texts.iter().filter_map(|text| CString::new(cut(text)).ok()).collect()

@@ -91,10 +91,12 @@ impl Settings {
     /// (cgroups(7), "no internal processes" rule).
     pub(crate) fn open_cgroup_of(&self, init: libc::pid_t) -> Result<Option<fs::File>, SetupError> {
         let groups = fs::read_to_string(format!("/proc/{init}/cgroup")).unwrap_or_default();
-        let own = groups.lines().find_map(|line| line.strip_prefix("0::")).map(Path::new);
-        let below = own.and_then(|own| {
-            let top = own.ancestors().filter(|top| top.file_name() == self.cgroup.file_name());
-            own.strip_prefix(top.last()?).ok()
+        let current = groups.lines().find_map(|line| line.strip_prefix("0::")).map(Path::new);
+        // The container's cgroup is the outermost ancestor with its name.
+        let below = current.and_then(|current| {
+            let same_name =
+                current.ancestors().filter(|dir| dir.file_name() == self.cgroup.file_name());
+            current.strip_prefix(same_name.last()?).ok()
         });
         match below {
             Some(below) if !self.cgroup.as_os_str().is_empty() => {

@@ -44,6 +44,7 @@ pub(crate) struct Writer {
     /// The time since which a reader has been blocking rotation.
     blocked_since: Option<Instant>,
     entry: Vec<u8>,
+    /// The number of dropped lines that have not been reported in the log yet.
     dropped: u64,
     /// Whether the previous run dropped lines that have not been reported in the log yet.
     has_prior_loss: bool,
@@ -56,7 +57,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn open(path: &Path, max_size: u64, max_files: u32) -> io::Result<Self> {
-        let file = append(path)?;
+        let file = open_for_append(path)?;
         let size = file.metadata()?.len();
         let older = (1..).take_while(|age| rotated(path, *age).exists()).count();
         let mut writer = Self {
@@ -92,7 +93,8 @@ impl Writer {
 
     /// Appends a line, including its newline if it has one.
     pub(crate) fn append(&mut self, stream: Stream, line: &[u8], now: &str) {
-        if !self.report_losses(now) || !self.write_entry(stream, line, now) {
+        let is_written = self.report_losses(now) && self.write_entry(stream, line, now);
+        if !is_written {
             if self.dropped == 0 {
                 // An empty marker file needs no data blocks. If even that fails, the loss cannot be
                 // flagged.
@@ -113,9 +115,13 @@ impl Writer {
         if !self.has_prior_loss && self.dropped == 0 {
             return true;
         }
-        self.has_prior_loss =
-            self.has_prior_loss && !self.report_loss("the previous run's last", now);
-        if self.has_prior_loss || self.dropped > 0 && !self.report_loss(self.dropped, now) {
+        if self.has_prior_loss {
+            if !self.report_loss("the previous run's last", now) {
+                return false;
+            }
+            self.has_prior_loss = false;
+        }
+        if self.dropped > 0 && !self.report_loss(self.dropped, now) {
             return false;
         }
         self.dropped = 0;
@@ -144,6 +150,7 @@ impl Writer {
         if self.size > 0 && self.size + self.entry.len() as u64 > self.max_size {
             self.rotate();
         }
+        // Add the position as a last field. This must follow the rotation, which causes a break.
         if std::mem::take(&mut self.is_after_break) {
             let [[out, out_bytes], [err, err_bytes]] = self.written;
             let field = format!(",\"after\":[[{out},{out_bytes}],[{err},{err_bytes}]]}}\n");
@@ -151,7 +158,7 @@ impl Writer {
             self.entry.extend_from_slice(field.as_bytes());
         }
         if self.file.is_none() {
-            self.file = append(&self.path).ok();
+            self.file = open_for_append(&self.path).ok();
         }
         let Some(file) = &mut self.file else { return false };
         let written = file.write_all(&self.entry);
@@ -173,8 +180,11 @@ impl Writer {
     /// Starts a new file and deletes the excess old files. A file that is being read is kept, along
     /// with all newer files. If the backlog is full, the current file keeps growing instead.
     fn rotate(&mut self) {
-        let waited = self.blocked_since.is_some_and(|since| since.elapsed() >= READER_TIMEOUT);
-        while self.files >= self.max_files && delete(&rotated(&self.path, self.files - 1), waited) {
+        let has_timed_out =
+            self.blocked_since.is_some_and(|since| since.elapsed() >= READER_TIMEOUT);
+        while self.files >= self.max_files
+            && delete(&rotated(&self.path, self.files - 1), has_timed_out)
+        {
             self.files -= 1;
         }
         let backlog = (MAX_BACKLOG_BYTES / self.max_size.max(1)).clamp(1, MAX_BACKLOG_FILES);
@@ -188,7 +198,7 @@ impl Writer {
             // failing the container.
             let _ = fs::rename(rotated(&self.path, age), rotated(&self.path, age + 1));
         }
-        self.file = append(&self.path).ok();
+        self.file = open_for_append(&self.path).ok();
         self.files += 1;
         self.size = 0;
         self.is_after_break = true;
@@ -208,7 +218,7 @@ fn delete(path: &Path, force: bool) -> bool {
     true
 }
 
-fn append(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).open(path)
 }
 

@@ -40,8 +40,8 @@ pub fn diff(
     changes.sort_by(|a, b| a.1.cmp(&b.1));
 
     let stubs = mount_points(rootfs)?;
-    let is_stub = |path: &Path| stubs.iter().any(|own| path == Path::new("/").join(own));
-    let (ours, mut changes): (Vec<_>, Vec<_>) =
+    let is_stub = |path: &Path| stubs.iter().any(|stub| path == Path::new("/").join(stub));
+    let (added_stubs, mut changes): (Vec<_>, Vec<_>) =
         changes.into_iter().partition(|(letter, path)| *letter == 'A' && is_stub(path));
 
     // Omit directories that changed only because the runtime created mount points in them.
@@ -49,16 +49,18 @@ pub fn diff(
     let upper = SafeDir::from_path(upper)?;
     let mut image = Image::open(lower)?;
     let permissions = |stat: Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
-    for (_, path) in ours {
+    for (_, path) in added_stubs {
         for dir in path.ancestors().skip(1) {
-            let within = dir.strip_prefix("/").unwrap_or(dir);
-            let own = upper.open_dir_nofollow(within).and_then(|own| own.stat()).ok();
-            if own.map(permissions) != image.lookup(within).map(permissions) {
+            let relative = dir.strip_prefix("/").unwrap_or(dir);
+            let upper_stat = upper.open_dir_nofollow(relative).and_then(|dir| dir.stat()).ok();
+            if upper_stat.map(permissions) != image.lookup(relative).map(permissions) {
                 continue;
             }
-            let has_more = changes.iter().any(|(_, other)| other != dir && other.starts_with(dir));
-            if !has_more {
-                changes.retain(|(letter, other)| *letter != 'C' || other != dir);
+            let has_changes_below =
+                changes.iter().any(|(_, other)| other != dir && other.starts_with(dir));
+            if !has_changes_below {
+                let is_this_dir = |letter: char, other: &Path| letter == 'C' && other == dir;
+                changes.retain(|(letter, other)| !is_this_dir(*letter, other));
             }
         }
     }
@@ -89,6 +91,7 @@ pub fn mount_points(rootfs: &Rootfs) -> io::Result<Vec<&'static str>> {
     Ok(MOUNT_POINTS.into_iter().filter(|path| *path != MTAB || is_stub).collect())
 }
 
+/// Lists every entry of the writable layer as a change, including the mount points of the runtime.
 fn changes(
     rootfs: &Rootfs,
     max_bytes: usize,
@@ -114,17 +117,18 @@ fn changes(
             false => 'A',
         };
 
+        // An opaque directory deletes files of the image without a whiteout for each.
         if letter == 'C'
             && kind(&entry.stat) == FileType::Directory
-            && let Ok(own) = entry.dir.open_dir_nofollow(Path::new(&entry.name))
+            && let Ok(upper_dir) = entry.dir.open_dir_nofollow(Path::new(&entry.name))
         {
-            let is_within =
+            let is_in_opaque_dir =
                 opaque_dir.as_ref().is_some_and(|opaque_dir| entry.path.starts_with(opaque_dir));
-            if is_within || is_opaque(&own) {
-                if !is_within {
+            if is_in_opaque_dir || is_opaque(&upper_dir) {
+                if !is_in_opaque_dir {
                     opaque_dir = Some(entry.path.clone());
                 }
-                for name in image.missing_from(&entry.path, &own, &mut memory)? {
+                for name in image.missing_from(&entry.path, &upper_dir, &mut memory)? {
                     changes.push(('D', Path::new("/").join(&entry.path).join(name)));
                 }
             }
@@ -173,6 +177,7 @@ impl Image {
     /// Opens a directory in each layer that provides it, topmost first.
     fn dirs(&mut self, path: &Path) -> &[SafeDir] {
         if self.open.0 != path {
+            // Reuse what is known about the ancestors that the previous directory shares.
             let common = path.iter().zip(&self.open.0).take_while(|(a, b)| a == b).count();
             self.visible.truncate(common + 1);
             let mut inner: PathBuf = path.iter().take(common).collect();
@@ -213,14 +218,15 @@ impl Image {
         stat.filter(|stat| !is_whiteout(stat))
     }
 
-    /// Returns the names in the image's directory `path` that the container's directory `own`
+    /// Returns the names in the image's directory `path` that the container's directory `upper_dir`
     /// lacks.
     fn missing_from(
         &mut self,
         path: &Path,
-        own: &SafeDir,
+        upper_dir: &SafeDir,
         memory: &mut MemoryBudget,
     ) -> io::Result<Vec<OsString>> {
+        // Whether each name exists in the image. The topmost layer that has the name decides.
         let mut known = BTreeMap::new();
         for dir in self.dirs(path) {
             let mut walk = Walk::new(dir);
@@ -232,7 +238,7 @@ impl Image {
                 }
             }
         }
-        known.retain(|name, exists| *exists && own.lstat(name).is_err());
+        known.retain(|name, exists| *exists && upper_dir.lstat(name).is_err());
         Ok(known.into_keys().collect())
     }
 }

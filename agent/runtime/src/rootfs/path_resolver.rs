@@ -73,14 +73,14 @@ impl PathResolver {
     /// Returns whether `link` is in an unconfined mount, and not in a subdirectory that a container
     /// has had mounted separately.
     fn is_unconfined(&self, link: &Path) -> bool {
-        let around = self
-            .writable
-            .iter()
-            .filter_map(|(mount, parts)| Some((link.strip_prefix(mount).ok()?, mount, parts)));
-        around.min_by_key(|(link, ..)| link.as_os_str().len()).is_some_and(
-            |(link, mount, parts)| {
+        let enclosing_mounts = self.writable.iter().filter_map(|(mount, writable)| {
+            Some((link.strip_prefix(mount).ok()?, mount, writable))
+        });
+        // The innermost mount leaves the shortest relative path.
+        enclosing_mounts.min_by_key(|(link, ..)| link.as_os_str().len()).is_some_and(
+            |(link, mount, writable)| {
                 self.unconfined.contains(mount)
-                    && parts.enclosing_dir(link).is_none_or(|dir| dir.as_os_str().is_empty())
+                    && writable.enclosing_dir(link).is_none_or(|dir| dir.as_os_str().is_empty())
             },
         )
     }
@@ -150,39 +150,44 @@ impl PathResolver {
         Ok((self.open_no_symlinks(&resolved, flags)?.into(), bound))
     }
 
+    /// Resolves `path` and checks each symlink that it crosses. Also returns the boundary of the
+    /// last symlink that is confined to its mount.
     fn resolve(&self, path: &Path) -> io::Result<(PathBuf, Option<MountBoundary>)> {
         let mut followed = Vec::new();
         let current = self.walk(path, &mut followed)?;
-        let nearest = current
+        let nearest_existing = current
             .ancestors()
             .find_map(|ancestor| self.open_no_symlinks(ancestor, OFlags::PATH).ok());
-        let nearest = nearest.ok_or(Errno::NOENT)?;
+        let nearest_existing = nearest_existing.ok_or(Errno::NOENT)?;
 
-        let mut last = None;
+        let mut last_boundary = None;
         for (dir, link) in followed {
             let bound = MountBoundary { link, mount: mount_of(&dir)? };
+            // A symlink in the rootfs may point anywhere in the container.
             if bound.mount == mount_of(&self.root)? {
                 continue;
             }
-            match bound.check(&nearest) {
+            match bound.check(&nearest_existing) {
+                // A symlink must never leave /proc, even if that mount is unconfined.
                 Err(_) if is_procfs(dir.as_fd())? => return Err(Errno::LOOP.into()),
                 _ if self.is_unconfined(&bound.link) => continue,
                 checked => checked?,
             }
             self.check_subtree(&bound.link, &current)?;
-            last = Some(bound);
+            last_boundary = Some(bound);
         }
-        Ok((current, last))
+        Ok((current, last_boundary))
     }
 
     /// Checks that a symlink's target on the same mount stays within the container-writable
     /// subtree.
     fn check_subtree(&self, link: &Path, resolved: &Path) -> io::Result<()> {
-        let around = self.writable.iter().filter_map(|(mount, parts)| {
-            Some((link.strip_prefix(mount).ok()?, resolved.strip_prefix(mount).ok()?, parts))
+        let enclosing_mounts = self.writable.iter().filter_map(|(mount, writable)| {
+            Some((link.strip_prefix(mount).ok()?, resolved.strip_prefix(mount).ok()?, writable))
         });
-        match around.min_by_key(|(link, ..)| link.as_os_str().len()) {
-            Some((from, to, parts)) if !parts.allows_symlink(from, to) => {
+        // The innermost mount leaves the shortest relative path.
+        match enclosing_mounts.min_by_key(|(link, ..)| link.as_os_str().len()) {
+            Some((from, to, writable)) if !writable.allows_symlink(from, to) => {
                 Err(io::Error::other(format!(
                     "symlink {} points outside the directory that a container could write to; if \
                      you created the symlink, specify its target directly",

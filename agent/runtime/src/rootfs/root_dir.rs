@@ -131,32 +131,34 @@ impl Root {
     /// container's root user. The image controls what is created and, through symlinks, where.
     pub(crate) fn create_in<T>(&self, dir: &OwnedFd, create: impl FnOnce() -> T) -> io::Result<T> {
         let Some(users) = self.users else { return Ok(create()) };
-        let is_own = |found: &FileStat| users.contains((found.st_uid, found.st_gid));
+        let is_container_owned = |found: &FileStat| users.contains((found.st_uid, found.st_gid));
         let open = |dir: &OwnedFd, name: &str| {
             openat(dir, name, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
         };
         let file_id = |found: &FileStat| (found.st_dev, found.st_ino);
 
-        let mut here = dir.try_clone()?;
+        // Walk up to the root, and check that the container's root user may search every directory
+        // that the container does not own.
+        let mut ancestor = dir.try_clone()?;
         let mut top = file_id(&fstat(self)?);
         loop {
-            let found = fstat(&here)?;
-            if !is_own(&found) {
-                without_file_caps(|| open(&here, "."))?
+            let found = fstat(&ancestor)?;
+            if !is_container_owned(&found) {
+                without_file_caps(|| open(&ancestor, "."))?
                     .map_err(|error| self.creation_error(error))?;
             }
             if file_id(&found) == top {
                 break;
             }
-            here = open(&here, "..")?;
+            ancestor = open(&ancestor, "..")?;
             // The directory was moved out of the rootfs concurrently, and the walk has reached the
             // real root.
-            if file_id(&fstat(&here)?) == file_id(&found) {
+            if file_id(&fstat(&ancestor)?) == file_id(&found) {
                 top = file_id(&found);
             }
         }
 
-        if is_own(&fstat(dir)?) { Ok(create()) } else { without_file_caps(create) }
+        if is_container_owned(&fstat(dir)?) { Ok(create()) } else { without_file_caps(create) }
     }
 
     /// Converts a failure to create a path into an I/O error, explaining EACCES in a user
@@ -198,26 +200,32 @@ impl Root {
     /// world-readable.
     pub(crate) fn read(&self, path: &str, mounts: &[&Path]) -> io::Result<String> {
         let path = Path::new(path);
-        let own = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
+        let same_mount =
+            ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
         let (dir, name) = shoal_files::split(path);
 
-        let open = |flags| match (mounts.contains(&path), mounts.contains(&dir)) {
+        let is_file_mounted = mounts.contains(&path);
+        let is_dir_mounted = mounts.contains(&dir);
+        let open_confined = |flags| match (is_file_mounted, is_dir_mounted) {
             (true, _) => self.open_no_symlinks(path, flags),
             (false, true) => {
                 let dir = self.dir.open_dir_nofollow(dir.strip_prefix("/").unwrap_or(dir))?;
+                // The mounted directory must be searchable by all users.
                 match dir.stat()?.st_mode & libc::S_IXOTH {
                     0 => Err(io::ErrorKind::PermissionDenied.into()),
                     // A symlink could point into an inaccessible directory.
-                    _ => dir.resolve(Path::new(name), flags, own | ResolveFlags::NO_SYMLINKS),
+                    _ => {
+                        dir.resolve(Path::new(name), flags, same_mount | ResolveFlags::NO_SYMLINKS)
+                    }
                 }
             }
-            (false, false) => self.dir.resolve(path, flags, own),
+            (false, false) => self.dir.resolve(path, flags, same_mount),
         };
 
-        let is_mounted = mounts.contains(&dir) || mounts.contains(&path);
+        let is_mounted = is_dir_mounted || is_file_mounted;
         let open = |flags| match (self.trusted, is_mounted) {
-            (TrustScope::All, _) | (TrustScope::Image, false) => open(flags),
-            _ => without_file_caps(|| open(flags))?,
+            (TrustScope::All, _) | (TrustScope::Image, false) => open_confined(flags),
+            _ => without_file_caps(|| open_confined(flags))?,
         };
 
         // The image could put a device here, and opening a device can have side effects.

@@ -77,8 +77,10 @@ enum Step<'a> {
 const LAYER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<'a> Step<'a> {
+    /// Removes an incomplete staging directory, if there is one, and decides what remains to be
+    /// done.
     fn next(volume: &'a VolumeFiles, files: &'a SafeDir, remove: Remove) -> io::Result<Self> {
-        let is_begun = staging::is_in_progress(&volume.state_dir);
+        let was_interrupted = staging::is_in_progress(&volume.state_dir);
         match Staging::find(&volume.state_dir, files)? {
             Some(staging) if staging.is_complete() => return Ok(Self::Finish(staging)),
             // A partial copy may be from another image.
@@ -87,7 +89,7 @@ impl<'a> Step<'a> {
         }
         let is_wanted = match volume.populate {
             PopulateMode::IfEmpty => true,
-            PopulateMode::IfInterrupted => is_begun,
+            PopulateMode::IfInterrupted => was_interrupted,
             PopulateMode::Never => false,
         };
         Ok(if is_wanted && is_empty(files)? { Self::Copy } else { Self::Nothing })
@@ -97,9 +99,10 @@ impl<'a> Step<'a> {
 impl VolumeFiles {
     /// Returns whether the volume may need to be populated.
     fn is_due(&self) -> io::Result<bool> {
-        let is_new = self.populate == PopulateMode::IfEmpty;
-        Ok(staging::is_in_progress(&self.state_dir)
-            || is_new && is_empty(&SafeDir::from_path(&self.files)?)?)
+        if staging::is_in_progress(&self.state_dir) {
+            return Ok(true);
+        }
+        Ok(self.populate == PopulateMode::IfEmpty && is_empty(&SafeDir::from_path(&self.files)?)?)
     }
 }
 
@@ -120,7 +123,7 @@ pub(crate) fn populate_volumes(
     at: &Path,
     remove: Remove,
 ) -> Result<(), SetupError> {
-    let describe = |volume: &VolumeFiles| {
+    let volume_error = |volume: &VolumeFiles| {
         let path = volume.files.clone();
         move |error: io::Error| match error.raw_os_error() {
             Some(libc::ELOOP | libc::ENOENT | libc::ENOTDIR) => SetupError::VolumeModified(path),
@@ -133,7 +136,7 @@ pub(crate) fn populate_volumes(
 
     let mut due = Vec::new();
     for volume in volumes {
-        if volume.is_due().map_err(describe(volume))? {
+        if volume.is_due().map_err(volume_error(volume))? {
             due.push(volume);
         }
     }
@@ -143,8 +146,8 @@ pub(crate) fn populate_volumes(
 
     // Lock the volumes so that concurrently created containers see them fully populated. Locking in
     // sorted order prevents deadlocks.
-    let state_dir: BTreeSet<&Path> = due.iter().map(|volume| volume.state_dir.as_path()).collect();
-    let locks = state_dir
+    let state_dirs: BTreeSet<&Path> = due.iter().map(|volume| volume.state_dir.as_path()).collect();
+    let locks = state_dirs
         .into_iter()
         .map(|state_dir| lock(state_dir).with_context(|| format!("lock {}", state_dir.display())));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
@@ -154,24 +157,25 @@ pub(crate) fn populate_volumes(
         let mut space = FreeSpaceGuard::lenient();
 
         for volume in due {
-            let files = SafeDir::from_path(&volume.files).map_err(describe(volume))?;
+            let files = SafeDir::from_path(&volume.files).map_err(volume_error(volume))?;
             // Another container may have populated the volume before the lock was acquired.
-            let copied = match Step::next(volume, &files, remove).map_err(describe(volume))? {
+            let copied = match Step::next(volume, &files, remove).map_err(volume_error(volume))? {
                 Step::Nothing => None,
                 Step::Finish(staging) => Some(staging),
                 Step::Copy => {
+                    // Mount the image at most once, for the first volume that needs it.
                     let mounted = match image.take() {
                         Some(mounted) => mounted,
                         None => Image::mount(rootfs, at)?,
                     };
                     let image = image.insert(mounted);
                     stage_copy(&image.root, volume, &files, remove, &mut space)
-                        .map_err(describe(volume))?
+                        .map_err(volume_error(volume))?
                 }
             };
 
             if let Some(staging) = copied {
-                staging.finish(remove).map_err(describe(volume))?;
+                staging.finish(remove).map_err(volume_error(volume))?;
             }
         }
         Ok(())
@@ -199,7 +203,7 @@ fn lock(state_dir: &Path) -> io::Result<SafeDir> {
 pub(crate) struct Image {
     root: SafeDir,
     at: PathBuf,
-    _mounted: UpperdirLock,
+    _layer_lock: UpperdirLock,
 }
 
 impl Image {
@@ -214,8 +218,9 @@ impl Image {
         nix::sys::stat::umask(nix::sys::stat::Mode::empty());
 
         let Rootfs::Overlay { lower, upper, .. } = rootfs;
-        let mounted = upperdir_lock::claim(upper, LAYER_TIMEOUT)
+        let layer_lock = upperdir_lock::claim(upper, LAYER_TIMEOUT)
             .with_context(|| format!("lock {}", upper.display()))?;
+        // With the writable layer as the topmost lower layer, the overlay is read-only.
         let layers: Vec<PathBuf> = std::iter::once(upper).chain(lower).cloned().collect();
         mount_layers(at, &layers, "")?;
 
@@ -226,7 +231,7 @@ impl Image {
             Ok(root)
         };
         let root = open().context("open the image")?;
-        Ok(Self { root, at: at.to_owned(), _mounted: mounted })
+        Ok(Self { root, at: at.to_owned(), _layer_lock: layer_lock })
     }
 }
 

@@ -115,7 +115,7 @@ impl Runtime {
             (uts, libc::CLONE_NEWUTS),
             (pid, libc::CLONE_NEWPID),
         ];
-        let own = clone_flags.iter().filter(|(namespace, _)| **namespace == Namespace::Private);
+        let private = clone_flags.iter().filter(|(namespace, _)| **namespace == Namespace::Private);
 
         let log = &request.log;
         Settings {
@@ -129,7 +129,7 @@ impl Runtime {
                 stdin: request.streams.stdin,
                 stdin_once: request.streams.stdin_once,
             },
-            namespaces: own.fold(libc::CLONE_NEWNS as u64, |set, (_, flag)| set | *flag as u64),
+            namespaces: private.fold(libc::CLONE_NEWNS as u64, |set, (_, flag)| set | *flag as u64),
             oom_file: group.oom_file().unwrap_or_default(),
             cgroup: group.v2().unwrap_or_default(),
             layer: upperdir_lock::upper_dir(&request.rootfs).to_owned(),
@@ -203,13 +203,13 @@ impl Runtime {
         let may_mount =
             CapabilitySet::from_bits_retain(plan.capabilities).contains(CapabilitySet::SYS_ADMIN);
 
-        let is_trusted = || {
+        let is_trusted = || -> io::Result<bool> {
+            if sys::is_in_own_userns(&mounts)? {
+                return Ok(true);
+            }
             // A user namespace created by the runtime is a direct child of the host's user
             // namespace.
-            Ok(sys::is_in_own_userns(&mounts)?
-                || plan.ids.is_some()
-                    && !may_mount
-                    && sys::is_in_own_userns(&sys::owner_of(&mounts)?)?)
+            Ok(plan.ids.is_some() && !may_mount && sys::is_in_own_userns(&sys::owner_of(&mounts)?)?)
         };
 
         match is_trusted() {
@@ -235,8 +235,9 @@ impl Runtime {
         self.namespace(id, "net")
     }
 
+    /// Opens the namespace `kind`, such as `net`, of a container's init process.
     fn namespace(&self, id: &str, kind: &str) -> Result<NamespaceFile, RuntimeError> {
-        let init = || match self.state_of_other(id)? {
+        let init_state = || match self.state_of_other(id)? {
             // Until it starts, init has full host privileges, which a process in its PID namespace
             // could gain through ptrace.
             ContainerState::Created { pid } if kind != "pid" => Ok((pid, true)),
@@ -246,11 +247,11 @@ impl Runtime {
             }
         };
 
-        let (pid, is_created) = init()?;
+        let (pid, is_created) = init_state()?;
         let path = PathBuf::from(format!("/proc/{pid}/ns/{kind}"));
         let opened = sys::namespace_of(pid, kind).map_err(RuntimeError::io("open", &path));
         // Check the state again to guard against PID reuse.
-        match init()? == (pid, is_created) {
+        match init_state()? == (pid, is_created) {
             true => opened.map(NamespaceFile),
             false => Err(RuntimeError::State { id: id.to_owned(), state: "still starting" }),
         }
@@ -262,15 +263,16 @@ impl Runtime {
             CgroupMode::V1 | CgroupMode::Hybrid => {
                 let shown = self.shared.cgroups.hierarchies().iter().filter_map(|hierarchy| {
                     let name = hierarchy.mount.file_name()?.to_str()?.to_owned();
-                    let named = !hierarchy.v2 && hierarchy.controllers.is_empty();
-                    (!named).then(|| (name, hierarchy.controllers.join(",")))
+                    // A v1 hierarchy without controllers, such as `name=systemd`, is not mounted.
+                    let is_named_v1 = !hierarchy.v2 && hierarchy.controllers.is_empty();
+                    (!is_named_v1).then(|| (name, hierarchy.controllers.join(",")))
                 });
                 shown.collect()
             }
         };
 
         let seccomp = match &request.seccomp {
-            Seccomp::Default => self.filter(request.capabilities)?,
+            Seccomp::Default => self.default_seccomp_filter(request.capabilities)?,
             Seccomp::Unconfined => None,
             Seccomp::Profile(text) => seccomp::program(text, request.capabilities)?,
         };
@@ -294,7 +296,8 @@ impl Runtime {
         })
     }
 
-    fn filter(&self, capabilities: u64) -> Result<Option<Program>, RuntimeError> {
+    /// Compiles the default seccomp filter for `capabilities`, or returns it from the cache.
+    fn default_seccomp_filter(&self, capabilities: u64) -> Result<Option<Program>, RuntimeError> {
         let mut filters = self.shared.filters.lock();
         if let Some((_, program)) = filters.iter().find(|(known, _)| *known == capabilities) {
             return Ok(program.clone());

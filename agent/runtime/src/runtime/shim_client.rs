@@ -14,6 +14,13 @@ use crate::shim_protocol::{self, Request};
 use crate::shim_spawner::SETUP_TIMEOUT;
 use crate::sys::{self, Process};
 
+/// The options of an attach request, which are sent as one byte each.
+struct AttachFlags {
+    with_input: bool,
+    is_lossless: bool,
+    is_owner: bool,
+}
+
 impl Runtime {
     /// Attaches to the container's stdout and stderr, and to stdin if `with_input` is set. Earlier
     /// output is available only in the log. A reader that blocks output for ten seconds is
@@ -27,7 +34,7 @@ impl Runtime {
         id: &str,
         with_input: bool,
     ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
-        self.open_console(id, [with_input, false, false]).await
+        self.open_console(id, AttachFlags { with_input, is_lossless: false, is_owner: false }).await
     }
 
     /// Attaches to the container's stdio with backpressure. Unlike [`Self::attach`], a slow reader
@@ -41,7 +48,7 @@ impl Runtime {
         id: &str,
         with_input: bool,
     ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
-        self.open_console(id, [with_input, true, false]).await
+        self.open_console(id, AttachFlags { with_input, is_lossless: true, is_owner: false }).await
     }
 
     /// Attaches like [`Self::attach_lossless`], and ties the container to the connection: the shim
@@ -54,18 +61,19 @@ impl Runtime {
         &self,
         id: &str,
     ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
-        self.open_console(id, [false, true, true]).await
+        self.open_console(id, AttachFlags { with_input: false, is_lossless: true, is_owner: true })
+            .await
     }
 
     async fn open_console(
         &self,
         id: &str,
-        flags: [bool; 3],
+        flags: AttachFlags,
     ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
         let runtime = self.clone();
         let name = id.to_owned();
-        let opened =
-            blocking(move || runtime.open_stream(&name, Request::Attach, &flags.map(u8::from)));
+        let payload = [flags.with_input, flags.is_lossless, flags.is_owner].map(u8::from);
+        let opened = blocking(move || runtime.open_stream(&name, Request::Attach, &payload));
         let (connection, _) = opened.await?;
         console::split(connection)
             .map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })

@@ -90,7 +90,7 @@ struct PendingExec {
 impl PendingExec {
     /// Waits for the helper to exit. Returns the command's process, or `None` if the helper failed
     /// before forking it.
-    fn command(&self) -> Result<Option<Process>, SetupError> {
+    fn wait_for_command(&self) -> Result<Option<Process>, SetupError> {
         let found = sys::wait(self.helper.pid()).and_then(|_| {
             let pid = self.command.pid();
             pid.map(Process::child).transpose()
@@ -101,7 +101,7 @@ impl PendingExec {
     /// Kills the helper and, if it has been forked, the command.
     fn abort(&self) {
         let _ = self.helper.signal(libc::SIGKILL);
-        if let Ok(Some(command)) = self.command() {
+        if let Ok(Some(command)) = self.wait_for_command() {
             kill(&command);
             let _ = sys::wait_reaping_others(command.pid());
         }
@@ -140,6 +140,7 @@ fn exec_once(
     let record = fs::File::options().append(true).create(true).open(&path);
     let mut record = record.context("cannot create the exec record")?;
     record.lock().context("cannot lock the exec record")?;
+    // An earlier request with this key has left its exit code in the record.
     if let Some(exit_code) = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()) {
         return Ok(Some(ExecResult { exit_code, output: Vec::new(), timed_out: false }));
     }
@@ -152,33 +153,36 @@ fn exec_once(
     Ok(result)
 }
 
+/// Runs the command until it exits. Returns its result in `Collect` mode. The other modes reply to
+/// the client directly, and return `None`.
 fn exec(
     settings: &Settings,
     init: &Process,
     connection: &mut UnixStream,
     request: &ExecRequest,
 ) -> Result<Option<ExecResult>, Failure> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let limit = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms));
-    let until = limit.and_then(|limit| begun.checked_add(limit));
+    let deadline = limit.and_then(|limit| started_at.checked_add(limit));
 
     let plan = Plan::read(&settings.dir)?.with_secret_env()?;
-    let own = Root::current().and_then(|host| host.procfs()).map_err(SetupError::Io)?;
+    let host_procfs = Root::current().and_then(|host| host.procfs()).map_err(SetupError::Io)?;
     let container = enter(settings, init, &plan)?;
-    let starting = start(&container, &plan, request, own)?;
+    let pending = start(&container, &plan, request, host_procfs)?;
 
     // An empty report means success, because the pipe is close-on-exec.
-    let Some(failed) = read_until(&starting.failure, until.unwrap_or(begun + EXEC_TIMEOUT)) else {
-        starting.abort();
-        if request.mode == ExecMode::Collect && until.is_some() {
+    let Some(report) = read_until(&pending.failure, deadline.unwrap_or(started_at + EXEC_TIMEOUT))
+    else {
+        pending.abort();
+        if request.mode == ExecMode::Collect && deadline.is_some() {
             let exit_code = 128 + libc::SIGKILL;
             return Ok(Some(ExecResult { exit_code, output: Vec::new(), timed_out: true }));
         }
         return Err(SetupError::ExecTimeout.into());
     };
 
-    let command = starting.command()?;
-    if let Some(ExecFailure { code, message }) = exec_status::failure(&failed) {
+    let command = pending.wait_for_command()?;
+    if let Some(ExecFailure { code, message }) = exec_status::failure(&report) {
         if let Some(command) = command {
             // The command exits on its own unless the report was forged.
             kill(&command);
@@ -198,9 +202,9 @@ fn exec(
     // The shim blocks SIGCHLD, so an earlier signal is still pending.
     let signals =
         sys::signal_fd(&[libc::SIGCHLD]).context("cannot create a signalfd for SIGCHLD")?;
-    let running = RunningExec { process, streams: starting.streams, signals };
+    let running = RunningExec { process, streams: pending.streams, signals };
     match request.mode {
-        ExecMode::Collect => collect(running, request, until).map(Some).map_err(Failure::from),
+        ExecMode::Collect => collect(running, request, deadline).map(Some).map_err(Failure::from),
         ExecMode::Attach | ExecMode::Detach => {
             serve_client(running, request, connection)?;
             Ok(None)
@@ -232,13 +236,14 @@ fn serve_client(
     relay_streams(running, request, client)
 }
 
+/// Forks the helper, which prepares the command and forks it into the PID namespace.
 fn start(
     container: &ContainerHandles,
     plan: &Plan,
     request: &ExecRequest,
-    own: Procfs,
+    host_procfs: Procfs,
 ) -> Result<PendingExec, SetupError> {
-    let (failure, failure_in) = make_pipe()?;
+    let (failure, failure_writer) = make_pipe()?;
     let settings =
         StreamSettings { terminal: request.terminal, stdin: request.stdin, stdin_once: true };
     let Pipes { inner, mut outer } = Pipes::new(settings)?;
@@ -256,14 +261,15 @@ fn start(
     let command = Successor::new().map_err(fork_error)?;
 
     let Forked::Parent(helper) = sys::clone3(0, cgroup).map_err(fork_error)? else {
+        // This block runs in the helper, and never returns.
         drop((outer, failure));
-        let crossing = PidNsEntry { command, terminal: terminal.is_some() };
+        let pid_ns_entry = PidNsEntry { command, terminal: terminal.is_some() };
         match terminal {
             Some(terminal) => {
                 drop(inner);
                 if let Err(error) = terminal::attach_stdio(&terminal.slave) {
                     fail(
-                        failure_in,
+                        failure_writer,
                         &ExecFailure { code: NOT_EXECUTABLE, message: error.to_string() },
                     );
                 }
@@ -272,14 +278,15 @@ fn start(
             None => inner.install(),
         }
 
-        let failed = match prepare_command(container, plan, request, &own, &failure_in) {
-            Ok(prepared) => prepared.exec(Some(&crossing)),
+        let failed = match prepare_command(container, plan, request, &host_procfs, &failure_writer)
+        {
+            Ok(prepared) => prepared.exec(Some(&pid_ns_entry)),
             Err(error) => ExecFailure { code: NOT_EXECUTABLE, message: error.to_string() },
         };
-        fail(failure_in, &failed)
+        fail(failure_writer, &failed)
     };
 
-    drop((inner, failure_in));
+    drop((inner, failure_writer));
     if let Some(terminal) = terminal {
         let master = terminal.master;
         outer.input = master.try_clone().ok();
@@ -296,13 +303,13 @@ fn prepare_command(
     container: &ContainerHandles,
     plan: &Plan,
     request: &ExecRequest,
-    own: &Procfs,
+    host_procfs: &Procfs,
     report: &OwnedFd,
 ) -> Result<process::Prepared, SetupError> {
     // Start a new session. The command inherits this process group and could signal all of it from
     // any PID namespace.
     nix::unistd::setsid().context("cannot create a session")?;
-    process::set_process_attrs(plan, own)?;
+    process::set_process_attrs(plan, host_procfs)?;
     container.drop_host_access(report)?;
     let prepared = process::prepare_exec(plan, request, container.root)?;
     container.enter_pid_and_user_ns()?;
@@ -320,7 +327,9 @@ fn fail(report: OwnedFd, failure: &ExecFailure) -> ! {
 struct ContainerHandles {
     /// The container's cgroup namespace.
     cgroups: fs::File,
+    /// The container's PID namespace.
     pids: fs::File,
+    /// The container's user namespace, if it has one.
     users: Option<fs::File>,
     /// The container's v2 cgroup.
     cgroup: Option<fs::File>,
@@ -340,7 +349,7 @@ fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<ContainerHa
     let enter = || {
         let open = |kind| sys::namespace_of(init.pid(), kind);
         let users = plan.ids.map(|_| open("user")).transpose()?;
-        let entered =
+        let handles =
             ContainerHandles { cgroups: open("cgroup")?, pids: open("pid")?, users, cgroup, root };
         let mounts = open("mnt")?;
         // An unprivileged user could have arranged these mounts to control the command's identity
@@ -352,11 +361,11 @@ fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<ContainerHa
             ));
         }
 
-        let now = [open("uts")?, open("ipc")?, open("net")?, mounts];
+        let joined_now = [open("uts")?, open("ipc")?, open("net")?, mounts];
         // Verify that init's PID was not reused while the files were opened.
         init.signal(0)?;
-        now.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;
-        Ok(entered)
+        joined_now.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;
+        Ok(handles)
     };
 
     enter().context("cannot enter the container")
@@ -392,7 +401,7 @@ fn kill(command: &Process) {
 fn collect(
     running: RunningExec,
     request: &ExecRequest,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 ) -> Result<ExecResult, SetupError> {
     let capacity = request.max_output.min(MAX_COLLECTED);
     let mut output = running.streams.output;
@@ -405,16 +414,15 @@ fn collect(
     let mut collected = Vec::new();
     let mut timed_out = false;
     let end = loop {
-        let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-        if left.is_some_and(|left| left.is_zero()) && !timed_out {
+        let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        if remaining.is_some_and(|remaining| remaining.is_zero()) && !timed_out {
             timed_out = true;
             kill(&running.process);
         }
 
-        let wait = match (timed_out, left) {
-            (false, Some(left)) => {
-                PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
-            }
+        let timeout = match (timed_out, remaining) {
+            (false, Some(remaining)) => PollTimeout::try_from(remaining + Duration::from_millis(1))
+                .unwrap_or(PollTimeout::MAX),
             _ => PollTimeout::NONE,
         };
 
@@ -426,16 +434,16 @@ fn collect(
                 tokens.push(Token::Output(index));
             }
         }
-        let ready = wait_for(&mut fds, &tokens, wait);
+        let ready = wait_for(&mut fds, &tokens, timeout);
         drop(fds);
 
-        let ended = ready.iter().any(|(token, _)| *token == Token::Signals);
+        let has_sigchld = ready.iter().any(|(token, _)| *token == Token::Signals);
         for (token, _) in &ready {
             if let Token::Output(index) = token {
                 read_into(&mut output[*index], &mut collected, capacity);
             }
         }
-        if ended && let Some(end) = reap(&running.process, &running.signals) {
+        if has_sigchld && let Some(end) = reap(&running.process, &running.signals) {
             break end;
         }
     };
@@ -462,10 +470,11 @@ fn is_ready(fd: &OwnedFd) -> bool {
     poll(&mut fds, PollTimeout::ZERO).is_ok_and(|count| count > 0)
 }
 
+/// Reads once from `fd`, discarding what exceeds `capacity`. Closes `fd` at EOF or on an error.
 fn read_into(fd: &mut Option<OwnedFd>, collected: &mut Vec<u8>, capacity: usize) {
-    let Some(open) = fd else { return };
+    let Some(pipe) = fd else { return };
     let mut buffer = [0u8; 4096];
-    match nix::unistd::read(&*open, &mut buffer) {
+    match nix::unistd::read(&*pipe, &mut buffer) {
         Err(Errno::EAGAIN | Errno::EINTR) => {}
         Ok(0) | Err(_) => *fd = None,
         Ok(count) => {
@@ -500,7 +509,8 @@ fn relay_streams(
         if ready.iter().any(|(token, _)| *token == Token::Signals)
             && let Some(end) = reap(&running.process, &running.signals)
         {
-            relay.finish(&exit_status(end, false));
+            let oom_killed = false;
+            relay.finish(&exit_status(end, oom_killed));
             return Ok(());
         }
     }

@@ -127,6 +127,7 @@ impl Shim<'_> {
         format!("{} {}", self.init.pid(), self.started.map_or(0, nanos))
     }
 
+    /// Starts the command and waits for its exec. Returns the PID, or an error code and a message.
     fn start(&mut self) -> Result<String, (u8, String)> {
         if self.started.is_some() {
             return Err((shim_protocol::FAILED, "the container is already running".to_owned()));
@@ -172,13 +173,15 @@ impl Shim<'_> {
         let Some(millis) = payload.first_chunk::<8>() else {
             return Err((shim_protocol::FAILED, "invalid lease request: missing time".to_owned()));
         };
-        // Restart the watchdog if the previous one was killed.
-        if self.watchdog.as_mut().is_none_or(|keeper| keeper.set(millis).is_err()) {
+        let is_renewed =
+            self.watchdog.as_mut().is_some_and(|watchdog| watchdog.set(millis).is_ok());
+        // Start a watchdog for the first lease, or if the previous watchdog was killed.
+        if !is_renewed {
             let failed = |error| {
                 (shim_protocol::FAILED, format!("cannot start the lease watchdog: {error}"))
             };
-            let keeper = LeaseWatchdog::start(self.settings, None).map_err(failed)?;
-            self.watchdog.insert(keeper).set(millis).map_err(failed)?;
+            let watchdog = LeaseWatchdog::start(self.settings, None).map_err(failed)?;
+            self.watchdog.insert(watchdog).set(millis).map_err(failed)?;
         }
         Ok(String::new())
     }
@@ -211,6 +214,7 @@ impl Shim<'_> {
         };
     }
 
+    /// Attaches a client. `payload` has one byte for each flag: stdin, lossless and owner.
     fn attach(&mut self, mut connection: UnixStream, payload: &[u8]) {
         let brings_input = payload.first() == Some(&1);
         if shim_protocol::reply(&mut connection, shim_protocol::OK, &[]).is_err() {

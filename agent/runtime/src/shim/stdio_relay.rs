@@ -38,7 +38,9 @@ pub(super) struct Streams {
 
 pub(super) struct Relay {
     streams: Streams,
+    /// Input from clients that has not been written to the process yet.
     pending: Vec<u8>,
+    /// Whether to close stdin once `pending` has been written.
     close_input: bool,
     /// Whether stdin closes when the first client that supplies input closes it or disconnects.
     pub(super) input_once: bool,
@@ -175,7 +177,9 @@ impl Relay {
 
         for (token, flags) in ready {
             match *token {
-                Token::Output(index) => drop(self.read_output(index)),
+                Token::Output(index) => {
+                    self.relay_output(index);
+                }
                 Token::Input => self.write_input(),
                 Token::Client(index) => {
                     if flags.contains(PollFlags::POLLOUT) {
@@ -193,12 +197,12 @@ impl Relay {
 
         let now = Instant::now();
         let mut input_ended = false;
-        let mut left = false;
+        let mut has_client_left = false;
         self.clients.retain_mut(|client| {
             if self.follows_client.is_none() {
                 client.disconnect_if_stalled(now);
             }
-            left |= client.is_gone();
+            has_client_left |= client.is_gone();
             self.has_lost_owner |= client.is_gone() && client.is_owner;
             input_ended |= client.is_gone() && client.has_stdin;
             !client.is_gone()
@@ -207,7 +211,7 @@ impl Relay {
         if input_ended && self.input_once {
             self.close_input = true;
         }
-        if left && let Some(process) = self.follows_client.take() {
+        if has_client_left && let Some(process) = self.follows_client.take() {
             self.hang_up(&process);
         }
         self.write_input();
@@ -262,6 +266,7 @@ impl Relay {
 
         self.pending.drain(..written);
         if self.pending.is_empty() {
+            // Free the buffer's memory.
             self.pending = Vec::new();
             // A terminal's input cannot be closed separately.
             if self.close_input && !self.streams.is_terminal {
@@ -270,9 +275,9 @@ impl Relay {
         }
     }
 
-    /// Performs a single read, so that heavy output cannot starve other events. Returns the number
-    /// of bytes read.
-    fn read_output(&mut self, index: usize) -> usize {
+    /// Passes output to the log and the clients, and returns the number of bytes. Performs a single
+    /// read, so that heavy output cannot starve other events.
+    fn relay_output(&mut self, index: usize) -> usize {
         let stream = if index == 0 { Stream::Stdout } else { Stream::Stderr };
         let Some(output) = &self.streams.output[index] else { return 0 };
 
@@ -307,7 +312,7 @@ impl Relay {
         for index in 0..2 {
             while drained < DRAIN_LIMIT {
                 self.wait_for_capacity();
-                match self.read_output(index) {
+                match self.relay_output(index) {
                     0 => break,
                     count => drained += count,
                 }
@@ -333,11 +338,15 @@ impl Relay {
     fn wait_until(&mut self, done: impl Fn(&Client) -> bool) {
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         loop {
-            let left = match self.follows_client {
+            // The client of a tied process never times out.
+            let remaining = match self.follows_client {
                 Some(_) => FLUSH_TIMEOUT,
                 None => deadline.saturating_duration_since(Instant::now()),
             };
-            let left @ 1.. = left.as_millis() else { return };
+            let remaining_ms = remaining.as_millis();
+            if remaining_ms == 0 {
+                return;
+            }
             self.clients.retain(|client| !client.is_gone());
             if self.clients.iter().all(&done) {
                 return;
@@ -346,9 +355,9 @@ impl Relay {
             let waiting = self.clients.iter().filter(|client| !done(client));
             let mut fds: Vec<PollFd<'_>> =
                 waiting.map(|client| PollFd::new(client.fd(), PollFlags::POLLOUT)).collect();
-            let left = PollTimeout::try_from(left.min(1000)).unwrap_or(PollTimeout::MAX);
+            let timeout = PollTimeout::try_from(remaining_ms.min(1000)).unwrap_or(PollTimeout::MAX);
             // On `EINTR`, the loop checks again.
-            let _ = nix::poll::poll(&mut fds, left);
+            let _ = nix::poll::poll(&mut fds, timeout);
             drop(fds);
             self.clients.iter_mut().for_each(Client::flush);
         }

@@ -43,12 +43,12 @@ pub(super) fn copy(
     let open = (PathBuf::new(), Rc::new(to.open_dir_nofollow(Path::new(""))?));
     let mut copier =
         Copier { to, links: HardLinks::new(), open, is_private, space, created: Vec::new() };
-    let names = copier.copy(from)?;
+    let top_level_count = copier.copy(from)?;
     match copier.created.len() > MAX_INDIVIDUAL_SYNCS {
         true => syncfs(to)?,
         false => copier.created.iter().try_for_each(sync)?,
     }
-    Ok(names)
+    Ok(top_level_count)
 }
 
 /// A directory that is being copied. Its metadata is set last, because adding entries changes its
@@ -72,6 +72,7 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
+    /// Accounts for `bytes` that are written, and fails if the disk is too full.
     fn charge(&mut self, bytes: u64) -> io::Result<()> {
         self.space.as_mut().map_or(Ok(()), |space| space.charge(self.to, bytes))
     }
@@ -80,25 +81,27 @@ impl Copier<'_> {
         let source = self.sanitize_mode(from.stat()?);
         let inode = self.to.stat()?.st_ino;
         let mut dirs = vec![PendingDir { path: PathBuf::new(), source, inode }];
-        let mut names = 0;
+        let mut top_level_count = 0;
         let mut walk = Walk::new(from);
 
         while let Some(mut entry) = walk.next()? {
             entry.stat = self.sanitize_mode(entry.stat);
             while let Some(pending) = dirs.pop_if(|pending| !entry.path.starts_with(&pending.path))
             {
-                self.finish(from, &pending)?;
+                self.finish_dir(from, &pending)?;
             }
 
             let parent = split(&entry.path).0;
-            names += usize::from(parent.as_os_str().is_empty());
+            if parent.as_os_str().is_empty() {
+                top_level_count += 1;
+            }
             self.charge(FreeSpaceGuard::ENTRY_COST)?;
             let target = self.dir(parent)?;
 
             let is_dir = kind(&entry.stat) == FileType::Directory;
             let created = match is_dir {
                 true => mkdirat(&*target, &entry.name, mode(&entry.stat)).map_err(Into::into),
-                false => self.file(&entry, &target),
+                false => self.copy_non_dir(&entry, &target),
             };
             match created {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
@@ -111,9 +114,9 @@ impl Copier<'_> {
         }
 
         for pending in dirs.iter().rev() {
-            self.finish(from, pending)?;
+            self.finish_dir(from, pending)?;
         }
-        Ok(names)
+        Ok(top_level_count)
     }
 
     /// Clears the setuid and setgid bits unless the destination is private.
@@ -124,7 +127,8 @@ impl Copier<'_> {
         stat
     }
 
-    fn finish(&mut self, from: &SafeDir, pending: &PendingDir) -> io::Result<()> {
+    /// Sets a copied directory's metadata. Fails if the directory was replaced in the meantime.
+    fn finish_dir(&mut self, from: &SafeDir, pending: &PendingDir) -> io::Result<()> {
         let created = self.to.open_dir_nofollow(&pending.path)?;
         match created.stat()?.st_ino == pending.inode {
             true => self.apply_metadata(
@@ -153,6 +157,7 @@ impl Copier<'_> {
         }
     }
 
+    /// Opens a directory of the destination, reusing the most recent one.
     fn dir(&mut self, path: &Path) -> io::Result<Rc<SafeDir>> {
         if self.open.0 != path {
             self.open = (path.to_owned(), Rc::new(self.to.open_dir_nofollow(path)?));
@@ -160,7 +165,7 @@ impl Copier<'_> {
         Ok(self.open.1.clone())
     }
 
-    fn file(&mut self, entry: &Entry, target: &SafeDir) -> io::Result<()> {
+    fn copy_non_dir(&mut self, entry: &Entry, target: &SafeDir) -> io::Result<()> {
         let Entry { dir, name, path, stat } = entry;
         let is_skipped = match kind(stat) {
             // A copied socket would have no listener.
@@ -229,7 +234,8 @@ fn copy_content(
     };
 
     // `st_blocks` is in 512-byte units (stat(2)).
-    if stat.st_blocks as u64 * 512 >= size {
+    let is_sparse = (stat.st_blocks as u64) * 512 < size;
+    if !is_sparse {
         return copy_range(source, created, size);
     }
 

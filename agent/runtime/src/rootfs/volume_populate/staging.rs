@@ -59,7 +59,7 @@ pub(super) fn is_in_progress(state_dir: &Path) -> bool {
 
 impl<'a> Staging<'a> {
     /// Opens the staging directory of an unfinished population. Returns `None` if there is none or
-    /// it was removed or replaced.
+    /// it was removed or replaced, and deletes the stale state file.
     pub(super) fn find(state_dir: &'a Path, volume: &'a SafeDir) -> io::Result<Option<Self>> {
         let state: StagingState = match fs::read(state_dir.join(STATE_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -79,11 +79,12 @@ impl<'a> Staging<'a> {
             },
         };
 
-        let is_own = state.inode.is_none_or(|inode| dir.stat().is_ok_and(|at| at.st_ino == inode));
-        if is_own && dir.lstat(OsStr::new(FILES)).is_ok() && state.inode.is_some() {
+        let may_be_ours =
+            state.inode.is_none_or(|inode| dir.stat().is_ok_and(|stat| stat.st_ino == inode));
+        if may_be_ours && dir.lstat(OsStr::new(FILES)).is_ok() && state.inode.is_some() {
             return Ok(Some(Self { state_dir, volume, dir, state }));
         }
-        if is_own {
+        if may_be_ours {
             // Its creation or removal was interrupted. If it is not empty, it is not the agent's
             // and rmdir leaves it alone.
             let _ = unlinkat(volume, state.name.as_str(), AtFlags::REMOVEDIR);
@@ -140,7 +141,7 @@ impl<'a> Staging<'a> {
         let from = self.files()?;
         let volume = self.volume;
         let stat = from.stat()?;
-        let mut left =
+        let mut visits_left =
             self.state.whole.unwrap_or_default().saturating_add(1) * MAX_VISITS_PER_ENTRY;
 
         let mut has_moved = true;
@@ -153,7 +154,7 @@ impl<'a> Staging<'a> {
                     continue;
                 }
 
-                left = left.checked_sub(1).ok_or_else(|| {
+                visits_left = visits_left.checked_sub(1).ok_or_else(|| {
                     io::Error::other(
                         "another container is moving files back as fast as they are moved into \
                          place",
@@ -164,7 +165,8 @@ impl<'a> Staging<'a> {
         }
 
         // Privileged metadata was already filtered during the copy.
-        copy_metadata(&from, volume, &stat, true)?;
+        let keeps_capabilities = true;
+        copy_metadata(&from, volume, &stat, keeps_capabilities)?;
         self.remove(remove)?;
         // Removing the staging directory changed the volume's mtime.
         Ok(futimens(volume, &times(&stat))?)
@@ -204,15 +206,15 @@ fn remove_state(state_dir: &Path) -> io::Result<()> {
 /// Restricts a new directory to root. It may have been swapped before it was opened: an empty
 /// replacement is acceptable, and any other causes an error.
 fn restrict_to_root(dir: &SafeDir) -> io::Result<()> {
-    let check = || match is_empty(dir)? {
+    let check_empty = || match is_empty(dir)? {
         true => Ok(()),
         false => Err(io::Error::from(Errno::NOENT)),
     };
-    check()?;
-    let own: (Uid, Gid) = (geteuid(), getegid());
-    fchown(dir, Some(own.0), Some(own.1))?;
+    check_empty()?;
+    let (uid, gid): (Uid, Gid) = (geteuid(), getegid());
+    fchown(dir, Some(uid), Some(gid))?;
     fchmod(dir, Mode::RWXU)?;
-    check()
+    check_empty()
 }
 
 /// Moves `name` without replacing an existing file. Returns false if the name is taken.

@@ -97,6 +97,7 @@ pub(super) struct Multiplexed {
     pub(super) operation: u64,
 }
 
+/// The x86 system call number of socketcall(2), and the numbers of its operations.
 const SOCKETCALL: (u32, &[(&str, u64)]) = (
     102,
     &[
@@ -122,6 +123,7 @@ const SOCKETCALL: (u32, &[(&str, u64)]) = (
         ("sendmmsg", 20),
     ],
 );
+/// The x86 system call number of ipc(2), and the numbers of its operations.
 const IPC: (u32, &[(&str, u64)]) = (
     117,
     &[
@@ -226,20 +228,20 @@ impl Abi {
             Self::Aarch64 => syscalls::aarch64::Sysno::from_str(name).map(|call| call.id()),
             Self::Arm => syscalls::arm::Sysno::from_str(name).map(|call| call.id()),
             Self::X32 => {
-                let own = X32_SPECIFIC.iter().position(|own| *own == name);
-                let number = match own {
+                let position = X32_SPECIFIC.iter().position(|specific| *specific == name);
+                let number = match position {
                     Some(position) => X32_FIRST + position as u32,
                     None => Self::X86_64.number(name)?,
                 };
                 return Some(Self::X32_BIT | number);
             }
         };
-        let own = match self {
+        let abi_extra = match self {
             Self::Aarch64 => lookup(&AARCH64_EXTRA),
             Self::Arm => lookup(&ARM_EXTRA),
             Self::X86_64 | Self::X86 | Self::X32 => None,
         };
-        own.or(table.ok().map(i32::cast_unsigned)).or_else(|| lookup(&COMMON_EXTRA))
+        abi_extra.or(table.ok().map(i32::cast_unsigned)).or_else(|| lookup(&COMMON_EXTRA))
     }
 
     /// Returns the socketcall(2) or ipc(2) operation equivalent to system call `name`, if any.

@@ -43,6 +43,7 @@ pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<SockFilter>,
     for abi in &abis {
         ranges.entry(abi.audit()).or_default().extend(compile_ranges(*abi, &rules, default)?);
     }
+    // x32 has the same architecture value as x86-64, so it must be refused by number.
     if host.native == Abi::X86_64 && !abis.contains(&Abi::X32) {
         let refused = Range { first: Abi::X32_BIT, code: vec![op(RETURN, KILL)] };
         ranges.entry(host.native.audit()).or_default().push(refused);
@@ -55,6 +56,7 @@ pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<SockFilter>,
     for (audit, mut ranges) in native.into_iter().chain(ranges) {
         ranges.sort_by_key(|range| range.first);
         let search = search(&ranges);
+        // For any other architecture, jump past the load and the search.
         program.push(jump(JUMP_EQ, audit, 1, 0));
         program.push(op(JUMP, search.len() as u32 + 1));
         program.push(op(LOAD, OFFSET_NR));
@@ -80,37 +82,41 @@ fn compile_ranges(
     rules: &[(&Rule, u32)],
     (default_action, default): (Action, u32),
 ) -> Result<Vec<Range>, ProfileError> {
-    let (calls, last) = collect_calls(abi, rules, default)?;
-    let newer = match default_action {
+    let (calls, highest_listed) = collect_calls(abi, rules, default)?;
+    // The verdict for system calls that are newer than the profile.
+    let newer_verdict = match default_action {
         Action::Allow | Action::Log | Action::Trace => default,
         // The profile lists no system calls.
-        _ if last == abi.first() => default,
+        _ if highest_listed == abi.first() => default,
         _ => errno(ENOSYS),
     };
 
     let mut ranges: Vec<Range> = Vec::new();
     let mut add = |first: u32, code: Vec<SockFilter>| {
+        // Equal code extends the previous range.
         if ranges.last().is_none_or(|range| range.code != code) {
             ranges.push(Range { first, code });
         }
     };
 
-    let mut next = abi.first();
+    // The lowest number that no range covers yet. A gap before a listed call gets the default
+    // verdict up to `highest_listed`, and `newer_verdict` above it.
+    let mut uncovered = abi.first();
     for (number, cases) in calls {
-        if next < number && next <= last {
-            add(next, vec![op(RETURN, default)]);
+        if uncovered < number && uncovered <= highest_listed {
+            add(uncovered, vec![op(RETURN, default)]);
         }
-        if next.max(last + 1) < number {
-            add(next.max(last + 1), vec![op(RETURN, newer)]);
+        if uncovered.max(highest_listed + 1) < number {
+            add(uncovered.max(highest_listed + 1), vec![op(RETURN, newer_verdict)]);
         }
         add(number, decide(cases, default));
-        next = number + 1;
+        uncovered = number + 1;
     }
 
-    if next <= last {
-        add(next, vec![op(RETURN, default)]);
+    if uncovered <= highest_listed {
+        add(uncovered, vec![op(RETURN, default)]);
     }
-    add(next.max(last + 1), vec![op(RETURN, newer)]);
+    add(uncovered.max(highest_listed + 1), vec![op(RETURN, newer_verdict)]);
     Ok(ranges)
 }
 
@@ -122,13 +128,13 @@ fn collect_calls(
     default: u32,
 ) -> Result<(Calls, u32), ProfileError> {
     let mut calls = Calls::new();
-    let mut last = abi.first();
+    let mut highest_listed = abi.first();
     for (rule, verdict) in rules {
         for name in rule.names()? {
             // Skip system calls that this ABI does not have.
             let Some(number) = abi.number(name) else { continue };
             if abi.is_sequential(number) {
-                last = last.max(number);
+                highest_listed = highest_listed.max(number);
             }
             if *verdict == default {
                 continue;
@@ -157,7 +163,7 @@ fn collect_calls(
             }
         }
     }
-    Ok((calls, last))
+    Ok((calls, highest_listed))
 }
 
 /// Compiles a rule for one system call into one instruction sequence per alternative.
@@ -203,6 +209,7 @@ fn cases(
     Ok(alternatives.into_iter().filter_map(case).collect())
 }
 
+/// Joins the cases of one system call. A case that is only a verdict is unconditional, and wins.
 fn decide(cases: Vec<Vec<SockFilter>>, default: u32) -> Vec<SockFilter> {
     match cases.iter().find(|case| case.len() == 1) {
         Some(always) => always.clone(),
@@ -218,6 +225,7 @@ fn search(ranges: &[Range]) -> Vec<SockFilter> {
     let (below, above) = ranges.split_at(ranges.len() / 2);
     let first = above[0].first;
     let (below, above) = (search(below), search(above));
+    // A conditional jump skips at most 255 instructions, so a longer one needs a second jump.
     let mut code = match u8::try_from(below.len()) {
         Ok(length) => vec![jump(JUMP_GE, first, length, 0)],
         Err(_) => vec![jump(JUMP_GE, first, 0, 1), op(JUMP, below.len() as u32)],
@@ -231,6 +239,7 @@ pub(super) fn errno(number: u16) -> u32 {
     0x0005_0000 | u32::from(number)
 }
 
+/// Returns the action's `SECCOMP_RET_*` value (linux/seccomp.h).
 fn verdict(action: Action, errno_ret: Option<u16>) -> Result<u32, ProfileError> {
     const EPERM: u16 = 1;
     let number = errno_ret.unwrap_or(EPERM);
