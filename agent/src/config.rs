@@ -30,6 +30,8 @@ const DEFAULT_RUN_DIR: &str = "/run/shoal";
 const DEFAULT_LISTEN: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 2377);
 const CERTS_DIR: &str = "/etc/shoal/certs.d";
+/// Lowest value of `--build-memory` and `--helper-memory`, in bytes.
+const MIN_MEMORY_LIMIT: u64 = 6 << 20;
 
 /// The Shoal node daemon. Without flags, it runs a single-node cluster.
 ///
@@ -434,6 +436,7 @@ fn registry_cert(
 fn default_ulimits(flags: &[String], file: &[String]) -> anyhow::Result<Vec<Ulimit>> {
     let parse = |text: &String| {
         let limit = shoal_proto::spec::ulimit::parse(text)?;
+        // Reject an unknown name now, rather than when a container starts.
         shoal_runtime::spec::ulimit_type(&limit.name)?;
         Ok(limit)
     };
@@ -453,18 +456,21 @@ fn log_driver(
         options.insert(name.to_owned(), value.to_owned());
     }
     let built_in = LogDriver { name: "json-file".to_owned(), ..LogDriver::default() };
-    let own = LogDriver { name: name.unwrap_or_default(), options };
-    Ok(shoal_engine::effective_log_driver(&built_in, Some(&own))?)
+    let configured = LogDriver { name: name.unwrap_or_default(), options };
+    Ok(shoal_engine::effective_log_driver(&built_in, Some(&configured))?)
 }
 
 /// Parses the memory limit `setting` in bytes. 0 selects the default.
 fn memory_limit(setting: &'static str, text: Option<String>) -> anyhow::Result<Option<u64>> {
     let Some(text) = text else { return Ok(None) };
     let ByteSize(bytes) = text.parse::<ByteSize>().context(setting)?;
-    if bytes != 0 && bytes < 6 << 20 {
+    if bytes == 0 {
+        return Ok(None);
+    }
+    if bytes < MIN_MEMORY_LIMIT {
         bail!("{setting} {text} is too low; the minimum is 6m");
     }
-    Ok(Some(bytes).filter(|bytes| *bytes != 0))
+    Ok(Some(bytes))
 }
 
 fn parse_label(text: &str) -> anyhow::Result<(String, String)> {

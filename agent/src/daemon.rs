@@ -85,12 +85,12 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
 
     let stop = CancellationToken::new();
     // Bind early, because tasks may pull from the cluster registry as soon as they resume.
-    let own_registry = server::bind_socket(&config.run_dir.join(REGISTRY_SOCKET), Some("root"))?;
+    let registry_socket = server::bind_socket(&config.run_dir.join(REGISTRY_SOCKET), Some("root"))?;
     let socket = server::bind_socket(&config.run_dir.join("shoal.sock"), config.group.as_deref())?;
     let standalone = StandaloneContainers::open(node.clone(), manager_payload(role.clone()))
         .context("cannot read the container state files")?;
 
-    let (attempts, mut attempted) = mpsc::channel(1);
+    let (unlock_tx, mut unlock_rx) = mpsc::channel(1);
     let (credentials_tx, credentials) = watch::channel(None);
     let restart = CancellationToken::new();
 
@@ -105,20 +105,20 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         restart: &restart,
     };
     let Services { commands, volume_steps, registry, usage, handlers, api } =
-        setup.open(attempts).await;
+        setup.open(unlock_tx).await;
     git.connect(api.clone());
 
     let mirrors = Mirrors::spawn(node.clone());
     let mut tasks = Tasks::new(node.clone());
     remove_leftovers(&node, &tasks, &standalone).await;
 
-    shoal_spawn::task(registry::serve_socket(registry.clone(), own_registry, stop.clone()));
+    shoal_spawn::task(registry::serve_socket(registry.clone(), registry_socket, stop.clone()));
     open_registry(&config, &registry, &role, &node, &address, &stop).await?;
     let (passthrough, _api_port) =
         open_api_port(&config, &api, &role, &node, &address).await?.serve_domain();
 
-    let keeper = node.clone();
-    shoal_spawn::task(async move { keeper.statuses.retry_failed_saves().await });
+    let saving_node = node.clone();
+    shoal_spawn::task(async move { saving_node.statuses.retry_failed_saves().await });
     tasks.resume().await;
     let tasks = Arc::new(shoal_spawn::sync::Mutex::new(tasks));
     standalone.resume().await;
@@ -139,7 +139,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     // Start serving only now. Anything created earlier would have been mistaken for a leftover of
     // the previous run.
     let local_api = server::serve_local(socket, api.clone(), node.name.clone(), stop.clone());
-    let nodes = server::serve_nodes(
+    let node_api = server::serve_nodes(
         server::NodePort { listener, passthrough },
         role.clone(),
         handlers,
@@ -149,7 +149,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         stop.clone(),
     );
     let mut local_api = shoal_spawn::task(local_api);
-    let mut nodes = shoal_spawn::task(nodes);
+    let mut node_api = shoal_spawn::task(node_api);
     let docker_api = shoal_spawn::task(docker_api.serve(node.clone(), api.clone()));
 
     node.network.finish_recovery();
@@ -157,13 +157,15 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     standalone.spawn_cluster_sync();
     volume_steps.spawn();
 
-    let part = async {
+    // This future runs the node as a worker or a manager, and completes only on failure.
+    let member = async {
         let membership =
-            load_membership(&config, &identity, &address, &role, &mut attempted).await?;
+            load_membership(&config, &identity, &address, &role, &mut unlock_rx).await?;
         run_member(&config, membership, &node, Arc::clone(&tasks), &role, &managers, credentials_tx)
             .await
     };
 
+    // Whether the host is shutting down is decided once, so that all steps below agree.
     let host_state = OnceCell::new();
     let is_host_shutdown = || host_state.get_or_init(systemd::is_shutting_down);
     let host_shutdown = shutdown::HostShutdown {
@@ -180,8 +182,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
 
     let result = tokio::select! {
         result = &mut local_api => result.map_err(anyhow::Error::from),
-        result = &mut nodes => result.map_err(anyhow::Error::from),
-        failed = part => failed.map(|never| match never {}),
+        result = &mut node_api => result.map_err(anyhow::Error::from),
+        failed = member => failed.map(|never| match never {}),
         () = terminated => Ok(()),
         () = restart.cancelled() => Ok(()),
         _ = interrupt.recv() => Ok(()),
@@ -194,7 +196,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     docker_api.abort();
     role.stop_manager().await;
     // Close node connections immediately so that they fail over to another manager.
-    nodes.abort();
+    node_api.abort();
     // An open watch stream must not block shutdown.
     if !local_api.is_finished() {
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, local_api).await;
@@ -309,8 +311,8 @@ async fn open_registry(
     address: &str,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let keeper = registry.clone();
-    shoal_spawn::task(async move { keeper.run_replication().await });
+    let replicator = registry.clone();
+    shoal_spawn::task(async move { replicator.run_replication().await });
     let Some(listen) = config.registry else { return Ok(()) };
     let port = ListenerConfig {
         kind: PortKind::Registry,
@@ -335,7 +337,9 @@ async fn open_api_port(
     let mut server = ApiPort::new(role.clone(), api.clone());
     let Some(listen) = config.api.listen else { return Ok(server) };
     let mut names = [server_names(node, address), config.api.names.clone()].concat();
-    names.extend(Some(listen.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
+    if !listen.ip().is_unspecified() {
+        names.push(listen.ip().to_string());
+    }
     let certificate = config.api.cert.clone().zip(config.api.key.clone());
     let port = ListenerConfig { kind: PortKind::Api, listen, certificate, names };
     server.listen(port).await?;
@@ -398,18 +402,18 @@ async fn run_member(
     managers.set_addresses(addresses);
 
     match manager {
-        Some(part) => role.start_manager(&dir, &credentials, part).await?,
+        Some(state) => role.start_manager(&dir, &credentials, state).await?,
         None => role.set_worker(),
     }
     credentials_tx.send_replace(Some(credentials.clone()));
     tracing::info!(node.id = %node.id, manager = role.raft_id().is_some(), "ready");
 
-    let keeper =
+    let reconciler =
         MembershipReconciler { dir: dir.clone(), credentials: credentials.clone(), managers, role };
     let has_stuck_log = || role.has_stuck_log();
     tokio::select! {
         () = session::run(node.clone(), tasks, managers, &credentials, &dir) => {}
-        () = keeper.run() => {}
+        () = reconciler.run() => {}
         () = node.monitor(&has_stuck_log) => {}
         () = role.wait_for_failure() => {}
     }
@@ -432,9 +436,9 @@ async fn close(
         }
     }
 
-    let left = node.runtime.list().unwrap_or_default();
-    if !left.is_empty() || !tasks.is_idle() || !standalone.is_idle() {
-        tracing::info!(containers = left.len(), "stopping; containers keep running");
+    let remaining = node.runtime.list().unwrap_or_default();
+    if !remaining.is_empty() || !tasks.is_idle() || !standalone.is_idle() {
+        tracing::info!(containers = remaining.len(), "stopping; containers keep running");
         return;
     }
     if !mirrors.is_idle() || node.network.has_mirrors().await {
@@ -476,18 +480,19 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     // A process that writes to a suspended mirror exits only when the device is stopped.
     let mirrors = Mirrors::stop_all(&runtime, &config.data_dir);
     // Continue with the other containers if one fails.
-    let result: Vec<_> = containers.iter().map(|container| runtime.delete(container)).collect();
+    let deleted: Vec<_> = containers.iter().map(|container| runtime.delete(container)).collect();
 
     let volumes = shoal_engine::unmount_volumes(&config.data_dir);
     let payloads = open_payloads(config)?.close().context("cannot unmount the secrets tmpfs");
     shoal_ingress::kill_all(&config.run_dir.join(INGRESS_DIR)).await;
     let network = network.remove_all().await;
-    if let Ok(Some(kept)) = &network {
-        tracing::warn!("{kept}");
+    if let Ok(Some(warning)) = &network {
+        tracing::warn!("{warning}");
     }
     runtime.close();
 
-    result.into_iter().collect::<Result<(), _>>()?;
+    // Report errors only now that every step has been attempted.
+    deleted.into_iter().collect::<Result<(), _>>()?;
     network?;
     mirrors.context("cannot stop a mirrored volume")?;
     volumes.context("cannot unmount a volume")?;

@@ -130,7 +130,7 @@ impl Backoff {
         *self = Self { retry: MIN_RETRY_DELAY, logged: BTreeSet::new() };
     }
 
-    /// Returns whether `error` has not been logged since the last session.
+    /// Remembers `error`, and returns whether it is new since the last session.
     fn should_log(&mut self, error: &str) -> bool {
         if self.logged.len() >= MAX_LOGGED_ERRORS {
             self.logged.clear();
@@ -161,7 +161,7 @@ struct Inbox {
 
 /// Converts a manager's refusal into an error. If the node was removed, also stops all tasks,
 /// because they have been rescheduled elsewhere.
-fn rejected(status: &Status, inbox: &mut Inbox, managers: &Managers) -> anyhow::Error {
+fn handle_rejection(status: &Status, inbox: &mut Inbox, managers: &Managers) -> anyhow::Error {
     if is_removed(status) {
         managers.set_removed(true);
         inbox.received = Received::default();
@@ -223,7 +223,7 @@ async fn run_session(
             return Ok(SessionEnd::Redirected);
         }
         Ok(None) => None,
-        Err(status) => return Err(rejected(&status, inbox, managers)),
+        Err(status) => return Err(handle_rejection(&status, inbox, managers)),
     };
 
     let channel = connection.channel.clone();
@@ -248,8 +248,10 @@ async fn run_session(
     let (outbound, stream) = mpsc::channel(BACKLOG);
     outbound.send(wrap(agent_message::Message::Hello(hello))).await?;
     let begun = client.session(ReceiverStream::new(stream)).await;
-    let mut inbound = begun.map_err(|status| rejected(&status, inbox, managers))?.into_inner();
+    let mut inbound =
+        begun.map_err(|status| handle_rejection(&status, inbox, managers))?.into_inner();
     node.reports.resend_all();
+    // Other components reach the leader through this session's channel until it ends.
     let _uplink = node.leader_client.open(channel);
 
     let mut session = Session {
@@ -397,7 +399,7 @@ impl Session<'_> {
                 }
             }
             Some(Message::Assignments(assignments)) => {
-                count(self.managers.session_counters(), &assignments);
+                count_assignments(self.managers.session_counters(), &assignments);
                 let assignments = self.inbox.received.record(assignments)?;
                 self.inbox.queue.push(assignments, applied);
             }
@@ -412,7 +414,8 @@ impl Session<'_> {
             Some(Message::Membership(membership)) => {
                 // Managers store more of the inventory once the cluster is upgraded.
                 let protocol = membership.cluster_protocol;
-                if self.cluster_protocol.replace(protocol) != Some(protocol) {
+                let previous = self.cluster_protocol.replace(protocol);
+                if previous != Some(protocol) {
                     self.inventory.mark_changed();
                 }
                 update_membership(self.managers, self.dir, self.node, Some(membership));
@@ -433,18 +436,21 @@ fn heartbeat_timer(period: Duration) -> Interval {
     timer
 }
 
-/// Updates the inventory of volumes. A node whose disk has stalled needs its session to report that.
+/// Updates the inventory of volumes. Gives up after [`RESCAN_TIMEOUT`], because a node whose disk
+/// has stalled needs its session to report that.
 async fn rescan_volumes(node: &Node) {
     let node = node.clone();
+    // Subscribing to the inventory rescans the disk. The subscription itself is not needed.
     let rescan = shoal_spawn::blocking(move || drop(node.volumes.inventory()));
     let _ = tokio::time::timeout(RESCAN_TIMEOUT, rescan).await;
 }
 
-fn count(counters: &SessionCounters, assignments: &Assignments) {
+fn count_assignments(counters: &SessionCounters, assignments: &Assignments) {
     counters.assignment_bytes.inc_by(assignments.encoded_len() as u64);
     if assignments.full {
         counters.full.inc();
     } else if assignments.sequence == 1 {
+        // The session began with a delta instead of a snapshot.
         counters.resumed.inc();
     }
 }
@@ -462,9 +468,8 @@ fn update_membership(
     }
 
     node.lease.set_length(membership.lease.as_ref().map(std_duration));
-    if managers.update(&membership)
-        && let Err(error) = dir.save_managers(&membership.managers)
-    {
+    let has_new_addresses = managers.update(&membership);
+    if has_new_addresses && let Err(error) = dir.save_managers(&membership.managers) {
         tracing::warn!(error = format!("{error:#}"), "cannot save the manager addresses");
     }
 }

@@ -158,6 +158,7 @@ async fn receive(
     while let Some(Ok(message)) = source.next().await {
         match (message, &requests) {
             (Message::Binary(message), Some(requests)) => {
+                // A gRPC frame is a compression flag, the length and the message.
                 let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
                 // A handler that has stopped reading may still be responding.
                 let _ = requests.send(frame.into()).await;
@@ -169,6 +170,7 @@ async fn receive(
     }
 }
 
+/// Sends the response body to the browser, using one credit per message. Returns the call's status.
 async fn respond(
     response: http::Response<Body>,
     sink: &mut SplitSink<WebSocket, Message>,
@@ -185,11 +187,11 @@ async fn respond(
             sink.send(Message::Ping(Bytes::new())).await.map_err(disconnected)?;
             continue;
         };
-        match frame
-            .ok_or_else(|| Status::unavailable("the response ended without a status"))??
-            .into_data()
-        {
+        let frame =
+            frame.ok_or_else(|| Status::unavailable("the response ended without a status"))??;
+        match frame.into_data() {
             Ok(data) => {
+                // The browser's `ack` returns this credit.
                 credit.map_err(disconnected)?.forget();
                 sink.send(Message::Binary(data)).await.map_err(disconnected)?;
             }

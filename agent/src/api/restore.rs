@@ -28,7 +28,7 @@ pub(crate) struct RestoreApi {
     role: RoleHandle,
     dir: NodeDir,
     restart: CancellationToken,
-    turn: Semaphore,
+    restore_permit: Semaphore,
 }
 
 fn failed(error: impl Display) -> Status {
@@ -39,7 +39,7 @@ fn invalid(error: impl Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn held() -> ClusterRecovery {
+fn held_recovery() -> ClusterRecovery {
     ClusterRecovery { mode: RecoveryMode::Held.into(), ..ClusterRecovery::default() }
 }
 
@@ -51,13 +51,13 @@ impl RestoreApi {
         dir: NodeDir,
         restart: CancellationToken,
     ) -> Self {
-        Self { node, role, dir, restart, turn: Semaphore::new(1) }
+        Self { node, role, dir, restart, restore_permit: Semaphore::new(1) }
     }
 
     /// Checks that replacing this node's cluster loses nothing.
     async fn check_empty(&self) -> Result<(), Status> {
         let contents = match self.role.current().await {
-            // Another instance would take the drill's volumes for newer data.
+            // A cluster restored over a drill would mistake the drill's volumes for newer data.
             Role::Manager(manager)
                 if manager
                     .store()
@@ -95,14 +95,15 @@ impl RestoreApi {
         let key = self.check_repository_request(location, &request)?;
         let password = key.password(CLUSTER_REPOSITORY).into_bytes();
         let secrets = BackupSecrets { password, credentials: request.credentials.clone() };
-        let own = format!("{location}/{CLUSTER_REPOSITORY}");
-        let repository = StateRepository::new(&self.node, &own, &secrets);
+        let state_location = format!("{location}/{CLUSTER_REPOSITORY}");
+        let repository = StateRepository::new(&self.node, &state_location, &secrets);
 
-        let all = repository.list().await.map_err(failed)?;
+        let snapshots = repository.list().await.map_err(failed)?;
         let (base, mut warnings) =
-            restore_point::select(&all, "", request.at, &request.backup, "").map_err(failed)?;
+            restore_point::select(&snapshots, "", request.at, &request.backup, "")
+                .map_err(failed)?;
         let candidates = match request.backup.is_empty() {
-            true => recovery::candidates(&all, base, request.at),
+            true => recovery::candidates(&snapshots, base, request.at),
             false => vec![base],
         };
 
@@ -130,7 +131,7 @@ impl RestoreApi {
             backup: chosen.id.clone(),
             backup_at: chosen.created_at,
             point_in_time: request.at.is_some() || !request.backup.is_empty(),
-            ..held()
+            ..held_recovery()
         };
         // The repository may have been moved, and its credentials rotated.
         backup
@@ -173,7 +174,7 @@ async fn read_file(request: &RestoreClusterRequest) -> Result<Backup, Status> {
         BackupError::Sealed => error(&"it is encrypted; set SHOAL_UNLOCK_KEY to its unlock key"),
         cause => error(&cause),
     })?;
-    backup.begin_recovery(held(), |_| {}).map_err(failed)?;
+    backup.begin_recovery(held_recovery(), |_| {}).map_err(failed)?;
     Ok(backup)
 }
 
@@ -184,9 +185,9 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
         request: Request<RestoreClusterRequest>,
     ) -> Result<Response<RestoreClusterResponse>, Status> {
         let request = request.into_inner();
-        let turn = self.turn.try_acquire();
-        let turn =
-            turn.map_err(|_| failed("a restore is in progress; see \"ctl status\" later"))?;
+        let restore_permit = self.restore_permit.try_acquire();
+        let restore_permit = restore_permit
+            .map_err(|_| failed("a restore is in progress; see \"ctl status\" later"))?;
         self.check_empty().await?;
 
         let path = Path::new(&request.location);
@@ -201,7 +202,8 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
         shoal_files::atomic::write(&file, state_file::encode_with(&backup.store, None))
             .map_err(|error| failed(format!("cannot write {}: {error}", file.display())))?;
         tracing::info!("restarting as the manager of the restored cluster");
-        turn.forget();
+        // Keep the permit, so that no other restore begins before the restart.
+        restore_permit.forget();
         self.restart.cancel();
         Ok(Response::new(RestoreClusterResponse {
             recovery: backup.store.recovery().cloned(),

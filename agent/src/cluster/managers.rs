@@ -171,13 +171,13 @@ impl Managers {
     /// Records a membership update. Returns whether the manager addresses changed.
     pub(crate) fn update(&self, membership: &NodeMembership) -> bool {
         let mut addresses = self.shared.addresses.lock();
-        let differ = !membership.managers.is_empty() && addresses.known != membership.managers;
-        if differ {
+        let has_changed = !membership.managers.is_empty() && addresses.known != membership.managers;
+        if has_changed {
             addresses.known.clone_from(&membership.managers);
         }
         drop(addresses);
         self.shared.membership.send_replace(Some(membership.clone()));
-        differ
+        has_changed
     }
 
     /// Returns the pending redirect, or else the next manager in round-robin order.

@@ -164,10 +164,12 @@ fn bootstrap_mode(
     let bootstrap = bootstrap::pending(config, dir, identity, address, raft_id)?;
     let (mode, bootstrap) = match bootstrap {
         Some((mode, bootstrap)) => (mode, Some(bootstrap)),
+        // Resume an interrupted `--force-new-cluster`, with or without the flag.
         None if dir.is_forcing_new_cluster() => {
             bootstrap::force_new_cluster(config, identity, address, raft_id, dir)?
         }
         None if !config.force_new_cluster => {
+            // After a start without the flag, the flag takes effect again.
             dir.clear_forced();
             (BootstrapMode::Join, None)
         }

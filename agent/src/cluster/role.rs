@@ -115,13 +115,13 @@ impl RoleHandle {
     pub(crate) async fn current(&self) -> Role {
         let mut current = self.current.subscribe();
         let known = current.wait_for(|now| !matches!(now, Role::Unknown)).await;
-        // The sender is in `self`.
+        // The channel cannot close, because `self` holds its sender.
         known.map_or(Role::Worker, |known| known.clone())
     }
 
     /// Waits until this node has no running manager.
     pub(crate) async fn wait_until_not_manager(&self) {
-        // The sender is in `self`.
+        // The channel cannot close, because `self` holds its sender.
         let _ = self.current.subscribe().wait_for(|now| !matches!(now, Role::Manager(_))).await;
     }
 
@@ -130,6 +130,7 @@ impl RoleHandle {
         self.current.subscribe()
     }
 
+    /// Marks the manager as waiting for its unlock key.
     pub(crate) fn lock(&self) {
         self.current.send_replace(Role::Locked);
     }
@@ -175,12 +176,13 @@ impl RoleHandle {
 
             tokio::select! {
                 () = stopped => {
-                    let still = self.running().map(|running| Arc::clone(&running.manager));
-                    if still.zip(manager).is_some_and(|(now, then)| Arc::ptr_eq(&now, &then)) {
+                    // A manager that is stopped on purpose is removed from the role first.
+                    let registered = self.running().map(|running| Arc::clone(&running.manager));
+                    if registered.zip(manager).is_some_and(|(now, then)| Arc::ptr_eq(&now, &then)) {
                         return;
                     }
                 }
-                // The sender is in `self`.
+                // The channel cannot close, because `self` holds its sender.
                 _ = current.changed() => {}
             }
         }
@@ -200,7 +202,7 @@ impl RoleHandle {
             };
             tokio::select! {
                 address = dismissal => return address,
-                // The sender is in `self`.
+                // The channel cannot close, because `self` holds its sender.
                 _ = current.changed() => {}
             }
         }
@@ -240,14 +242,14 @@ impl RoleHandle {
             Some(key) => key,
             None => keys::load_or_create(dir.path(), None)?,
         };
-        let part = ManagerState {
+        let state = ManagerState {
             raft_id: dir.raft_id()?.context("the manager's raft-id file is missing")?,
             key,
             unlock: None,
             mode: BootstrapMode::Join,
             bootstrap: None,
         };
-        self.start_manager(dir, credentials, part).await
+        self.start_manager(dir, credentials, state).await
     }
 
     /// Starts a manager.
@@ -255,14 +257,19 @@ impl RoleHandle {
         &self,
         dir: &NodeDir,
         credentials: &Credentials,
-        part: ManagerState,
+        state: ManagerState,
     ) -> anyhow::Result<()> {
-        // A restore also forces a new cluster, but it must not use up the operator's next flag.
-        let forced = self.setup.force_new_cluster
-            && part.bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.force_new_cluster);
+        // A restore also forces a new cluster. Recording that would cause the next
+        // `--force-new-cluster` to be ignored as already applied.
+        let is_forced_by_flag = self.setup.force_new_cluster
+            && state.bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.force_new_cluster);
         let loops = LoopConfig {
             is_paused: self.setup.pause_control_loops,
-            crash_alert_until: self.setup.crashes.record_start().map(|left| Instant::now() + left),
+            crash_alert_until: self
+                .setup
+                .crashes
+                .record_start()
+                .map(|remaining| Instant::now() + remaining),
         };
 
         let manager = Manager::start(ManagerConfig {
@@ -271,11 +278,11 @@ impl RoleHandle {
             info: self.setup.info.clone(),
             address: self.setup.address.clone(),
             seeds: self.managers.addresses(),
-            raft_id: part.raft_id,
-            bootstrap_mode: part.mode,
-            bootstrap: part.bootstrap,
+            raft_id: state.raft_id,
+            bootstrap_mode: state.mode,
+            bootstrap: state.bootstrap,
             credentials: credentials.clone(),
-            key: part.key.clone(),
+            key: state.key.clone(),
             election_timeout: self.setup.election_timeout,
             git: Some(Arc::clone(&self.setup.git)),
             loops,
@@ -284,11 +291,11 @@ impl RoleHandle {
         .inspect_err(|_| self.setup.crashes.record_stop())?;
         let manager = Arc::new(manager);
 
-        let key = part.key.clone();
-        let unlock = part.unlock;
+        let key = state.key.clone();
+        let unlock = state.unlock;
         let running = RunningManager {
-            raft_id: part.raft_id,
-            key: part.key,
+            raft_id: state.raft_id,
+            key: state.key,
             control: manager.control_service(),
             gate: manager.gate(),
             routes: manager.node_routes(),
@@ -297,7 +304,7 @@ impl RoleHandle {
                 Arc::clone(&manager),
                 key,
                 unlock,
-                forced,
+                is_forced_by_flag,
             )),
             findings: shoal_spawn::task(manager_findings::report(loops, manager.stalled_loops())),
             manager,
@@ -333,13 +340,13 @@ async fn maintain_files(
     manager: Arc<Manager>,
     key: DataKey,
     mut unlock: Option<UnlockKey>,
-    forced: bool,
+    is_forced_by_flag: bool,
 ) {
     if !manager.wait_bootstrapped().await {
         return;
     }
     dir.finish_bootstrap();
-    if forced && let Err(error) = dir.mark_forced() {
+    if is_forced_by_flag && let Err(error) = dir.mark_forced() {
         tracing::warn!(
             error = format!("{error:#}"),
             fix = "remove the flag before the next start",

@@ -111,6 +111,8 @@ pub(super) fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, HostConfig>> {
 }
 
 impl HostsFile {
+    /// Adds the settings for `registry` and its mirrors to `all`. `dir` is the directory of the
+    /// file.
     fn merge_into(
         self,
         registry: &str,
@@ -125,11 +127,12 @@ impl HostsFile {
         }
 
         let mut hosts: Vec<_> = self.host.into_iter().collect();
+        // Restore the order of the file, which the map has lost.
         hosts.sort_by_key(|(_, host)| host.span().start);
         let mut mirrors = Vec::new();
         for (address, host) in hosts {
             let host = host.into_inner();
-            let can = |what: &str| host.capabilities.iter().any(|own| own == what);
+            let can = |what: &str| host.capabilities.iter().any(|capability| capability == what);
             if !can("pull") {
                 continue;
             }
@@ -141,14 +144,17 @@ impl HostsFile {
         }
 
         // `server` defaults to the registry itself.
-        let url = RegistryUrl::parse(self.server.as_deref().unwrap_or(registry), false)?;
+        let server = self.server.as_deref().unwrap_or(registry);
+        let override_path = false;
+        let url = RegistryUrl::parse(server, override_path)?;
         let is_hub = [registry, url.host.as_str()].iter().all(|host| DOCKER_HUB.contains(host));
-        let is_own = is_hub || url.host == registry;
-        if !is_own {
+        let is_registry_itself = is_hub || url.host == registry;
+        // Any other server becomes the last mirror.
+        if !is_registry_itself {
             mirrors.push(url.mirror()?);
         }
 
-        let name = if is_own { registry } else { url.host.as_str() };
+        let name = if is_registry_itself { registry } else { url.host.as_str() };
         let settings = all.entry(name.to_owned()).or_default();
         url.apply(settings, dir, self.ca, self.client, self.skip_verify)?;
         all.entry(registry.to_owned()).or_default().mirrors = mirrors;
@@ -167,9 +173,9 @@ struct RegistryUrl {
 }
 
 impl RegistryUrl {
-    /// Parses a URL. With `overrides`, it includes the API path and an optional prefix
+    /// Parses a URL. With `override_path`, it includes the API path and an optional prefix
     /// (`https://HOST/v2/NAME`).
-    fn parse(address: &str, overrides: bool) -> anyhow::Result<Self> {
+    fn parse(address: &str, override_path: bool) -> anyhow::Result<Self> {
         let (scheme, rest) = address.split_once("://").unwrap_or(("https", address));
         let is_plain = match scheme {
             "http" => true,
@@ -179,9 +185,10 @@ impl RegistryUrl {
 
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let path = path.trim_end_matches('/');
-        let named = path.strip_prefix("v2").filter(|name| name.is_empty() || name.starts_with('/'));
-        let prefix = match overrides {
-            true => named.map(|name| name.trim_start_matches('/')),
+        let after_v2 =
+            path.strip_prefix("v2").filter(|name| name.is_empty() || name.starts_with('/'));
+        let prefix = match override_path {
+            true => after_v2.map(|name| name.trim_start_matches('/')),
             false => Some(path).filter(|path| path.is_empty()),
         };
         let Some(prefix) = prefix else {

@@ -126,12 +126,12 @@ impl Registry {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let user = self.authenticate(&manager, request.headers(), caller).await?;
         let route = Route::parse(request.uri().path())?;
-        let right = match (is_read, route.is_list()) {
+        let required = match (is_read, route.is_list()) {
             (true, false) => Access::Fetch,
             (true, true) => Access::Pull,
             (false, _) => Access::Push,
         };
-        if user.access < right {
+        if user.access < required {
             // Challenge a node, which can retry with user credentials.
             return Err(match caller {
                 Caller::Node(_) => RegistryError::Unauthenticated,
@@ -157,9 +157,9 @@ impl Registry {
                 return Ok(User { name: "a node".to_owned(), access: Access::Fetch });
             }
             Caller::Node(node) => vec![ThrottleKey::Node(node)],
-            Caller::External(from, by) => {
-                let by = by.map(ThrottleKey::Node);
-                [ThrottleKey::Address(from)].into_iter().chain(by).collect()
+            Caller::External(from, forwarder) => {
+                let forwarder = forwarder.map(ThrottleKey::Node);
+                [ThrottleKey::Address(from)].into_iter().chain(forwarder).collect()
             }
         };
         let login = login.ok_or(RegistryError::Unauthenticated)?;

@@ -145,6 +145,7 @@ impl Records {
         })
     }
 
+    /// Writes the central record, the sibling file or both, as the module's description explains.
     fn save(&self, data_dir: &Path, is_host_data_dir: bool) -> anyhow::Result<()> {
         let mounts = possible_mount_points(data_dir)
             .into_iter()
@@ -171,6 +172,7 @@ impl Records {
             }
             self.remove_obsolete();
         }
+        // Either the sibling cannot be written, or it can be unmounted and needs a copy.
         write(&central, &record)
     }
 
@@ -208,6 +210,7 @@ impl Records {
         }
     }
 
+    /// Returns the path of the central record of `data_dir`.
     fn file(&self, data_dir: &Path) -> PathBuf {
         let hash = shoal_proto::stable_hash(data_dir.as_os_str().as_encoded_bytes());
         self.dir.join(format!("{hash:016x}.json"))

@@ -66,8 +66,8 @@ impl Drop for PreauthLimits {
     fn drop(&mut self) {
         self.slot.cancel();
         let (UnauthenticatedConns(state), from) = &self.source;
-        let more = (MAX_PREAUTH_BYTES - self.remaining).saturating_sub(FREE_BYTES);
-        let cost = COST_PER_BYTE * u32::try_from(more).unwrap_or(u32::MAX);
+        let excess_bytes = (MAX_PREAUTH_BYTES - self.remaining).saturating_sub(FREE_BYTES);
+        let cost = COST_PER_BYTE * u32::try_from(excess_bytes).unwrap_or(u32::MAX);
         let mut state = state.lock();
         let now = state.origin.elapsed();
         state.allowances.spend(host_key(*from), cost, now);
@@ -103,7 +103,8 @@ impl UnauthenticatedConns {
         let now = state.origin.elapsed();
         state.allowances.admit(host_key(from.ip()), CONNECTION_COST, Duration::ZERO, now)?;
         state.slots.remove_if(CancellationToken::is_cancelled);
-        state.slots.add(from.ip(), slot.clone()).iter().for_each(CancellationToken::cancel);
+        let evicted = state.slots.add(from.ip(), slot.clone());
+        evicted.iter().for_each(CancellationToken::cancel);
         state.calls.retain(|_, (slot, _)| !slot.is_cancelled());
         state.calls.insert(from, (slot.clone(), 0));
         Some(PreauthLimits {
@@ -130,7 +131,8 @@ impl UnauthenticatedConns {
     }
 }
 
-/// Connection counts per worker. Clones share state.
+/// Connection counts per worker. Each connection holds an `Arc`, so the reference count is the
+/// number of connections. Clones share state.
 #[derive(Clone, Default)]
 pub(super) struct WorkerConns(Arc<Mutex<BTreeMap<NodeId, Weak<NodeId>>>>);
 
@@ -155,7 +157,7 @@ pub(super) fn admit(
     from: SocketAddr,
     unauthenticated: &UnauthenticatedConns,
     workers: &WorkerConns,
-    own: watch::Receiver<NodeCertificate>,
+    own_certificate: watch::Receiver<NodeCertificate>,
 ) -> Option<Connection> {
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let info = stream.connect_info();
@@ -173,7 +175,7 @@ pub(super) fn admit(
     Some(connection.close_when(async move {
         // The connection counts toward its worker's limit until it is closed.
         let _worker = worker;
-        while_trusted(chain, own).await;
+        while_trusted(chain, own_certificate).await;
     }))
 }
 
@@ -181,20 +183,21 @@ pub(super) fn admit(
 /// compromised, so existing connections must close.
 async fn while_trusted(
     peer_cert: Vec<CertificateDer<'static>>,
-    mut own: watch::Receiver<NodeCertificate>,
+    mut own_certificate: watch::Receiver<NodeCertificate>,
 ) {
-    let mut before = own.borrow_and_update().clone();
+    let mut previous = own_certificate.borrow_and_update().clone();
     // The root CA may have been rotated during the handshake.
-    let mut is_trusted = before.accepts_client(&peer_cert);
+    let mut is_trusted = previous.accepts_client(&peer_cert);
     while is_trusted {
-        if own.changed().await.is_err() {
+        if own_certificate.changed().await.is_err() {
             return std::future::pending().await;
         }
-        let now = own.borrow_and_update().clone();
-        let roots = now.trusted_roots();
-        is_trusted = before.trusted_roots().iter().all(|root| roots.contains(root))
-            || now.accepts_client(&peer_cert);
-        before = now;
+        let current = own_certificate.borrow_and_update().clone();
+        let roots = current.trusted_roots();
+        // Verify the peer again only if a root was removed.
+        is_trusted = previous.trusted_roots().iter().all(|root| roots.contains(root))
+            || current.accepts_client(&peer_cert);
+        previous = current;
     }
 }
 

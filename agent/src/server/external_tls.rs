@@ -113,6 +113,7 @@ impl ExternalTls {
         }
     }
 
+    /// Loads or issues the certificates. `issued` is the certificate of the dashboard's domain.
     fn reload(
         &mut self,
         state: Option<&ClusterState>,
@@ -128,6 +129,7 @@ impl ExternalTls {
                 self.certificates.pinned.insert(pin, key);
             }
         }
+        // Prefer the operator's files, then the domain's certificate, then the cluster CA.
         self.certificates.default = Some(match (&self.port.certificate, issued) {
             (Some((certificate, key)), _) => read(certificate, key)?,
             (None, Some(pem)) => parse(pem.chain.as_bytes(), pem.key.as_bytes())?,

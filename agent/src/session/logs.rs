@@ -59,13 +59,14 @@ impl Publishers {
 
     /// Returns the index of the least used connection, creating it if needed.
     fn least_used(&mut self) -> usize {
-        let readers =
-            |number: &usize| self.running.values().filter(|(own, _)| own == number).count();
-        let number = (0..MAX_CONNECTIONS).min_by_key(readers).unwrap_or_default();
-        if number == self.connections.len() {
+        let readers = |index: &usize| {
+            self.running.values().filter(|(connection, _)| connection == index).count()
+        };
+        let index = (0..MAX_CONNECTIONS).min_by_key(readers).unwrap_or_default();
+        if index == self.connections.len() {
             self.connections.push(self.manager.connect_lazy());
         }
-        number
+        index
     }
 }
 
@@ -87,7 +88,7 @@ async fn read(
 ) -> Option<()> {
     let subscribed_at = SystemTime::now();
     let follows = subscription.options.is_some_and(|options| options.follow);
-    let part =
+    let template =
         PublishLogsRequest { subscription_id: subscription.id.clone(), ..Default::default() };
     let task_logs = node.task_logs.clone();
 
@@ -107,11 +108,13 @@ async fn read(
 
         while !entries.is_empty() {
             let entries = entries.drain(..batch_len(&entries)).collect();
-            sender.send(PublishLogsRequest { entries, ..part.clone() }).await.ok()?;
+            sender.send(PublishLogsRequest { entries, ..template.clone() }).await.ok()?;
         }
+
+        // A followed log may never be drained, so only lines from before the subscription count.
         if !is_caught_up && logs.backlog().is_none_or(|time| follows && time > subscribed_at) {
             is_caught_up = true;
-            sender.send(PublishLogsRequest { caught_up: true, ..part.clone() }).await.ok()?;
+            sender.send(PublishLogsRequest { caught_up: true, ..template.clone() }).await.ok()?;
         }
     }
 

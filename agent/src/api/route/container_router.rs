@@ -143,6 +143,7 @@ impl ContainerRouter {
             )));
         }
 
+        // Address a task by its ID, because its node cannot resolve the cluster's names.
         let message = match &found {
             Some(found) => {
                 with_target(field, &message, found.task.id.to_string()).map_err(invalid)?
@@ -151,6 +152,7 @@ impl ContainerRouter {
         };
         head.headers.remove(CONTENT_LENGTH);
 
+        // The name is not a task's, so it may be that of a standalone container on another node.
         if let (Role::Manager(manager), Some(name), None) = (&role, &name, &found)
             && !is_exact
             && !is_local_only
@@ -174,10 +176,10 @@ impl ContainerRouter {
         };
 
         // A status in the response headers indicates an error.
-        let is_done = !response.headers().contains_key("grpc-status");
+        let has_succeeded = !response.headers().contains_key("grpc-status");
         if let (Role::Manager(manager), Some(found)) = (role, found)
             && method == "RestartContainer"
-            && is_done
+            && has_succeeded
         {
             wait_for_replacement(&manager, &found.task).await;
         }
@@ -193,12 +195,13 @@ impl ContainerRouter {
         name: &Option<String>,
         is_exact: bool,
     ) -> Result<Option<ResolvedTask>, Status> {
+        if is_exact {
+            let name = name.as_deref().unwrap_or_default();
+            self.standalone.reject_service_name(name)?;
+            return Ok(None);
+        }
+
         let found = match role {
-            _ if is_exact => {
-                let name = name.as_deref().unwrap_or_default();
-                self.standalone.reject_service_name(name)?;
-                None
-            }
             Role::Manager(manager) => match name {
                 Some(name) => self.find(&manager.store(), name)?,
                 None => None,
@@ -228,6 +231,9 @@ impl ContainerRouter {
         Ok(())
     }
 
+    /// Resolves `name` to a task. Returns `None` if it names a local standalone container, or
+    /// nothing. The order of precedence is an exact standalone match, a task name, any other
+    /// standalone match, and a prefix of a task ID.
     pub(super) fn find(&self, store: &Store, name: &str) -> Result<Option<ResolvedTask>, Status> {
         let name = name.trim_start_matches('/');
         if self.standalone.find_exact(name).is_some() {
@@ -363,17 +369,18 @@ impl ContainerRouter {
 
 /// Waits until the restarted container, or the task that replaces it, is running or has terminated.
 async fn wait_for_replacement(manager: &RunningManager, before: &Task) {
-    let is_next = |task: &Task| {
+    let is_replacement = |task: &Task| {
         if task.id == before.id {
-            return ![0, before.status.pid].contains(&task.status.pid)
-                && task.status.health() != Health::Starting;
+            let has_new_process = task.status.pid != 0 && task.status.pid != before.status.pid;
+            return has_new_process && task.status.health() != Health::Starting;
         }
         task.slot == before.slot
             && task.meta.created_version > before.meta.created_version
             && task.state() >= TaskState::Running
             && task.desired <= TaskState::Running
     };
-    let is_back = |store: &Store| store.service_tasks(before.service).any(|task| is_next(task));
+    let is_back =
+        |store: &Store| store.service_tasks(before.service).any(|task| is_replacement(task));
     // On timeout, the task's status shows what it is waiting for.
     let _ = tokio::time::timeout(RESTART_TIMEOUT, manager.wait_until(is_back)).await;
 }

@@ -103,30 +103,51 @@ async fn join_via(
     let unverified = connect_unverified(address).await?;
     let root =
         NodeCaClient::new(unverified).get_root(GetRootRequest {}).await.map_err(status_error)?;
+    // The token pins the root CA by its digest. Only that certificate is taken from the response.
     let root = token.root(&root.into_inner().root_pem)?;
+
     // From here on, the manager must have a certificate from the verified root CA.
     let channel = connect(address, manager_client(&root)).await?;
-    let issued = request(channel, &token.to_string(), name, own_address, None).await?;
-    token.root(issued.certificate.roots_pem())?;
+    let token_text = token.to_string();
+    let applicant = Applicant { token: &token_text, name, address: own_address };
+    let issued = request(channel, applicant, None).await?;
+    check_pinned_root(token, &issued.certificate)?;
     Ok(issued)
+}
+
+/// Fails unless the root CAs that came with `certificate` include the one that `token` pins.
+fn check_pinned_root(token: &JoinToken, certificate: &NodeCertificate) -> anyhow::Result<()> {
+    let _pinned_root = token.root(certificate.roots_pem())?;
+    Ok(())
+}
+
+/// The details with which a new node requests its first certificate.
+struct Applicant<'a> {
+    token: &'a str,
+    name: &'a str,
+    /// The node's advertised address.
+    address: &'a str,
+}
+
+impl Applicant<'_> {
+    /// A renewal has no details, because the current certificate identifies the node.
+    const RENEWAL: Self = Self { token: "", name: "", address: "" };
 }
 
 /// Requests a certificate. If `cluster` is set, the certificate must belong to that cluster.
 async fn request(
     channel: Channel,
-    token: &str,
-    name: &str,
-    address: &str,
+    applicant: Applicant<'_>,
     cluster: Option<&str>,
 ) -> anyhow::Result<IssuedCertificate> {
     let key = NodeKey::generate()?;
     let request = IssueCertificateRequest {
-        token: token.to_owned(),
+        token: applicant.token.to_owned(),
         csr_pem: key.request_pem().to_owned(),
-        node_name: name.to_owned(),
+        node_name: applicant.name.to_owned(),
         now: Some(timestamp(SystemTime::now())),
         protocol: PROTOCOL_VERSION,
-        address: address.to_owned(),
+        address: applicant.address.to_owned(),
     };
     let response =
         NodeCaClient::new(channel).issue_certificate(request).await.map_err(status_error)?;
@@ -149,7 +170,7 @@ pub(super) async fn renew(
     certificate: &NodeCertificate,
 ) -> anyhow::Result<IssuedCertificate> {
     let channel = connect(address, certificate.client_config()).await?;
-    request(channel, "", "", "", Some(&certificate.identity().cluster)).await
+    request(channel, Applicant::RENEWAL, Some(&certificate.identity().cluster)).await
 }
 
 /// Converts a gRPC status to an error without the status code prefix.

@@ -99,7 +99,7 @@ impl MembershipReconciler<'_> {
             let due = not_before.max(now + certificate.renew_in(offset, SystemTime::now()));
             let reported = membership.borrow_and_update().clone();
             if let Some(reason) =
-                reported.and_then(|reported| self.differs(&certificate, &reported))
+                reported.and_then(|reported| self.reported_change(&certificate, &reported))
             {
                 return reason;
             }
@@ -120,15 +120,16 @@ impl MembershipReconciler<'_> {
         self.credentials.current().is_valid(SystemTime::now())
     }
 
-    fn differs(
+    /// Returns a reason to renew if the managers report another role, Raft ID or set of root CAs.
+    fn reported_change(
         &self,
         certificate: &NodeCertificate,
         reported: &NodeMembership,
     ) -> Option<RenewalReason> {
         let identity = certificate.identity();
-        let number = self.role.raft_id().map_or(0, |id| id.get());
-        let is_other_manager = reported.role() == NodeRole::Manager && reported.raft_id != number;
-        if reported.role() != identity.role || is_other_manager {
+        let raft_id = self.role.raft_id().map_or(0, |id| id.get());
+        let has_new_raft_id = reported.role() == NodeRole::Manager && reported.raft_id != raft_id;
+        if reported.role() != identity.role || has_new_raft_id {
             return Some(RenewalReason::Role);
         }
         (reported.trusted_roots != certificate.trusted_roots()).then_some(RenewalReason::Roots)
@@ -137,11 +138,13 @@ impl MembershipReconciler<'_> {
     async fn renew(&mut self, reason: &RenewalReason) -> anyhow::Result<()> {
         let certificate = self.credentials.current();
         if !certificate.is_valid(SystemTime::now())
-            && let Some(own) = self.role.issue()
+            && let Some(self_issued) = self.role.issue()
         {
             // Other managers reject the expired certificate, but this manager can issue its own.
             let (raft_id, epoch) = (self.role.raft_id(), self.role.epoch().unwrap_or_default());
-            return self.install(IssuedCertificate { certificate: own, raft_id, epoch }).await;
+            return self
+                .install(IssuedCertificate { certificate: self_issued, raft_id, epoch })
+                .await;
         }
         let addresses = match reason {
             RenewalReason::Dismissal(address) => vec![address.clone()],
@@ -149,24 +152,28 @@ impl MembershipReconciler<'_> {
                 self.managers.renewal_addresses()
             }
         };
-        let mut last = None;
+        let mut last_error = None;
         for address in addresses {
             let epoch = self.role.epoch();
             match join::renew(&address, &certificate).await {
-                Ok(issued) if epoch.is_some_and(|own| issued.epoch < own) => {
+                Ok(issued) if epoch.is_some_and(|own_epoch| issued.epoch < own_epoch) => {
                     let what = "this manager is stale: the cluster was recovered without it";
-                    last = Some(anyhow::anyhow!(what).context(address));
+                    last_error = Some(anyhow::anyhow!(what).context(address));
                 }
                 Ok(issued) => {
-                    if issued.raft_id.is_none() && epoch.is_some_and(|own| issued.epoch > own) {
+                    // A newer epoch means that the cluster was recovered, here without this
+                    // manager.
+                    if issued.raft_id.is_none()
+                        && epoch.is_some_and(|own_epoch| issued.epoch > own_epoch)
+                    {
                         self.step_down(address)?;
                     }
                     return self.install(issued).await;
                 }
-                Err(error) => last = Some(error.context(address)),
+                Err(error) => last_error = Some(error.context(address)),
             }
         }
-        Err(last.unwrap_or_else(|| anyhow::anyhow!("no manager is known")))
+        Err(last_error.unwrap_or_else(|| anyhow::anyhow!("no manager is known")))
     }
 
     /// Switches to the recovered cluster's manager. Must come first, so that the old leader is no
@@ -191,6 +198,7 @@ impl MembershipReconciler<'_> {
         self.role.stop_manager().await;
     }
 
+    /// Saves and applies a certificate. Stops or starts the local manager if the Raft ID changes.
     async fn install(&mut self, issued: IssuedCertificate) -> anyhow::Result<()> {
         let role = issued.certificate.identity().role;
         match (self.role.raft_id(), issued.raft_id) {
@@ -199,11 +207,13 @@ impl MembershipReconciler<'_> {
                 issued.save(&self.dir, None)?;
                 self.credentials.replace(issued.certificate);
             }
+            // The role is unchanged.
             (old, new) if old == new => {
                 issued.certificate.store(self.dir.path(), self.role.data_key().as_ref())?;
                 tracing::info!("certificate renewed");
                 self.credentials.replace(issued.certificate);
             }
+            // A promotion, a demotion, or a manager with a new Raft ID.
             (old, new) => {
                 let key = self.role.data_key().filter(|_| new.is_some());
                 if new.is_none() {

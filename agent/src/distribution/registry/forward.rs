@@ -73,8 +73,8 @@ impl Registry {
     /// Identifies the calling node and the original client. TLS has already verified the
     /// certificate against the root CA.
     fn identify_node(&self, request: &Request<NodeBody>) -> Option<(NodeId, Caller)> {
-        let own = self.shared.credentials.borrow().as_ref()?.current().identity().clone();
-        let peer = NodeIdentity::of_peer(request.extensions(), &own.cluster).ok()??;
+        let own_identity = self.shared.credentials.borrow().as_ref()?.current().identity().clone();
+        let peer = NodeIdentity::of_peer(request.extensions(), &own_identity.cluster).ok()??;
         let caller = match request.headers().get(CLIENT_HEADER) {
             None => Caller::Node(peer.node),
             Some(from) => Caller::External(from.to_str().ok()?.parse().ok()?, Some(peer.node)),
@@ -95,10 +95,11 @@ impl Registry {
         if let Caller::External(from, _) = caller {
             // Without credentials, the request could be mistaken for this node's own.
             login.ok_or(RegistryError::Unauthenticated)?;
-            headers.insert(CLIENT_HEADER, address(from));
+            headers.insert(CLIENT_HEADER, address_header(from));
         }
         let mut reason = "no manager address is known".to_owned();
         for address in self.shared.managers.addresses() {
+            // Connect first, because the body of the request can be sent only once.
             match self.channel(&address).await {
                 Ok(_) => return self.send(&address, request).await,
                 Err(refusal) => reason = refusal.to_string(),
@@ -126,8 +127,8 @@ impl Registry {
         digest: &Digest,
         range: Option<&HeaderValue>,
     ) -> Option<Response<Body>> {
-        let own = self.shared.node.id;
-        let others = store.nodes().filter(|node| node.raft_id.is_some() && node.id != own);
+        let own_id = self.shared.node.id;
+        let others = store.nodes().filter(|node| node.raft_id.is_some() && node.id != own_id);
         let addresses: Vec<String> = others.map(|node| node.status.address.clone()).collect();
         for address in addresses {
             let mut request = Request::new(Body::empty());
@@ -204,6 +205,6 @@ impl Registry {
     }
 }
 
-fn address(from: IpAddr) -> HeaderValue {
+fn address_header(from: IpAddr) -> HeaderValue {
     HeaderValue::from_str(&from.to_string()).expect("an IP address is a valid header value")
 }

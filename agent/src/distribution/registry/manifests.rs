@@ -74,13 +74,13 @@ impl RequestContext<'_> {
             ManifestRef::Digest(digest) if digest.matches(&bytes) => digest.clone(),
             ManifestRef::Digest(_) => return Err(RegistryError::DigestMismatch),
         };
-        let outline = ManifestRefs::read(text(CONTENT_TYPE), &bytes)?;
-        self.check_references(repository, &outline).await?;
+        let refs = ManifestRefs::read(text(CONTENT_TYPE), &bytes)?;
+        self.check_references(repository, &refs).await?;
 
-        let inner: Vec<&str> = outline.manifests.iter().map(Digest::as_str).collect();
-        let mut labels = vec![(MEDIA_TYPE, outline.media_type.clone())];
+        let inner: Vec<&str> = refs.manifests.iter().map(Digest::as_str).collect();
+        let mut labels = vec![(MEDIA_TYPE, refs.media_type.clone())];
         labels.extend((!inner.is_empty()).then(|| (MANIFESTS, inner.join(" "))));
-        labels.extend(outline.subject.iter().map(|subject| (SUBJECT, subject.to_string())));
+        labels.extend(refs.subject.iter().map(|subject| (SUBJECT, subject.to_string())));
         self.store_manifest(format!("{repository}@{digest}"), labels, bytes.to_vec()).await?;
         if let ManifestRef::Tag(tag) = &version {
             self.store_tag(&format!("{repository}:{tag}"), &digest).await?;
@@ -89,16 +89,17 @@ impl RequestContext<'_> {
         tracing::info!(repository, %digest, user = self.user.name, "manifest pushed to the registry");
 
         let location = format!("/v2/{repository}/manifests/{digest}");
-        let subject = outline.subject.as_ref().map(|subject| (OCI_SUBJECT, subject.as_str()));
+        let subject = refs.subject.as_ref().map(|subject| (OCI_SUBJECT, subject.as_str()));
         let headers = [(LOCATION, location.as_str()), (CONTENT_DIGEST, digest.as_str())];
         let headers: Vec<_> = headers.into_iter().chain(subject).collect();
         Ok(full_response(StatusCode::CREATED, &headers, ""))
     }
 
+    /// Checks that the registry has room for a manifest, and has everything that it references.
     async fn check_references(
         &self,
         repository: &str,
-        outline: &ManifestRefs,
+        refs: &ManifestRefs,
     ) -> Result<(), RegistryError> {
         let store = self.manager.store();
         let manifests = store.payloads().filter(|payload| payload.kind() == PayloadKind::Manifest);
@@ -107,10 +108,10 @@ impl RequestContext<'_> {
         }
         let is_missing =
             |digest: &&Digest| metadata::manifest(&store, repository, digest).is_none();
-        if let Some(missing) = outline.manifests.iter().find(is_missing) {
+        if let Some(missing) = refs.manifests.iter().find(is_missing) {
             return Err(RegistryError::Missing(missing.clone()));
         }
-        for blob in &outline.blobs {
+        for blob in &refs.blobs {
             if self.size_of(blob).await?.is_none() {
                 return Err(RegistryError::Missing(blob.clone()));
             }
@@ -160,7 +161,7 @@ impl RequestContext<'_> {
         let store = self.manager.store();
         let wanted = query_param(request, "artifactType").filter(|kind| !kind.is_empty());
         let referring = metadata::manifests(&store, repository).filter(|(_, manifest)| {
-            manifest.spec.labels.get(SUBJECT).is_some_and(|own| own == subject.as_str())
+            manifest.spec.labels.get(SUBJECT).is_some_and(|label| label == subject.as_str())
         });
 
         let referring = referring.filter_map(|(digest, manifest)| {

@@ -64,10 +64,10 @@ fn tags(store: &Store) -> impl Iterator<Item = (&str, &str)> {
 
 /// Returns the `REPOSITORY:TAG` names that point to a manifest.
 pub(super) fn tags_of(store: &Store, repository: &str, digest: &Digest) -> Vec<String> {
-    let own = tags(store).filter(|(name, tag)| {
+    let matching = tags(store).filter(|(name, tag)| {
         *name == repository && self::tag(store, name, tag).as_ref() == Some(digest)
     });
-    own.map(|(name, tag)| format!("{name}:{tag}")).collect()
+    matching.map(|(name, tag)| format!("{name}:{tag}")).collect()
 }
 
 /// Returns the page selected by the `n` and `last` parameters, and the `Link` header for the next
@@ -100,12 +100,12 @@ impl RequestContext<'_> {
         request: &HttpRequest<Body>,
     ) -> Result<Response<Body>, RegistryError> {
         let store = self.manager.store();
-        let own = tags(&store).filter(|(name, _)| *name == repository).map(|(_, tag)| tag);
-        let own: BTreeSet<&str> = own.collect();
-        if own.is_empty() && manifests(&store, repository).next().is_none() {
+        let all_tags = tags(&store).filter(|(name, _)| *name == repository).map(|(_, tag)| tag);
+        let all_tags: BTreeSet<&str> = all_tags.collect();
+        if all_tags.is_empty() && manifests(&store, repository).next().is_none() {
             return Err(RegistryError::NoRepository(repository.to_owned()));
         }
-        let (tags, next) = paginate(own, request);
+        let (tags, next) = paginate(all_tags, request);
         Ok(list_response(json!({"name": repository, "tags": tags}), next))
     }
 
@@ -130,7 +130,7 @@ impl RequestContext<'_> {
     pub(super) async fn store_tag(&self, name: &str, digest: &Digest) -> Result<(), RegistryError> {
         let kind = PayloadKind::Tag.into();
         let data = digest.to_string().into_bytes();
-        let mut last = Status::aborted("the tag is being modified concurrently");
+        let mut last_error = Status::aborted("the tag is being modified concurrently");
 
         for _ in 0..MAX_ATTEMPTS {
             let payload = name.to_owned();
@@ -141,7 +141,7 @@ impl RequestContext<'_> {
                 data: Some(data.clone()),
                 ..Default::default()
             };
-            match self.control().update_payload(self.signed(update)).await {
+            match self.control().update_payload(self.request_as_user(update)).await {
                 Err(status) if status.code() == Code::NotFound => {}
                 updated => return updated.map(drop).map_err(RegistryError::Managers),
             }
@@ -149,16 +149,16 @@ impl RequestContext<'_> {
             let spec = PayloadSpec { kind, name: name.to_owned(), ..PayloadSpec::default() };
             match self.create(spec, data).await {
                 // A concurrent push has just created the tag.
-                Err(status) if status.code() == Code::AlreadyExists => last = status,
+                Err(status) if status.code() == Code::AlreadyExists => last_error = status,
                 created => return created.map_err(RegistryError::Managers),
             }
         }
-        Err(RegistryError::Managers(last))
+        Err(RegistryError::Managers(last_error))
     }
 
     async fn create(&self, spec: PayloadSpec, data: Vec<u8>) -> Result<(), Status> {
         let request = CreatePayloadRequest { spec: Some(spec), data };
-        self.control().create_payload(self.signed(request)).await.map(drop)
+        self.control().create_payload(self.request_as_user(request)).await.map(drop)
     }
 
     /// Removes a tag or manifest. Returns `false` if it does not exist.
@@ -168,7 +168,7 @@ impl RequestContext<'_> {
         name: String,
     ) -> Result<bool, RegistryError> {
         let request = RemovePayloadRequest { kind: kind.into(), payload: name };
-        match self.control().remove_payload(self.signed(request)).await {
+        match self.control().remove_payload(self.request_as_user(request)).await {
             Err(status) if status.code() == Code::NotFound => Ok(false),
             removed => removed.map(|_| true).map_err(RegistryError::Managers),
         }
@@ -184,7 +184,9 @@ impl RequestContext<'_> {
         ControlClient::new(self.manager.control.clone())
     }
 
-    fn signed<T>(&self, message: T) -> Request<T> {
+    /// Builds a control request that is attributed to the registry user. It has the admin role,
+    /// because the registry has already checked the access.
+    fn request_as_user<T>(&self, message: T) -> Request<T> {
         let remote = format!("{} (registry)", self.user.name);
         let (user, address) = match self.caller {
             Caller::Local => (self.user.name.clone(), LOCAL_ADDRESS.to_owned()),

@@ -39,7 +39,7 @@ struct Upload {
     /// The partial blob. `None` once the upload has completed or failed.
     incoming: Arc<shoal_spawn::sync::Mutex<Option<BlobUpload>>>,
     size: AtomicU64,
-    used: Mutex<Instant>,
+    last_used: Mutex<Instant>,
 }
 
 type UploadGuard = OwnedMutexGuard<Option<BlobUpload>>;
@@ -52,7 +52,7 @@ impl Uploads {
     /// Discards expired uploads and returns whether any remain.
     pub(super) fn sweep(&self) -> bool {
         let mut all = self.lock();
-        all.retain(|_, upload| upload.idle() < UPLOAD_TTL);
+        all.retain(|_, upload| upload.idle_time() < UPLOAD_TTL);
         !all.is_empty()
     }
 
@@ -74,7 +74,7 @@ impl Uploads {
             repository: repository.to_owned(),
             incoming: Arc::new(shoal_spawn::sync::Mutex::new(Some(incoming))),
             size: AtomicU64::new(0),
-            used: Mutex::new(Instant::now()),
+            last_used: Mutex::new(Instant::now()),
         };
         all.insert(id.clone(), Arc::new(upload));
         Ok(id)
@@ -91,8 +91,8 @@ impl Upload {
         self.size.load(Ordering::Relaxed)
     }
 
-    fn idle(&self) -> Duration {
-        self.used.lock().elapsed()
+    fn idle_time(&self) -> Duration {
+        self.last_used.lock().elapsed()
     }
 
     async fn acquire(&self) -> Result<UploadGuard, RegistryError> {
@@ -108,7 +108,7 @@ impl Upload {
     ) -> Result<UploadGuard, RegistryError> {
         let mut chunks = body.into_data_stream();
         loop {
-            *self.used.lock() = Instant::now();
+            *self.last_used.lock() = Instant::now();
             let chunk = match timeout(IDLE_TIMEOUT, chunks.next()).await {
                 Ok(None) => return Ok(guard),
                 Ok(Some(Ok(chunk))) => chunk,
@@ -151,6 +151,7 @@ impl RequestContext<'_> {
         repository: &str,
         request: Request<Body>,
     ) -> Result<Response<Body>, RegistryError> {
+        // A cross-repository mount needs no copy, because all repositories share their blobs.
         if let Some(mounted) = query_param(&request, "mount") {
             let digest: Digest = mounted.parse()?;
             if self.size_of(&digest).await?.is_some() {
@@ -173,6 +174,7 @@ impl RequestContext<'_> {
         request: Request<Body>,
     ) -> Result<Response<Body>, RegistryError> {
         let shared = &self.registry.shared;
+        // Only the manager that began an upload has its data.
         let node = id.split_once('.').map(|(node, _)| node).unwrap_or_default();
         if node != shared.node.id.to_string() && !self.no_forward {
             let store = self.manager.store();
@@ -190,7 +192,8 @@ impl RequestContext<'_> {
                 Ok(progress_response(StatusCode::NO_CONTENT, repository, id, upload.size()))
             }
             Method::PATCH => {
-                drop(self.append_chunk(&upload, id, request).await?);
+                let guard = self.append_chunk(&upload, id, request).await?;
+                drop(guard);
                 Ok(progress_response(StatusCode::ACCEPTED, repository, id, upload.size()))
             }
             Method::PUT => self.finish_upload(repository, id, request).await,
@@ -202,6 +205,8 @@ impl RequestContext<'_> {
         }
     }
 
+    /// Appends the request's body, which must continue at the current size. Returns the upload's
+    /// lock.
     async fn append_chunk(
         &self,
         upload: &Arc<Upload>,

@@ -121,6 +121,8 @@ impl Authenticator {
         }
     }
 
+    /// Authenticates `login`. Failures count against the user and against `from`, the request's
+    /// source.
     pub(super) async fn check(
         &self,
         store: &Store,
@@ -128,22 +130,25 @@ impl Authenticator {
         from: Vec<ThrottleKey>,
     ) -> Result<User, RegistryError> {
         let stored = store.newest_payload(PayloadKind::RegistryUser, &login.name);
-        let whole = format!("{}:{}", login.name, login.password);
-        let tag = hmac::sign(&self.key, whole.as_bytes()).as_ref().to_vec();
+        let credentials = format!("{}:{}", login.name, login.password);
+        let tag = hmac::sign(&self.key, credentials.as_bytes()).as_ref().to_vec();
         if !self.is_cached(&from, &tag, stored.map(|stored| stored.id)) {
             let mut keys = from.clone();
             // Truncate the name to bound memory use.
             keys.push(ThrottleKey::User(login.name.chars().take(100).collect()));
-            self.failures.check_limit(&keys, 1)?;
-            let text = stored.and_then(|stored| String::from_utf8(stored.data.to_vec()).ok());
-            let is_valid = self.verify(login.password, text, keys).await?;
+            self.failures.check_limit(&keys)?;
+            let stored_hash =
+                stored.and_then(|stored| String::from_utf8(stored.data.to_vec()).ok());
+            let is_valid = self.verify(login.password, stored_hash, keys).await?;
             let stored = stored.filter(|_| is_valid).ok_or(RegistryError::InvalidCredentials)?;
-            let mut access = self.cache.lock();
-            if access.values().map(CachedCredentials::len).sum::<usize>() >= MAX_ENTRIES {
-                access.clear();
+
+            let mut cache = self.cache.lock();
+            if cache.values().map(CachedCredentials::len).sum::<usize>() >= MAX_ENTRIES {
+                cache.clear();
             }
-            access.entry(from).or_default().insert(tag, stored.id);
+            cache.entry(from).or_default().insert(tag, stored.id);
         }
+
         let stored = stored.ok_or(RegistryError::InvalidCredentials)?;
         let access = match stored.spec.labels.get("rights").map(String::as_str) {
             Some("push") => Access::Push,
@@ -156,10 +161,10 @@ impl Authenticator {
     /// counted here, because a delayed response already reveals a wrong guess and the client could
     /// then disconnect.
     fn is_cached(&self, from: &[ThrottleKey], tag: &[u8], version: Option<PayloadId>) -> bool {
-        let right = self.cache.lock();
-        let logins = right
+        let cache = self.cache.lock();
+        let logins = cache
             .get(from)
-            .filter(|_| self.cache_misses.check_limit(from, CACHE_MISS_FACTOR).is_ok());
+            .filter(|_| self.cache_misses.check_scaled_limit(from, CACHE_MISS_FACTOR).is_ok());
         let Some(logins) = logins else { return false };
         let is_known = version.is_some() && logins.get(tag) == version.as_ref();
         if !is_known {
@@ -180,13 +185,13 @@ impl Authenticator {
             tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(&self.permits).acquire_owned()).await;
         let permit = permit.map_err(|_| RegistryError::Busy)?;
         // Check again, because the same client's queued attempts may have failed in the meantime.
-        self.failures.check_limit(&keys, 1)?;
-        let wrong = Arc::clone(&self.failures);
+        self.failures.check_limit(&keys)?;
+        let failures = Arc::clone(&self.failures);
         let check = move || {
             let is_valid = password::verify(&password, stored.as_deref().unwrap_or(DUMMY_HASH))
                 && stored.is_some();
             if !is_valid {
-                wrong.record(keys);
+                failures.record(keys);
             }
             drop(permit);
             is_valid
@@ -196,12 +201,17 @@ impl Authenticator {
 }
 
 impl FailureCounter {
-    /// Fails if any key has reached `times` its attempt limit.
-    fn check_limit(&self, keys: &[ThrottleKey], times: u32) -> Result<(), RegistryError> {
-        let wrong = self.0.lock();
-        let is_throttled = |key: &ThrottleKey| match wrong.get(key) {
+    /// Fails if any key has reached its attempt limit.
+    fn check_limit(&self, keys: &[ThrottleKey]) -> Result<(), RegistryError> {
+        self.check_scaled_limit(keys, 1)
+    }
+
+    /// Fails if any key has reached `factor` times its attempt limit.
+    fn check_scaled_limit(&self, keys: &[ThrottleKey], factor: u32) -> Result<(), RegistryError> {
+        let counts = self.0.lock();
+        let is_throttled = |key: &ThrottleKey| match counts.get(key) {
             Some((count, since)) => {
-                *count >= times * key.max_attempts() && since.elapsed() < WINDOW
+                *count >= factor * key.max_attempts() && since.elapsed() < WINDOW
             }
             None => false,
         };
@@ -212,13 +222,13 @@ impl FailureCounter {
     }
 
     fn record(&self, keys: Vec<ThrottleKey>) {
-        let mut wrong = self.0.lock();
-        wrong.retain(|_, (_, since)| since.elapsed() < WINDOW);
-        if wrong.len() >= MAX_ENTRIES {
-            wrong.clear();
+        let mut counts = self.0.lock();
+        counts.retain(|_, (_, since)| since.elapsed() < WINDOW);
+        if counts.len() >= MAX_ENTRIES {
+            counts.clear();
         }
         for key in keys {
-            wrong.entry(key).or_insert((0, Instant::now())).0 += 1;
+            counts.entry(key).or_insert((0, Instant::now())).0 += 1;
         }
     }
 }

@@ -46,10 +46,12 @@ impl Source {
 /// Narrows `sources` to the last `lines` lines of all of them together.
 pub(super) fn share_tail(sources: &mut Vec<Source>, lines: usize) {
     sources.sort_by_key(|source| Reverse(source.end));
+    // The newest `lines` lines so far, as time and source index. The oldest is on top.
     let mut newest = BinaryHeap::new();
     let mut counts = vec![0; sources.len()];
 
     for (index, source) in sources.iter().enumerate() {
+        // Stop once the remaining logs end before the oldest of those lines.
         if newest.len() == lines
             && newest.peek().is_none_or(|Reverse((time, _))| source.end < *time)
         {
@@ -110,7 +112,8 @@ impl MergedLogs {
             let source = &mut self.sources[index];
             // Close the log once it is drained, so that deleting it frees its disk space.
             source.query.until_now = is_deleted || is_removed(&source.task);
-            self.advance(index, false);
+            let is_behind = false;
+            self.advance(index, is_behind);
         }
 
         let mut entries = Vec::new();
@@ -118,6 +121,7 @@ impl MergedLogs {
         while bytes < ROUND_BYTES
             && let Some(((_, index), entry)) = self.heads.pop_first()
         {
+            // An error is the last entry of its log.
             if entry.as_ref().is_none_or(|entry| entry.error.is_empty()) {
                 self.advance(index, entry.is_some());
             }
@@ -158,6 +162,7 @@ impl MergedLogs {
                 self.heads.insert((line.time, index), Some(entry));
                 self.readers.insert(index, reader);
             }
+            // The log is not followed, so dropping the reader closes it.
             Ok((None, _)) if source.query.until_now => {}
             Ok((None, reader)) => {
                 self.idle.push(index);
