@@ -28,6 +28,8 @@ use pax::{ExtendedHeaders, PaxSparse};
 pub use sparse::Segment;
 
 const BLOCK: usize = 512;
+/// A GNU sparse extension block holds 21 segments, each an offset and a length.
+const NUMBERS_PER_SPARSE_BLOCK: usize = 42;
 /// Maximum combined size in bytes of one entry's extended headers and long names. Go's reader, used
 /// by Docker, applies this limit to each header. Real files stay far below it.
 const MAX_EXTENDED_HEADER_BYTES: u64 = 1 << 20;
@@ -183,39 +185,41 @@ impl<R: BufRead> Archive<R> {
         self.padding = 0;
 
         let mut extended = ExtendedHeaders::default();
-        let mut in_entry = false;
-        let mut special = 0u64;
+        let mut has_extensions = false;
+        let mut extension_bytes = 0u64;
         loop {
-            let Some(header) = self.header()? else {
-                return if in_entry { Err(TarError::Truncated) } else { Ok(None) };
+            let Some(header) = self.read_header()? else {
+                return if has_extensions { Err(TarError::Truncated) } else { Ok(None) };
             };
 
             let fields = header.as_old();
-            let stored = unsigned(&header, "size", &fields.size)?;
+            let stored_size = unsigned(&header, "size", &fields.size)?;
+            // These types extend a later header: pax (`x`), global pax (`g`), GNU long name (`L`)
+            // and GNU long link target (`K`).
             if matches!(fields.linkflag[0], b'x' | b'g' | b'L' | b'K') {
-                special = special.saturating_add(stored);
-                if special > MAX_EXTENDED_HEADER_BYTES {
-                    return Err(TarError::ExtendedHeaderTooLong(special));
+                extension_bytes = extension_bytes.saturating_add(stored_size);
+                if extension_bytes > MAX_EXTENDED_HEADER_BYTES {
+                    return Err(TarError::ExtendedHeaderTooLong(extension_bytes));
                 }
             }
 
             match fields.linkflag[0] {
-                b'x' => extended.read(&self.read_extension(stored)?)?,
+                b'x' => extended.read(&self.read_extension(stored_size)?)?,
                 // Validate but ignore global pax headers. Docker ignores them too.
                 b'g' => {
-                    ExtendedHeaders::default().read(&self.read_extension(stored)?)?;
+                    ExtendedHeaders::default().read(&self.read_extension(stored_size)?)?;
                     continue;
                 }
-                b'L' => extended.path = Some(until_zero(self.read_extension(stored)?)),
-                b'K' => extended.link = Some(until_zero(self.read_extension(stored)?)),
+                b'L' => extended.path = Some(until_zero(self.read_extension(stored_size)?)),
+                b'K' => extended.link = Some(until_zero(self.read_extension(stored_size)?)),
                 // Skip the volume label.
                 b'V' => {
-                    self.skip(stored.next_multiple_of(BLOCK as u64))?;
+                    self.skip(stored_size.next_multiple_of(BLOCK as u64))?;
                     continue;
                 }
-                _ => return self.entry(&header, extended, stored).map(Some),
+                _ => return self.begin_entry(&header, extended, stored_size).map(Some),
             }
-            in_entry = true;
+            has_extensions = true;
         }
     }
 
@@ -273,18 +277,20 @@ impl<R: BufRead> Archive<R> {
         })
     }
 
+    /// Writes the entry's data segments to `output`, and calls `write_hole` for the gaps.
     fn copy_with<W: Write>(
         &mut self,
         entry: &Entry,
         mut output: W,
-        hole: impl Fn(&mut W, u64) -> io::Result<u64>,
+        write_hole: impl Fn(&mut W, u64) -> io::Result<u64>,
     ) -> io::Result<()> {
         let whole = [Segment { offset: 0, length: entry.size }];
+        // An empty last segment makes the loop write a trailing hole.
         let end = Segment { offset: entry.size, length: 0 };
         let mut written = 0;
         for segment in entry.sparse.as_deref().unwrap_or(&whole).iter().chain([&end]) {
             if segment.offset > written {
-                hole(&mut output, segment.offset - written)?;
+                write_hole(&mut output, segment.offset - written)?;
             }
             let rest = self.remaining.checked_sub(segment.length).ok_or(TarError::Sparse)?;
             self.data_until(rest, |chunk| output.write_all(chunk))?;
@@ -313,11 +319,12 @@ impl<R: BufRead> Archive<R> {
         }
     }
 
-    fn entry(
+    /// Builds an entry from its headers and positions the reader at the start of its data.
+    fn begin_entry(
         &mut self,
         header: &tar::Header,
         extended: ExtendedHeaders,
-        stored: u64,
+        stored_size: u64,
     ) -> Result<Entry, TarError> {
         let fields = header.as_old();
         let path = extended.path.unwrap_or_else(|| header.path_bytes().into_owned());
@@ -326,7 +333,8 @@ impl<R: BufRead> Archive<R> {
             .unwrap_or_else(|| header.link_name_bytes().unwrap_or_default().into_owned());
         let kind = entry_kind(fields.linkflag[0], &path)?;
 
-        let small = |field, pax: Option<u64>, raw: &[u8]| {
+        // A pax value overrides the raw field of the header.
+        let parse_u32 = |field, pax: Option<u64>, raw: &[u8]| {
             let id = pax.map_or_else(|| unsigned(header, field, raw), Ok)?;
             u32::try_from(id).map_err(|_| TarError::Number { path: excerpt_bytes(&path), field })
         };
@@ -334,7 +342,7 @@ impl<R: BufRead> Archive<R> {
             Kind::CharDevice | Kind::BlockDevice => {
                 // The devmajor and devminor fields have the same offset in ustar and GNU headers.
                 let (major, minor) = header.as_bytes()[329..345].split_at(8);
-                (small("device", None, major)?, small("device", None, minor)?)
+                (parse_u32("device", None, major)?, parse_u32("device", None, minor)?)
             }
             _ => (0, 0),
         };
@@ -342,8 +350,8 @@ impl<R: BufRead> Archive<R> {
             kind,
             link,
             mode: (unsigned(header, "mode", &fields.mode)? & 0o7777) as u32,
-            uid: small("uid", extended.uid, &fields.uid)?,
-            gid: small("gid", extended.gid, &fields.gid)?,
+            uid: parse_u32("uid", extended.uid, &fields.uid)?,
+            gid: parse_u32("gid", extended.gid, &fields.gid)?,
             mtime: extended.mtime.unwrap_or((number(&fields.mtime).unwrap_or(0), 0)),
             size: 0,
             device,
@@ -354,7 +362,7 @@ impl<R: BufRead> Archive<R> {
 
         // Like Go's reader, ignore the size of entry types that carry no data.
         if kind == Kind::File {
-            self.remaining = extended.size.unwrap_or(stored);
+            self.remaining = extended.size.unwrap_or(stored_size);
             self.padding = (BLOCK as u64 - self.remaining % BLOCK as u64) % BLOCK as u64;
             if self.remaining > u64::MAX - BLOCK as u64 {
                 return Err(TarError::Number { path: excerpt_bytes(&entry.path), field: "size" });
@@ -378,11 +386,11 @@ impl<R: BufRead> Archive<R> {
 
         if header.as_old().linkflag[0] == b'S' {
             let size = header.as_gnu().ok_or(TarError::Sparse)?.realsize;
-            let segments = self.old_sparse(header)?;
+            let segments = self.read_gnu_sparse_map(header)?;
             self.make_sparse(entry, unsigned(header, "realsize", &size)?, segments)?;
         } else if let Some(size) = pax.size {
             let segments = match pax.major {
-                Some(1) => self.sparse_map()?,
+                Some(1) => self.read_pax_sparse_map()?,
                 _ => sparse::from_numbers(&pax.numbers)?,
             };
             self.make_sparse(entry, size, segments)?;
@@ -390,6 +398,7 @@ impl<R: BufRead> Archive<R> {
         Ok(())
     }
 
+    /// Validates `segments` against the stored data and sets them on `entry`.
     fn make_sparse(
         &self,
         entry: &mut Entry,
@@ -403,7 +412,8 @@ impl<R: BufRead> Archive<R> {
         Ok(())
     }
 
-    fn old_sparse(&mut self, header: &tar::Header) -> Result<Vec<Segment>, TarError> {
+    /// Reads the segments of an old GNU sparse file from its header and the extension blocks.
+    fn read_gnu_sparse_map(&mut self, header: &tar::Header) -> Result<Vec<Segment>, TarError> {
         let gnu = header.as_gnu().ok_or(TarError::Sparse)?;
         let mut numbers = Vec::new();
         let mut take = |fields: &[tar::GnuSparseHeader]| -> Result<(), TarError> {
@@ -411,7 +421,7 @@ impl<R: BufRead> Archive<R> {
                 numbers.push(unsigned(header, "sparse", &field.offset)?);
                 numbers.push(unsigned(header, "sparse", &field.numbytes)?);
             }
-            if numbers.len() > sparse::MAX_MAP / BLOCK * 42 {
+            if numbers.len() > sparse::MAX_MAP / BLOCK * NUMBERS_PER_SPARSE_BLOCK {
                 Err(TarError::Sparse)
             } else {
                 Ok(())
@@ -429,7 +439,8 @@ impl<R: BufRead> Archive<R> {
         sparse::from_numbers(&numbers)
     }
 
-    fn sparse_map(&mut self) -> Result<Vec<Segment>, TarError> {
+    /// Reads the segments of a pax 1.0 sparse file from the start of the entry's data.
+    fn read_pax_sparse_map(&mut self) -> Result<Vec<Segment>, TarError> {
         let mut map = sparse::MapParser::default();
         loop {
             let mut block = [0; BLOCK];
@@ -445,7 +456,7 @@ impl<R: BufRead> Archive<R> {
     }
 
     /// Reads the next header. Returns `None` on a zero block or at the end of the stream.
-    fn header(&mut self) -> Result<Option<tar::Header>, TarError> {
+    fn read_header(&mut self) -> Result<Option<tar::Header>, TarError> {
         if self.source.fill_buf().map_err(read_error)?.is_empty() {
             return Ok(None);
         }
@@ -484,6 +495,7 @@ impl<R: BufRead> Archive<R> {
     }
 }
 
+/// Returns the next buffered bytes. The end of the stream is an error.
 fn fill<R: BufRead>(source: &mut R) -> Result<&[u8], TarError> {
     let chunk = source.fill_buf().map_err(read_error)?;
     if chunk.is_empty() { Err(TarError::Truncated) } else { Ok(chunk) }

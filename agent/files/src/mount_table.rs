@@ -66,6 +66,8 @@ impl MountEntry {
 
     fn parse(line: &[u8]) -> Option<Self> {
         let text = |field: &[u8]| String::from_utf8_lossy(field).into_owned();
+        // The fields are: ID, parent ID, device, root, mount point, mount options, any propagation
+        // tags, `-`, filesystem type, source and superblock options.
         let mut fields = line.split(|byte| *byte == b' ');
         Some(Self {
             id: text(fields.next()?).parse().ok()?,
@@ -125,6 +127,7 @@ impl MountTable {
             for other in self.0.iter().filter(|other| other.device == device) {
                 let alias = match part.strip_prefix(&other.root) {
                     Ok(rest) => other.mount_point.components().chain(rest.components()).collect(),
+                    // The other mount shows only a subdirectory of the subtree.
                     Err(_) if other.root.starts_with(&part) => other.mount_point.clone(),
                     Err(_) => continue,
                 };
@@ -151,11 +154,11 @@ impl MountTable {
     /// Returns the subtrees reachable from `dir` as `(device, path within the filesystem)`
     /// pairs.
     fn subtrees<'a>(&'a self, dir: &'a Path) -> impl Iterator<Item = (&'a [u8], PathBuf)> {
-        let own = self.containing(dir).and_then(|mount| {
+        let dir_itself = self.containing(dir).and_then(|mount| {
             Some((&mount.device[..], mount.root.join(dir.strip_prefix(&mount.mount_point).ok()?)))
         });
         let below = self.0.iter().filter(move |mount| mount.mount_point.starts_with(dir));
-        own.into_iter().chain(below.map(|mount| (&mount.device[..], mount.root.clone())))
+        dir_itself.into_iter().chain(below.map(|mount| (&mount.device[..], mount.root.clone())))
     }
 }
 

@@ -70,6 +70,7 @@ impl Source {
             FileType::Symlink => entry.dir.read_link(&entry.name).map(Self::Symlink),
             _ => Ok(Self::Special),
         };
+        // These errors mean that the file was removed or replaced with another type.
         let is_gone = |error: &io::Error| {
             let errno = Errno::from_io_error(error);
             matches!(errno, Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::INVAL))
@@ -172,22 +173,24 @@ impl<W: Write> Packer<W> {
         }
 
         let mut records = Vec::new();
+        // The header stores only times since 1970, so an earlier time needs a pax record.
         if metadata.st_mtime < 0 {
             records.push((b"mtime".to_vec(), metadata.st_mtime.to_string().into_bytes()));
         }
         match source {
             Source::File(file) => {
-                records.extend(self.attributes(&file)?);
+                records.extend(self.xattr_records(&file)?);
                 self.add_file(header, name, &records, &file)
             }
             Source::Dir(dir) => {
-                records.extend(self.attributes(&dir)?);
+                records.extend(self.xattr_records(&dir)?);
                 self.write(header, name, b"", &records, io::empty())
             }
             Source::Symlink(target) => {
                 self.write(header, name, target.as_os_str().as_bytes(), &records, io::empty())
             }
             Source::Special => {
+                // Archive the original number of a device that was extracted with an inert number.
                 let number = device::original(kind(metadata), metadata.st_rdev);
                 header.set_device_major(major(number))?;
                 header.set_device_minor(minor(number))?;
@@ -257,7 +260,7 @@ impl<W: Write> Packer<W> {
     }
 
     /// Returns the pax records for the file's xattrs.
-    fn attributes(&mut self, file: impl AsFd) -> io::Result<Vec<Record>> {
+    fn xattr_records(&mut self, file: impl AsFd) -> io::Result<Vec<Record>> {
         let mut records = Vec::new();
         for (name, value) in self.attributes.read(file)? {
             match is_encodable(&name) {
@@ -284,6 +287,7 @@ impl<W: Write> Packer<W> {
         self.write(header, name, b"", records, data)
     }
 
+    /// Writes one entry: its pax records, any long names, its header and its data.
     fn write(
         &mut self,
         mut header: Header,
@@ -300,10 +304,12 @@ impl<W: Write> Packer<W> {
         if !records.is_empty() {
             self.write_special(
                 EntryType::XHeader,
-                &records.iter().flat_map(record).collect::<Vec<_>>(),
+                &records.iter().flat_map(encode_record).collect::<Vec<_>>(),
             )?;
         }
 
+        // A name that does not fit its field is truncated there and written in full as a GNU long
+        // name.
         let fields = header.as_old_mut();
         for (text, field, kind) in [
             (link, &mut fields.linkname, EntryType::GNULongLink),
@@ -371,9 +377,10 @@ type Record = (Vec<u8>, Vec<u8>);
 
 /// Encodes a record as `LENGTH KEY=VALUE\n`, where the length includes its own digits (pax(1), "pax
 /// Extended Header").
-fn record((key, value): &Record) -> Vec<u8> {
-    let rest = key.len() + value.len() + 3;
+fn encode_record((key, value): &Record) -> Vec<u8> {
+    let rest = key.len() + value.len() + b" =\n".len();
     let mut length = rest + 1;
+    // Adding the digits can make the length itself one digit longer.
     while length != rest + length.to_string().len() {
         length = rest + length.to_string().len();
     }
@@ -429,7 +436,7 @@ mod tests {
     #[test]
     fn record_length_includes_its_own_digits() {
         for length in 0..200 {
-            let bytes = record(&(b"k".to_vec(), vec![b'v'; length]));
+            let bytes = encode_record(&(b"k".to_vec(), vec![b'v'; length]));
             let digits = bytes.split(|byte| *byte == b' ').next().unwrap();
             assert_eq!(std::str::from_utf8(digits).unwrap().parse(), Ok(bytes.len()));
         }

@@ -25,20 +25,25 @@ const MAX_DEPTH: usize = 64;
 /// Returns the first error encountered. Fails if the directory does not exist.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let top = open(CWD, path, ResolveFlags::empty())?;
-    let mut removal = Removal { top: top.as_fd(), names: 0, done: 0, stuck: None, failed: None };
+    let mut removal =
+        Removal { top: top.as_fd(), move_attempts: 0, progress: 0, stuck: None, first_error: None };
     loop {
-        let before = (removal.names, removal.done);
-        removal.failed = None;
-        removal.empty(open(removal.top, c".", ResolveFlags::empty())?, MAX_DEPTH);
+        let attempts_before = removal.move_attempts;
+        let progress_before = removal.progress;
+        removal.first_error = None;
+        removal.remove_contents(open(removal.top, c".", ResolveFlags::empty())?, MAX_DEPTH);
         // Moving a directory needs disk space. If that failed, delete the deepest levels first.
         while let Some(deep) = removal.stuck.take() {
-            removal.empty(deep, MAX_DEPTH);
+            removal.remove_contents(deep, MAX_DEPTH);
         }
-        if removal.names == before.0 || removal.done == before.1 {
+        // Deep directories need another pass, unless this pass achieved nothing.
+        let found_deep_dirs = removal.move_attempts != attempts_before;
+        let made_progress = removal.progress != progress_before;
+        if !found_deep_dirs || !made_progress {
             break;
         }
     }
-    match removal.failed {
+    match removal.first_error {
         Some(error) => Err(error.into()),
         None => Ok(rustix::fs::unlinkat(CWD, path, AtFlags::REMOVEDIR)?),
     }
@@ -60,24 +65,25 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
 
 struct Removal<'a> {
     top: BorrowedFd<'a>,
-    /// A counter used to name the directories that are moved to the top level.
-    names: u64,
+    /// The number of attempts to move a directory to the top level. Also provides the new names.
+    move_attempts: u64,
     /// The number of entries moved or removed.
-    done: u64,
+    progress: u64,
     /// A deep directory that could not be moved.
     stuck: Option<OwnedFd>,
-    failed: Option<Errno>,
+    first_error: Option<Errno>,
 }
 
 impl Removal<'_> {
-    fn empty(&mut self, directory: OwnedFd, levels: usize) {
+    /// Empties `directory`, descending at most `levels` levels. Records errors and continues.
+    fn remove_contents(&mut self, directory: OwnedFd, levels: usize) {
         let result = Dir::new(directory).and_then(|mut entries| {
             while let Some(entry) = entries.read() {
                 let entry = entry?;
                 let name = entry.file_name();
                 if name != c"." && name != c".." {
-                    let removed = self.entry(entries.fd()?, name, entry.file_type(), levels);
-                    self.done += u64::from(removed.is_ok());
+                    let removed = self.remove_entry(entries.fd()?, name, entry.file_type(), levels);
+                    self.progress += u64::from(removed.is_ok());
                     self.record_error(removed);
                 }
             }
@@ -86,7 +92,7 @@ impl Removal<'_> {
         self.record_error(result);
     }
 
-    fn entry(
+    fn remove_entry(
         &mut self,
         parent: BorrowedFd<'_>,
         name: &CStr,
@@ -103,18 +109,20 @@ impl Removal<'_> {
         if levels == 0 {
             return self.move_up(parent, name);
         }
-        self.empty(open(parent, name, ResolveFlags::NO_XDEV)?, levels - 1);
+        self.remove_contents(open(parent, name, ResolveFlags::NO_XDEV)?, levels - 1);
         unlink(parent, name, FileType::Directory)
     }
 
+    /// Moves a directory that is too deep to the top level, where the next pass finds it.
     fn move_up(&mut self, parent: BorrowedFd<'_>, name: &CStr) -> rustix::io::Result<()> {
         loop {
-            self.names += 1;
-            let new_name = format!(".deep-{}", self.names);
+            self.move_attempts += 1;
+            let new_name = format!(".deep-{}", self.move_attempts);
             match rustix::fs::renameat(parent, name, self.top, new_name.as_str()) {
                 // The name is already taken, so try the next.
                 Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR) => {}
                 Ok(()) => return Ok(()),
+                // An empty directory can be removed even if it cannot be moved.
                 Err(_) if unlink(parent, name, FileType::Directory).is_ok() => return Ok(()),
                 Err(error) => {
                     if self.stuck.is_none() {
@@ -130,7 +138,7 @@ impl Removal<'_> {
         match result {
             // The entry may have been removed concurrently.
             Ok(()) | Err(Errno::NOENT) => {}
-            Err(error) => self.failed = self.failed.or(Some(error)),
+            Err(error) => self.first_error = self.first_error.or(Some(error)),
         }
     }
 }

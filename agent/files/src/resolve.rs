@@ -69,7 +69,9 @@ fn resolve_in_userspace(
             return Ok(open(root, &resolver.path(), flags, how | ResolveFlags::NO_SYMLINKS)?);
         };
         match &name[..] {
+            // An empty name comes from an extra slash and requires a directory.
             b"" if kind(&fstat(&resolver.current)?) == FileType::Directory => {}
+            // Opening `.` fails unless the current file is a searchable directory.
             b"" | b"." => drop(resolver.open_component(b".")?),
             b".." => resolver.go_up()?,
             _ => resolver.go_down(name, !flags.contains(OFlags::NOFOLLOW))?,
@@ -117,6 +119,7 @@ impl Resolver<'_> {
             return self.push_path(b"/");
         };
         self.current = self.open_component(b"..")?;
+        // Another parent means that the directory was moved during the lookup.
         if identity(&self.current)? == parent { Ok(()) } else { Err(Errno::AGAIN.into()) }
     }
 
@@ -139,6 +142,7 @@ impl Resolver<'_> {
         if self.links > MAX_SYMLINKS {
             return Err(Errno::LOOP.into());
         }
+        // Append `/.` so that the kernel does not treat an inner symlink as a trailing one.
         if self.pending.iter().any(|name| !name.is_empty()) {
             name.extend(b"/.");
         }

@@ -62,6 +62,7 @@ impl TracedPath {
                     current = Some(open_no_symlinks(&traced.resolved)?);
                 }
                 Step::Parent => {
+                    // As in the kernel, `..` after a missing component is an error.
                     current.ok_or(Errno::NOENT)?;
                     traced.resolved.pop();
                     current = Some(open_no_symlinks(&traced.resolved)?);

@@ -41,6 +41,7 @@ pub struct Walk<'a> {
     levels: Vec<Level>,
     /// The current directory, relative to the root.
     path: PathBuf,
+    /// The current directory, if it has been opened.
     open: Option<Rc<SafeDir>>,
     /// Maximum bytes of buffered names. `buffered` is the current usage.
     limit: usize,
@@ -83,7 +84,7 @@ impl<'a> Walk<'a> {
         while let Some(level) = self.levels.last_mut() {
             if let Some(name) = level.names.pop() {
                 self.buffered -= size(&name);
-                let Some(dir) = ignore_missing(self.dir())? else { continue };
+                let Some(dir) = ignore_missing(self.open_current_dir())? else { continue };
                 let Some(stat) = ignore_missing(dir.lstat(&name))? else { continue };
                 let path = self.path.join(&name);
                 if kind(&stat) == FileType::Directory {
@@ -94,9 +95,9 @@ impl<'a> Walk<'a> {
                 return Ok(Some(Entry { dir, name, path, stat }));
             }
             if let Some(after) = level.after.take()
-                && let Some(dir) = ignore_missing(self.dir())?
+                && let Some(dir) = ignore_missing(self.open_current_dir())?
             {
-                self.read(&dir, &after)?;
+                self.read_batch(&dir, &after)?;
                 continue;
             }
             self.levels.pop();
@@ -108,8 +109,7 @@ impl<'a> Walk<'a> {
 
     /// Skips the contents of the directory that was just returned.
     pub fn skip_dir(&mut self) {
-        let is_begun = |level: &Level| level.after.as_ref().is_none_or(|name| !name.is_empty());
-        if self.levels.len() > 1 && self.levels.last().is_some_and(|level| !is_begun(level)) {
+        if self.levels.len() > 1 && self.levels.last().is_some_and(Level::is_unread) {
             self.levels.pop();
             self.path.pop();
             self.open = None;
@@ -117,11 +117,11 @@ impl<'a> Walk<'a> {
     }
 
     /// Reads the next batch of names from the current directory.
-    fn read(&mut self, dir: &SafeDir, after: &OsStr) -> io::Result<()> {
-        let (names, is_all) = names(dir, after, self.limit / BATCH_DIVISOR)?;
+    fn read_batch(&mut self, dir: &SafeDir, after: &OsStr) -> io::Result<()> {
+        let (names, is_complete) = names(dir, after, self.limit / BATCH_DIVISOR)?;
         self.buffered += names.iter().map(|name| size(name)).sum::<usize>();
         if let Some(level) = self.levels.last_mut() {
-            level.after = names.last().filter(|_| !is_all).cloned();
+            level.after = names.last().filter(|_| !is_complete).cloned();
             level.names = names;
             level.names.reverse();
         }
@@ -132,18 +132,18 @@ impl<'a> Walk<'a> {
     /// Evicts the buffered names of the outermost directories, which are needed last and are read
     /// again later. This is rare, because their descendants must first fill most of the buffer.
     fn evict_names(&mut self) {
-        for (level, inside) in self.levels.iter_mut().zip(&self.path) {
+        for (level, entered_child) in self.levels.iter_mut().zip(&self.path) {
             if self.buffered <= self.limit {
                 return;
             }
             if !level.names.is_empty() {
                 self.buffered -= level.names.iter().map(|name| size(name)).sum::<usize>();
-                *level = Level { names: Vec::new(), after: Some(inside.to_owned()) };
+                *level = Level { names: Vec::new(), after: Some(entered_child.to_owned()) };
             }
         }
     }
 
-    fn dir(&mut self) -> io::Result<Rc<SafeDir>> {
+    fn open_current_dir(&mut self) -> io::Result<Rc<SafeDir>> {
         if let Some(dir) = &self.open {
             return Ok(dir.clone());
         }
@@ -163,6 +163,11 @@ impl Level {
     fn new() -> Self {
         Self { names: Vec::new(), after: Some(OsString::new()) }
     }
+
+    /// Returns whether no names have been read yet.
+    fn is_unread(&self) -> bool {
+        self.after.as_ref().is_some_and(|name| name.is_empty())
+    }
 }
 
 fn size(name: &OsStr) -> usize {
@@ -172,28 +177,28 @@ fn size(name: &OsStr) -> usize {
 /// Returns the sorted names after `after` that fit in `limit` bytes (at least one), and whether the
 /// listing is complete. Larger directories take several passes.
 fn names(dir: &SafeDir, after: &OsStr, limit: usize) -> io::Result<(Vec<OsString>, bool)> {
-    let (mut names, mut taken) = (BinaryHeap::new(), 0);
+    let (mut names, mut batch_bytes) = (BinaryHeap::new(), 0);
     // The smallest name that did not fit. Later names are excluded even if they fit, or the next
     // batch would skip the names in between.
-    let mut left: Option<OsString> = None;
+    let mut cutoff: Option<OsString> = None;
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = OsStr::from_bytes(entry.file_name().to_bytes());
-        let is_behind = left.as_deref().is_some_and(|left| name >= left);
-        if name == "." || name == ".." || name <= after || is_behind {
+        let is_past_cutoff = cutoff.as_deref().is_some_and(|cutoff| name >= cutoff);
+        if name == "." || name == ".." || name <= after || is_past_cutoff {
             continue;
         }
-        taken += size(name);
+        batch_bytes += size(name);
         names.push(name.to_owned());
-        while taken > limit && names.len() > 1 {
-            left = names.pop();
-            taken -= left.as_deref().map_or(0, size);
+        while batch_bytes > limit && names.len() > 1 {
+            cutoff = names.pop();
+            batch_bytes -= cutoff.as_deref().map_or(0, size);
         }
     }
     let mut names = names.into_sorted_vec();
     // A name that is replaced during the listing can appear twice.
     names.dedup();
-    Ok((names, left.is_none()))
+    Ok((names, cutoff.is_none()))
 }
 
 /// Returns `None` instead of an error if the entry is missing or no longer a directory.
@@ -258,9 +263,9 @@ impl HardLinks {
     /// Returns the first path recorded for this inode, if any, and counts one more link as visited.
     pub fn find(&mut self, stat: &Stat) -> Option<PathBuf> {
         let inode = file_id(stat);
-        let (path, left) = self.first.get_mut(&inode)?;
-        *left = left.saturating_sub(1);
-        if *left > 0 {
+        let (path, unvisited) = self.first.get_mut(&inode)?;
+        *unvisited = unvisited.saturating_sub(1);
+        if *unvisited > 0 {
             return Some(path.clone());
         }
         let (path, _) = self.first.remove(&inode)?;
@@ -278,8 +283,8 @@ impl HardLinks {
             io::Error::new(error.kind(), "too many files with multiple hard links")
         })?;
         #[allow(clippy::unnecessary_cast)] // `st_nlink` is narrower on some platforms
-        let left = (stat.st_nlink as u64).saturating_sub(1);
-        self.first.insert(file_id(stat), (path.to_owned(), left));
+        let unvisited = (stat.st_nlink as u64).saturating_sub(1);
+        self.first.insert(file_id(stat), (path.to_owned(), unvisited));
         Ok(())
     }
 }

@@ -115,13 +115,13 @@ impl WritableDirs {
     pub fn additions_to(&self, other: &Self) -> Self {
         let mut guarded = BTreeSet::new();
         for part in self.guarded.difference(&other.guarded) {
-            let is_full = |dir: &&Path| {
+            let exceeds_limits = |dir: &&Path| {
                 let mut known = below(&other.guarded, dir).chain(below(&guarded, dir));
                 known.nth(MAX_GUARDED_PATHS - 1).is_some()
                     || part.as_os_str().len() > dir.as_os_str().len() + MAX_GUARDED_PATH_LEN
             };
             let innermost = part.ancestors().find(|dir| self.dirs.contains(*dir));
-            guarded.insert(innermost.filter(is_full).unwrap_or(part).to_owned());
+            guarded.insert(innermost.filter(exceeds_limits).unwrap_or(part).to_owned());
         }
         // If `other` already lists the directory, a container may have created the symlink before
         // the scan.
@@ -140,13 +140,13 @@ impl WritableDirs {
     /// Returns the entries below `dir`, with paths relative to it.
     #[must_use]
     pub fn within(&self, dir: &Path) -> Self {
-        let of = |paths: &BTreeSet<PathBuf>| {
+        let relative = |paths: &BTreeSet<PathBuf>| {
             below(paths, dir)
                 .filter(|rest| !rest.as_os_str().is_empty())
                 .map(Path::to_owned)
                 .collect()
         };
-        Self { dirs: of(&self.dirs), guarded: of(&self.guarded), ..Self::default() }
+        Self { dirs: relative(&self.dirs), guarded: relative(&self.guarded), ..Self::default() }
     }
 
     /// Returns whether `link` may resolve to `target`: any container that could have created the

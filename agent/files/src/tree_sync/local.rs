@@ -59,10 +59,11 @@ impl LocalSync {
     /// Fails if `check` does, or `source` cannot be read or contains the copy.
     pub fn survey(&mut self, source: &SafeDir, check: Check<'_>) -> io::Result<Survey> {
         let (mut survey, mut has_reflinks) = (Survey::default(), None);
-        let own = self.copy.stat()?;
+        let copy_root = self.copy.stat()?;
         self.index.rewind()?;
         diff(source, false, &mut BufReader::new(&self.index), &mut |path, change| {
-            let is_copy = |dir: Stat| (dir.st_dev, dir.st_ino) == (own.st_dev, own.st_ino);
+            let is_copy =
+                |dir: Stat| (dir.st_dev, dir.st_ino) == (copy_root.st_dev, copy_root.st_ino);
             match change {
                 Change::Dir if lstat(source, path).is_ok_and(is_copy) => {
                     return Err(super::invalid("the directory contains its own copy"));
@@ -116,6 +117,7 @@ impl LocalSync {
         result
     }
 
+    /// Applies the differences to the copy, and replaces the index.
     fn update(&mut self, source: &SafeDir, is_final: bool, check: Check<'_>) -> io::Result<()> {
         let mut index = BufWriter::new(self.copy.create_tmpfile()?);
         let (mut tree, mut patcher) = (TreeWriter::new(&self.copy)?, Patcher::new());

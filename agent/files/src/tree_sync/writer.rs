@@ -89,10 +89,12 @@ impl<'a> TreeWriter<'a> {
         set_attributes(file, wanted)
     }
 
+    /// Sets a directory's attributes once its contents have been written.
     pub(super) fn end_dir(&self, path: &Path, attributes: &Attributes) -> io::Result<()> {
         set_attributes(self.root.open_dir_nofollow(path)?, attributes)
     }
 
+    /// Creates an empty file, replacing anything at `path`.
     pub(super) fn file(&mut self, path: &Path) -> io::Result<File> {
         let (parent, name) = self.locate(path)?;
         replace(parent, name, || parent.create(name))
@@ -168,6 +170,7 @@ fn replace_with_special(
     special.finish_in_private_dir(parent, name, &Metadata { xattrs: None, ..metadata(attributes)? })
 }
 
+/// Splits `path` into its parent and name. Fails unless it stays beneath the root.
 fn checked_split(path: &Path) -> io::Result<(&Path, &OsStr)> {
     let is_beneath = path.components().all(|part| matches!(part, Component::Normal(_)));
     match is_beneath && !path.as_os_str().is_empty() {
