@@ -31,7 +31,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::try_join_all;
+use futures_util::future::{Either, try_join_all};
 use shoal_dockerfile::{Dockerfile, Origin, PlanOptions, RunConfig};
 use shoal_proto::spec::platform::{Platform, PlatformError};
 use shoal_proto::v1::build_output::Kind;
@@ -68,6 +68,8 @@ use source::context::OpenContext;
 use source::on_demand::OnDemand;
 use source::{context, git_workdir};
 
+/// The name of the main build context.
+const MAIN_CONTEXT: &str = "";
 /// Default Dockerfile names, in lookup order.
 const DEFAULT_DOCKERFILE_NAMES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
 /// Idle time after which cache mounts and synced contexts are removed.
@@ -141,27 +143,28 @@ impl Builder {
         let mut credentials = credentials.for_reader(spec.reader.clone());
         let mut spec = Arc::new(spec);
         let report = Reporter::new(progress);
-        let names = names(&spec)?;
-        let exchange = remote::RemoteCache::read(&spec)?;
+        let names = parse_tags(&spec)?;
+        let remote_cache = remote::RemoteCache::read(&spec)?;
         let on_demand = OnDemand::new(client, &contexts, &spec.secrets, &self.store.inner, &report);
 
-        let commands = Arc::clone(&runner);
-        let ssrf_guard =
-            SsrfGuard::for_untrusted(Arc::new(move |address| commands.is_isolated(address)));
+        let isolation_source = Arc::clone(&runner);
+        let ssrf_guard = SsrfGuard::for_untrusted(Arc::new(move |address| {
+            isolation_source.is_isolated(address)
+        }));
         let git_memory = runner.git_memory_limit();
         let (contexts, images) =
             self.open_contexts(&spec, contexts, &ssrf_guard, &git_memory, &report).await?;
 
-        let (name, text) = load_dockerfile(&spec, &contexts[""])?;
+        let (name, text) = load_dockerfile(&spec, &contexts[MAIN_CONTEXT])?;
         let file = Arc::new(run_blocking(|| Dockerfile::parse(&name, &text))?);
         let platforms = target_platforms(&spec)?;
 
-        for registry in exchange.registries() {
+        for registry in remote_cache.registries() {
             credentials = on_demand.credentials(credentials, &registry).await;
         }
-        let imported = Arc::new(exchange.import(&self.store, &credentials, &report).await);
+        let imported = Arc::new(remote_cache.import(&self.store, &credentials, &report).await);
 
-        let (_alive, alive) = watch::channel(());
+        let (_alive_until_return, alive) = watch::channel(());
         let contexts = Arc::new(contexts);
         let images = Arc::new(images);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -171,22 +174,23 @@ impl Builder {
         let cache_records = Arc::default();
         let cache_mounts = Arc::default();
 
-        let mut finished = Vec::new();
+        let mut built_images = Vec::new();
         let mut stages = Vec::new();
         for (number, platform) in platforms.into_iter().enumerate() {
-            let options = options(&spec, &platform, contexts.keys().chain(images.keys()));
+            let options = plan_options(&spec, &platform, contexts.keys().chain(images.keys()));
             let plan = run_blocking(|| file.plan(&options))?;
             builtin_args::apply_source_date_epoch(Arc::make_mut(&mut spec), &plan.globals)?;
 
+            // Lint only once, with the plan of the first platform.
             if number == 0 {
-                self.lint(&file, &plan, &options, &spec, &contexts[""], &report).await?;
+                self.lint(&file, &plan, &options, &spec, &contexts[MAIN_CONTEXT], &report).await?;
                 if spec.check {
                     return Ok(BuildDone::default());
                 }
             }
 
             on_demand.set_plan(&file, &plan);
-            let (stage_requests, wanted) = mpsc::unbounded_channel();
+            let (stage_requests, requested_stages) = mpsc::unbounded_channel();
             let solver = Arc::new(Solver {
                 store: Arc::clone(&self.store.inner),
                 shared: Arc::clone(&self.shared),
@@ -219,7 +223,7 @@ impl Builder {
                 now: SystemTime::now(),
             });
 
-            let solved = solver.solve(wanted).await;
+            let solved = solver.solve(requested_stages).await;
             // Cache the completed steps even if the build failed.
             solver.flush_cache_writes().await;
             if solved.is_err() {
@@ -228,14 +232,15 @@ impl Builder {
 
             let stage = solved?;
             let mut image = BuiltImage::from_stage(&stage, &spec).await?;
-            exchange.add_inline(&mut image, &cache_records);
-            finished.push(image);
+            remote_cache.add_inline(&mut image, &cache_records);
+            built_images.push(image);
+            // Keep the stage, which holds the layers, until the result is exported.
             stages.push(stage);
         }
 
         let owners = owners(&spec, &names);
-        let done = self.export_result(&spec, finished, stages, names, &report).await?;
-        exchange.export(&self.store, &credentials, &cache_records, &owners, &report).await?;
+        let done = self.export_result(&spec, built_images, stages, names, &report).await?;
+        remote_cache.export(&self.store, &credentials, &cache_records, &owners, &report).await?;
 
         let store = Arc::clone(&self.store.inner);
         shoal_spawn::blocking(move || {
@@ -282,19 +287,21 @@ impl Builder {
 
         let open = contexts.into_iter().map(|(name, context)| async move {
             let opened = match context {
-                Context::Image(image) => Err(image),
-                context => {
-                    Ok(context::open(store, &name, context, spec, ssrf_guard, git_memory, report)
-                        .await?)
-                }
+                Context::Image(image) => Either::Left(image),
+                context => Either::Right(
+                    context::open(store, &name, context, spec, ssrf_guard, git_memory, report)
+                        .await?,
+                ),
             };
             Ok::<_, BuildError>((name, opened))
         });
 
         for (name, opened) in try_join_all(open).await? {
             match opened {
-                Err(image) => drop(images.insert(name, image)),
-                Ok(opened) => {
+                Either::Left(image) => {
+                    images.insert(name, image);
+                }
+                Either::Right(opened) => {
                     let is_main = name.is_empty();
                     let text = spec.ignore.as_deref().filter(|_| is_main);
                     let opened =
@@ -304,7 +311,7 @@ impl Builder {
             }
         }
 
-        dirs.entry(String::new()).or_insert_with(OpenContext::empty);
+        dirs.entry(MAIN_CONTEXT.to_owned()).or_insert_with(OpenContext::empty);
         Ok((dirs, images))
     }
 
@@ -314,23 +321,22 @@ impl Builder {
         plan: &shoal_dockerfile::Plan,
         spec: &BuildSpec,
     ) -> BTreeMap<usize, RunConfig> {
-        let mut read = 0;
+        let mut bytes_read = 0;
         let config = |number: &usize| {
             let Origin::Image(name) = &plan.stages[*number].base else { return None };
-            if read > MAX_LINT_CONFIG_BYTES {
+            if bytes_read > MAX_LINT_CONFIG_BYTES {
                 return None;
             }
             let id = self.store.inner.catalog.current().find(name).ok()??;
-            if spec
-                .reader
-                .as_ref()
-                .is_some_and(|reader| !self.store.inner.owners(&id).permit(reader, &id))
-            {
+            let reader = spec.reader.as_ref();
+            let is_denied =
+                reader.is_some_and(|reader| !self.store.inner.owners(&id).permit(reader, &id));
+            if is_denied {
                 return None;
             }
 
             let bytes = self.store.inner.content.read_blob(&id).ok()?;
-            read += bytes.len();
+            bytes_read += bytes.len();
             let mut whole = crate::oci::config_json::read(&bytes).ok()?;
             match whole.as_object_mut()?.remove("config") {
                 Some(serde_json::Value::Object(config)) => Some((*number, config)),
@@ -464,7 +470,7 @@ fn load_dockerfile(spec: &BuildSpec, main: &OpenContext) -> Result<(String, Stri
     Err(BuildError::Context(format!("{}: {reason}", names[0])))
 }
 
-fn names(spec: &BuildSpec) -> Result<Vec<Reference>, BuildError> {
+fn parse_tags(spec: &BuildSpec) -> Result<Vec<Reference>, BuildError> {
     let names = spec.tags.iter().map(|tag| {
         let name: Reference = tag.parse().map_err(ImageError::from)?;
         match name.digest() {
@@ -493,7 +499,7 @@ fn owners(spec: &BuildSpec, names: &[Reference]) -> Owners {
     if spec.owners.is_empty() { Owners::private(names) } else { Owners::from_proto(&spec.owners) }
 }
 
-fn options<'a>(
+fn plan_options<'a>(
     spec: &BuildSpec,
     platform: &Platform,
     contexts: impl Iterator<Item = &'a String>,

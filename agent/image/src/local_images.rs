@@ -200,8 +200,8 @@ impl Inner {
 
     fn is_unused(&self, index: &Index, id: &Digest, options: &PruneOptions) -> bool {
         let Some(image) = index.images.get(id) else { return false };
-        let is_named = !options.all && index.is_tagged(id);
-        !is_named
+        let is_kept_for_tag = !options.all && index.is_tagged(id);
+        !is_kept_for_tag
             && !options.is_too_recent(image.created.map(SystemTime::from))
             && self.content.users(id).is_empty()
     }

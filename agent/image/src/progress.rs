@@ -121,6 +121,7 @@ impl LayerTracker {
         Arc::clone(&self.counter.lock())
     }
 
+    /// Reports the progress of `counter`, which belongs to a shared transfer, from now on.
     pub(crate) fn follow(&self, counter: Arc<Counter>) {
         *self.counter.lock() = counter;
     }
@@ -149,13 +150,14 @@ impl PullTracker {
             on_event(PullEvent::Resolved(digest.clone()));
         }
         for (number, row) in self.rows.get().into_iter().flatten().enumerate() {
-            let now = row.counter().get();
-            if seen.rows.insert(number, now) != Some(now) {
+            let (state, bytes) = row.counter().get();
+            let previous = seen.rows.insert(number, (state, bytes));
+            if previous != Some((state, bytes)) {
                 let total = row.total();
                 on_event(PullEvent::Layer(LayerProgress {
                     digest: row.digest.clone(),
-                    state: now.0,
-                    current: if now.0 == LayerState::Done { total } else { now.1 },
+                    state,
+                    current: if state == LayerState::Done { total } else { bytes },
                     total,
                 }));
             }

@@ -98,7 +98,8 @@ struct Layer {
     annotations: BTreeMap<String, String>,
 }
 
-/// Fetches a manifest and returns its descriptors, or an empty list if it is missing or malformed.
+/// Fetches a manifest by tag (`Ok`) or digest (`Err`) and returns its descriptors, or an empty list
+/// if it is missing or malformed.
 async fn fetch_descriptors(
     sources: &Sources,
     version: Result<&str, &Digest>,
@@ -107,10 +108,11 @@ async fn fetch_descriptors(
         Err(RegistryError::NotFound { .. }) => return Ok(Vec::new()),
         found => found?,
     };
-    Ok(read(&found.bytes))
+    Ok(parse_descriptors(&found.bytes))
 }
 
-fn read(bytes: &[u8]) -> Vec<Layer> {
+/// Returns the descriptors of a manifest or index that are small enough to be signatures.
+fn parse_descriptors(bytes: &[u8]) -> Vec<Layer> {
     let Ok(Manifest { layers, manifests }) = json::read(bytes) else { return Vec::new() };
     let small = |layer: &Layer| layer.size <= MAX_SIGNATURE_BYTES;
     layers.into_iter().chain(manifests).filter(small).take(MAX_SIGNATURES).collect()
@@ -139,7 +141,7 @@ async fn find_by_referrers(
     keys: &[PublicKey],
 ) -> Result<Option<Proof>, RegistryError> {
     let referrers = match sources.referrers(manifest).await? {
-        Some(index) => read(&index),
+        Some(index) => parse_descriptors(&index),
         // Fall back to the tag if there is no referrers API (distribution-spec 1.1, "Referrers Tag
         // Schema").
         None => fetch_descriptors(sources, Ok(&manifest.as_str().replace(':', "-"))).await?,
@@ -196,6 +198,7 @@ struct Subject {
     digest: BTreeMap<String, String>,
 }
 
+/// Returns whether a Sigstore bundle holds a signature of `manifest` by one of `keys`.
 fn verify_bundle(bundle: &[u8], manifest: &Digest, keys: &[PublicKey]) -> bool {
     let Ok(Bundle { dsse_envelope: envelope }) = json::read(bundle) else { return false };
     let Ok(payload) = BASE64.decode(&envelope.payload) else { return false };
@@ -210,12 +213,12 @@ fn verify_bundle(bundle: &[u8], manifest: &Digest, keys: &[PublicKey]) -> bool {
 
     let Ok(statement) = json::read::<Statement>(&payload) else { return false };
     let algorithm = manifest.algorithm().name();
-    let names =
+    let is_about_manifest =
         |subject: &Subject| subject.digest.get(algorithm).is_some_and(|hex| hex == manifest.hex());
     is_signed
         && kind == STATEMENT
         && statement.predicate_type == SIGN_PREDICATE
-        && statement.subject.iter().any(names)
+        && statement.subject.iter().any(is_about_manifest)
 }
 
 #[cfg(test)]

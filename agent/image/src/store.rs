@@ -127,6 +127,7 @@ impl ImageStore {
             let content = Content::load(layout.clone(), deleter, &catalog.current())?;
 
             catalog.update(|index| {
+                // Drop the images that cannot run, so that they are pulled again.
                 index.retain(|id, record| {
                     let has_all = content.has_all(id, record);
                     if !has_all {
@@ -158,7 +159,7 @@ impl ImageStore {
                 denylist: Denylist::default(),
             };
 
-            inner.collect();
+            inner.collect_garbage();
             let inner = Arc::new(inner);
             inner.flush_in_background();
             Ok(Self { inner })
@@ -188,11 +189,12 @@ impl ImageStore {
     ///
     /// Fails if the disk cannot be written.
     pub async fn flush(&self) -> Result<(), ImageError> {
-        let keep_uses = |inner: &Arc<Inner>| {
-            inner.persist_usage(true);
+        let persist_usage = |inner: &Arc<Inner>| {
+            let persist_all = true;
+            inner.persist_usage(persist_all);
             Ok(())
         };
-        self.blocking("the build cache", keep_uses).await?;
+        self.blocking("the build cache", persist_usage).await?;
         self.inner.flush().await
     }
 
@@ -223,9 +225,8 @@ impl ImageStore {
         let index = self.inner.catalog.current();
         let reference = name.parse().ok()?;
         // A short image ID takes precedence over a tag of the same name.
-        index
-            .variant(&reference, platform)
-            .filter(|_| index.by_reference(&reference) == self.id_of(name))
+        let is_resolved_as_reference = || index.by_reference(&reference) == self.id_of(name);
+        index.variant(&reference, platform).filter(|_| is_resolved_as_reference())
     }
 
     /// Returns the platform of the local image with the given name, digest or ID.
@@ -290,14 +291,15 @@ impl ImageStore {
     ) -> Result<Removed, ImageError> {
         let key = name.to_owned();
         self.blocking(name, move |inner| {
-            let counts = |user: &String| !force || snapshots.contains(user);
-            let users = |id: &Digest| inner.content.users(id).into_iter().filter(counts).collect();
+            let blocks_deletion = |user: &String| !force || snapshots.contains(user);
+            let users =
+                |id: &Digest| inner.content.users(id).into_iter().filter(blocks_deletion).collect();
             let (id, removed) = inner.catalog.update(|index| {
                 let id = index.find(&key)?;
                 Ok((id, index.remove(&key, force, users)?))
             })?;
             if !removed.deleted.is_empty() {
-                inner.collect();
+                inner.collect_garbage();
             }
             inner.report_removed(id.map(|id| Removal::new(id, &removed, "")));
             tracing::info!(image = key, deleted = removed.deleted.len(), "image removed");
@@ -354,11 +356,11 @@ impl ImageStore {
     ) -> Result<Option<(Snapshot, Option<Image>)>, ImageError> {
         let key = id.to_owned();
         let found = self.blocking(id, move |inner| match inner.content.snapshot(&key) {
-            Some((snapshot, Parents { image: Some(content), .. })) => {
-                let image = inner.image(&content)?;
+            Some((snapshot, Parents { image: Some(image_id), .. })) => {
+                let image = inner.image(&image_id)?;
                 let is_broken = inner.content.is_broken(&key);
                 match image {
-                    None if is_broken => Err(ImageError::ContentMissing { content }),
+                    None if is_broken => Err(ImageError::ContentMissing { content: image_id }),
                     image => Ok(Some((snapshot, image, is_broken))),
                 }
             }
@@ -367,7 +369,7 @@ impl ImageStore {
         });
 
         match found.await? {
-            // The image was pulled again, so repair the snapshot.
+            // The snapshot is broken but its image was pulled again, so link it to the new layers.
             Some((_, Some(image), true)) => {
                 Ok(Some((self.prepare_snapshot(id, &image).await?, Some(image))))
             }
@@ -407,9 +409,11 @@ impl ImageStore {
             let image = parents.as_ref().and_then(|parents| parents.image.as_ref());
             image.iter().for_each(|image| inner.content.mark_used(image));
             // No garbage collection is needed while the image still refers to the layers.
-            let is_kept = |image| inner.catalog.current().images.contains_key(&image);
-            if parents.is_some_and(|parents| !parents.image.is_some_and(is_kept)) {
-                inner.collect();
+            let is_stored = |image| inner.catalog.current().images.contains_key(&image);
+            let may_free_layers =
+                parents.is_some_and(|parents| !parents.image.is_some_and(is_stored));
+            if may_free_layers {
+                inner.collect_garbage();
             }
             Ok(())
         })
@@ -461,6 +465,8 @@ impl ImageStore {
 }
 
 impl Inner {
+    /// Runs `work` on a blocking thread. `what` names its subject in the error if it is
+    /// interrupted.
     pub(crate) async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         what: &str,
@@ -477,7 +483,7 @@ impl Inner {
         if self.catalog.is_durable() {
             return Ok(());
         }
-        let settle = move |inner: &Arc<Self>| {
+        let write_pending = move |inner: &Arc<Self>| {
             // Move the guard into the thread so that flushes stay serialized even if the caller is
             // cancelled.
             let _guard = guard;
@@ -487,7 +493,7 @@ impl Inner {
             }
             inner.catalog.persist(&pending)
         };
-        self.blocking("the index", settle).await
+        self.blocking("the index", write_pending).await
     }
 
     /// Flushes the catalog in the background.
@@ -546,7 +552,8 @@ impl Inner {
         owners
     }
 
-    /// Makes the owners of an image that is being pulled known while the result is kept.
+    /// Registers the owners of an image that is being pulled. [`Self::owners`] includes them until
+    /// the returned `Arc` is dropped.
     pub(crate) fn hold_owners(&self, id: &Digest, owners: Owners) -> Arc<Owners> {
         let owners = Arc::new(owners);
         let mut pending = self.pending_owners.lock();
@@ -556,7 +563,7 @@ impl Inner {
     }
 
     /// Deletes the content that no image, snapshot or lease refers to.
-    pub(crate) fn collect(&self) {
+    pub(crate) fn collect_garbage(&self) {
         self.catalog.with_locked(|index| self.content.collect(index));
     }
 
@@ -568,15 +575,15 @@ impl Inner {
         }
     }
 
-    /// Applies `remove` to the index and collects garbage. Also returns the bytes freed, measured
-    /// with a counter because the deleter may collect them first.
+    /// Applies `remove` to the index and collects garbage. Also returns the bytes freed. They are
+    /// read from a running total, because another thread may collect the content first.
     pub(crate) fn remove_and_collect<T>(
         &self,
         remove: impl FnOnce(&mut Index) -> Result<T, ImageError>,
     ) -> Result<(T, u64), ImageError> {
         let before = self.content.collected();
         let removed = self.catalog.update(remove)?;
-        self.collect();
+        self.collect_garbage();
         Ok((removed, self.content.collected() - before))
     }
 }

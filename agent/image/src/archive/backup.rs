@@ -58,7 +58,7 @@ impl ImageStore {
         let description =
             Description { name: name.to_owned(), top: top.clone(), has_local_tag, images };
         let dir = dir.to_owned();
-        self.blocking(name, move |store| write(store, &description, &dir)).await
+        self.blocking(name, move |store| write_backup(store, &description, &dir)).await
     }
 
     /// Verifies and stores an image that [`Self::back_up`] wrote, and returns its name. An existing
@@ -70,8 +70,8 @@ impl ImageStore {
     pub async fn restore(&self, dir: &Path) -> Result<String, ImageError> {
         let dir = dir.to_owned();
         let stop = CancelToken::default();
-        let _waiting = stop.drop_guard();
-        self.blocking("the backup", move |store| read(store, &dir, &stop)).await
+        let _cancel_on_drop = stop.drop_guard();
+        self.blocking("the backup", move |store| restore_backup(store, &dir, &stop)).await
     }
 
     /// Adds a blob of the built-in registry to `dir`, named after its digest.
@@ -92,7 +92,11 @@ fn blob_path(dir: &Path, digest: &Digest) -> PathBuf {
     dir.join(digest.as_str())
 }
 
-fn write(store: &Arc<Inner>, description: &Description, dir: &Path) -> Result<(), ImageError> {
+fn write_backup(
+    store: &Arc<Inner>,
+    description: &Description,
+    dir: &Path,
+) -> Result<(), ImageError> {
     let write = |path: PathBuf, bytes: Vec<u8>| {
         fs::write(&path, bytes).map_err(|error| ImageError::io("write", &path, error))
     };
@@ -142,7 +146,11 @@ fn copy(mut source: File, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn read(store: &Arc<Inner>, dir: &Path, stop: &CancelToken) -> Result<String, ImageError> {
+fn restore_backup(
+    store: &Arc<Inner>,
+    dir: &Path,
+    stop: &CancelToken,
+) -> Result<String, ImageError> {
     let path = dir.join(DESCRIPTION_FILE);
     let parsed = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     let Description { name, top, has_local_tag, images } =

@@ -59,16 +59,16 @@ impl ImageStore {
     ) -> Result<Image, ImageError> {
         let id = snapshot.to_owned();
         // Dropping the future does not stop the blocking thread, so the thread polls this handle.
-        let waiting = Arc::new(());
-        let waits = Arc::downgrade(&waiting);
-        let should_continue = move || waits.strong_count() > 0;
+        let caller_alive = Arc::new(());
+        let caller_handle = Arc::downgrade(&caller_alive);
+        let should_continue = move || caller_handle.strong_count() > 0;
 
         let committed = self.blocking(snapshot, move |store| {
             if let Some(named) = options.reference.as_ref().filter(|name| name.digest().is_some()) {
                 return Err(ImageError::TagRequired(named.clone()));
             }
-            let mut config = options.base()?;
-            options.change(&mut config)?;
+            let mut config = options.base_config()?;
+            options.apply_changes(&mut config)?;
 
             let snapshot = store.content.snapshot(&id);
             let (snapshot, parents) = snapshot.ok_or_else(|| ImageError::NoSnapshot(id.clone()))?;
@@ -99,13 +99,13 @@ impl ImageStore {
         });
 
         let committed = committed.await;
-        drop(waiting);
+        drop(caller_alive);
         committed
     }
 }
 
 impl CommitOptions {
-    fn base(&self) -> Result<Map<String, Value>, ImageError> {
+    fn base_config(&self) -> Result<Map<String, Value>, ImageError> {
         if self.config.is_empty() {
             return Ok(assemble::base_config(&Platform::host()));
         }
@@ -116,7 +116,7 @@ impl CommitOptions {
         })
     }
 
-    fn change(&self, config: &mut Map<String, Value>) -> Result<(), ImageError> {
+    fn apply_changes(&self, config: &mut Map<String, Value>) -> Result<(), ImageError> {
         let mut run = match config.remove("config") {
             Some(Value::Object(run)) => run,
             _ => Map::new(),
@@ -156,10 +156,10 @@ fn compress(
     feed: mpsc::Sender<Feed>,
     should_continue: impl Fn() -> bool,
 ) -> Result<(), PackError> {
-    let bound = PackLimit::new(upper, should_continue).map_err(PackError::at(Path::new("/")))?;
+    let limit = PackLimit::new(upper, should_continue).map_err(PackError::at(Path::new("/")))?;
     let chunks = BufWriter::with_capacity(BUFFER_SIZE, FeedWriter(feed));
-    let output = bound.wrap(GzEncoder::new(chunks, flate2::Compression::default()));
-    let packed = pack_untrusted(upper, excluded, output, |found| bound.check_file(found))?;
+    let output = limit.wrap(GzEncoder::new(chunks, flate2::Compression::default()));
+    let packed = pack_untrusted(upper, excluded, output, |found| limit.check_file(found))?;
     let done = packed
         .into_inner()
         .finish()

@@ -91,7 +91,7 @@ impl ImportOptions {
     }
 
     fn config(&self) -> Result<RunConfig, ImageError> {
-        let some = |list: &[String]| (!list.is_empty()).then(|| list.to_vec());
+        let non_empty = |list: &[String]| (!list.is_empty()).then(|| list.to_vec());
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let port =
             |text: &String| exposed_ports(text).ok_or_else(|| ImageError::Port(text.clone()));
@@ -104,10 +104,10 @@ impl ImportOptions {
         let ports = Vec::from_iter(ports);
 
         let mut config = Config::default();
-        config.set_cmd(some(&self.cmd));
-        config.set_entrypoint(some(&self.entrypoint));
-        config.set_env(some(&self.env));
-        config.set_exposed_ports(some(&ports));
+        config.set_cmd(non_empty(&self.cmd));
+        config.set_entrypoint(non_empty(&self.entrypoint));
+        config.set_env(non_empty(&self.env));
+        config.set_exposed_ports(non_empty(&ports));
         config.set_working_dir(text(&self.working_dir));
         config.set_user(text(&self.user));
         if !self.labels.is_empty() {
@@ -155,7 +155,7 @@ impl ImageStore {
 
         let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
         let stop = CancelToken::default();
-        let _waiting = stop.drop_guard();
+        let _cancel_on_drop = stop.drop_guard();
         let unpacking = self.inner.spawn(move |store| importer(store, source, stop));
         let read = send((&start[..]).chain(reader), &feed).await;
         drop(feed);
@@ -205,6 +205,8 @@ pub(crate) async fn send(
     }
 }
 
+/// Stores the stream as a layer without expected digests. The lease protects it until it is part of
+/// an image.
 pub(crate) fn import_layer(
     store: &Arc<Inner>,
     source: mpsc::Receiver<Feed>,

@@ -69,7 +69,7 @@ impl ImageStore {
     ) -> Result<Vec<Loaded>, ImageError> {
         let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
         let stop = CancelToken::default();
-        let _waiting = stop.drop_guard();
+        let _cancel_on_drop = stop.drop_guard();
         let loading = self.inner.spawn(move |store| load(store, source, stop));
         let read = send(reader, &feed).await;
         drop(feed);
@@ -147,21 +147,25 @@ struct StagedArchive {
     staging: Staging,
     entries: BTreeMap<Vec<u8>, StagedEntry>,
     /// Total bytes of metadata documents read so far.
-    read: Cell<usize>,
+    document_bytes: Cell<usize>,
     stop: CancelToken,
 }
 
 impl StagedArchive {
+    /// Writes the archive's regular files to a staging directory and records its links.
     fn stage(store: &Inner, source: ChannelReader, stop: CancelToken) -> Result<Self, ImageError> {
         let staging = store.content.staging()?;
-        let mut files =
-            Self { staging, entries: BTreeMap::new(), read: Cell::new(0), stop: stop.clone() };
+        let mut files = Self {
+            staging,
+            entries: BTreeMap::new(),
+            document_bytes: Cell::new(0),
+            stop: stop.clone(),
+        };
         let plain = decompress(source).map_err(LoadError::from)?;
         let mut archive = Archive::new(BufReader::with_capacity(BUFFER_SIZE, stop.wrap(plain)));
 
         let mut space = FreeSpaceGuard::new();
-        let mut names = 0;
-        // If a path occurs twice, the last entry wins.
+        let mut name_bytes = 0;
         let mut numbers = 0..MAX_FILES as u64;
         while let Some(entry) = archive.next().map_err(LoadError::from)? {
             let number = numbers.next().ok_or(LoadError::TooMany)?;
@@ -191,10 +195,11 @@ impl StagedArchive {
                 _ => continue,
             };
 
-            names += path.len() + staged.length();
-            if names > MAX_NAME_BYTES {
+            name_bytes += path.len() + staged.length();
+            if name_bytes > MAX_NAME_BYTES {
                 return Err(LoadError::TooMany.into());
             }
+            // If a path occurs twice, the last entry wins.
             files.entries.insert(path, staged);
         }
 
@@ -230,13 +235,14 @@ impl StagedArchive {
                 ManifestError::Json(format!("document is longer than {MAX_DOCUMENT} bytes"));
             return Err(LoadError::Document { what: excerpt(path), source }.into());
         }
-        self.read.update(|read| read + bytes.len());
-        if self.read.get() > MAX_DOCUMENTS {
+        self.document_bytes.update(|read| read + bytes.len());
+        if self.document_bytes.get() > MAX_DOCUMENTS {
             return Err(LoadError::Documents.into());
         }
         Ok(Some(bytes.into()))
     }
 
+    /// Reads the document at `path`, which must exist.
     fn document(&self, path: &str) -> Result<Bytes, ImageError> {
         self.read(path)?.ok_or_else(|| LoadError::Missing(excerpt(path)).into())
     }
@@ -265,12 +271,12 @@ impl StagedArchive {
             if docker.is_empty() {
                 return Err(LoadError::NoImages.into());
             }
-            return docker.iter().map(|image| self.docker(image)).collect();
+            return docker.iter().map(|image| self.read_docker_image(image)).collect();
         };
 
         let mut images: Vec<ArchivedImage> = Vec::new();
         for entry in entries {
-            let image = self.oci(&entry)?;
+            let image = self.read_oci_image(&entry)?;
             // The index lists an image once per tag.
             match images
                 .iter_mut()
@@ -281,6 +287,7 @@ impl StagedArchive {
             }
         }
 
+        // Add the tags that only `manifest.json` has.
         let listed: BTreeSet<String> =
             images.iter().flat_map(|image| &image.names).map(ToString::to_string).collect();
         for image in &docker {
@@ -294,7 +301,7 @@ impl StagedArchive {
         Ok(images)
     }
 
-    fn docker(&self, image: &Docker) -> Result<ArchivedImage, ImageError> {
+    fn read_docker_image(&self, image: &Docker) -> Result<ArchivedImage, ImageError> {
         let config = self.document(&image.config)?;
         let config = (Digest::of(&config), config);
         let layers = image.layers.iter().map(|path| (path.clone(), None)).collect();
@@ -307,13 +314,15 @@ impl StagedArchive {
         })
     }
 
-    fn oci(&self, entry: &Descriptor) -> Result<ArchivedImage, ImageError> {
+    /// Reads the image of an `index.json` entry. For a multi-platform image, that is the host's
+    /// platform, or else another one, with the remaining platforms as variants.
+    fn read_oci_image(&self, entry: &Descriptor) -> Result<ArchivedImage, ImageError> {
         let top = (entry.digest.clone(), self.blob(&entry.digest)?);
         let index = match read_manifest(&top, entry.media_type.as_deref())? {
             Document::Manifest(manifest) => {
                 return Ok(ArchivedImage {
                     names: entry.names(),
-                    ..self.image(manifest, vec![top])?
+                    ..self.image_from_manifest(manifest, vec![top])?
                 });
             }
             Document::Index(index) => index,
@@ -349,15 +358,15 @@ impl StagedArchive {
         digest: &Digest,
         index: &(Digest, Bytes),
     ) -> Result<ArchivedImage, ImageError> {
-        let own = (digest.clone(), self.blob(digest)?);
-        let Document::Manifest(manifest) = read_manifest(&own, None)? else {
+        let document = (digest.clone(), self.blob(digest)?);
+        let Document::Manifest(manifest) = read_manifest(&document, None)? else {
             let source = ManifestError::Type("nested index".to_owned());
             return Err(LoadError::Document { what: blob_path(digest), source }.into());
         };
-        self.image(manifest, vec![own, index.clone()])
+        self.image_from_manifest(manifest, vec![document, index.clone()])
     }
 
-    fn image(
+    fn image_from_manifest(
         &self,
         manifest: Manifest,
         manifests: Vec<(Digest, Bytes)>,
@@ -386,6 +395,7 @@ struct ArchivedImage {
 }
 
 impl ArchivedImage {
+    /// Unpacks the missing layers and registers the image and its variants in the store.
     fn store(mut self, store: &Arc<Inner>, files: &StagedArchive) -> Result<Loaded, ImageError> {
         for variant in self.variants.drain(..) {
             variant.store(store, files)?;
@@ -431,6 +441,7 @@ impl ArchivedImage {
     }
 }
 
+/// Verifies and unpacks the layer archive `file` into the store. `name` appears in errors.
 pub(super) fn store_layer(
     store: &Arc<Inner>,
     name: &str,

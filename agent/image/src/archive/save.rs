@@ -78,26 +78,28 @@ impl Inner {
     ) -> Result<Bundle, ImageError> {
         let index = self.catalog.current();
         let record = index.images.get(id).ok_or_else(|| ImageError::NotFound(id.to_string()))?;
-        let own = top.and_then(|top| self.manifest_in(top, &record.documents));
-        let own = own.unwrap_or_else(|| record.manifest.clone());
+        let manifest_digest = top.and_then(|top| self.manifest_in(top, &record.documents));
+        let manifest_digest = manifest_digest.unwrap_or_else(|| record.manifest.clone());
 
-        let _lease = Lease::new(self, [&[id.clone(), own.clone()], &record.layers[..]].concat());
+        let _lease =
+            Lease::new(self, [&[id.clone(), manifest_digest.clone()], &record.layers[..]].concat());
         let layers = self.blobs(&record.layers)?;
         let config = self.content.read_blob(id)?;
-        let own = self.content.read_blob(&own)?;
+        let stored = self.content.read_blob(&manifest_digest)?;
 
         // A layer may have been pulled from another source with different compression.
         let matches_local = matches!(
-            manifest::read(None, &own),
-            Ok(Document::Manifest(own)) if own.config.size == config.len() as u64
-                && own.layers.iter().map(|layer| (&layer.digest, layer.size))
+            manifest::read(None, &stored),
+            Ok(Document::Manifest(parsed)) if parsed.config.size == config.len() as u64
+                && parsed.layers.iter().map(|layer| (&layer.digest, layer.size))
                     .eq(layers.iter().map(|(_, blob)| (&blob.digest, blob.size)))
         );
         let (manifest, original) = match matches_local {
-            true => (own, None),
-            false => {
-                (self.generate_manifest(id, config.len() as u64, &record.layers)?, Some(own.into()))
-            }
+            true => (stored, None),
+            false => (
+                self.generate_manifest(id, config.len() as u64, &record.layers)?,
+                Some(stored.into()),
+            ),
         };
         let manifest = (Digest::of(&manifest), manifest.into());
         Ok(Bundle { config: (id.clone(), config.into()), manifest, layers, original, _lease })
@@ -138,12 +140,13 @@ impl ImageStore {
         let names = names.to_vec();
         self.blocking("the images to save", move |store| {
             let index = store.catalog.current();
+            // Group the tags by image ID and platform set, so that each image is saved once.
             let mut selected: BTreeMap<_, Vec<Reference>> = BTreeMap::new();
             for name in &names {
                 for (id, tag) in index.named(name)? {
                     let top = tag.as_ref().and_then(|tag| index.top_digest(tag));
-                    let set = store.platform_set(&index, &id, top)?;
-                    let tags = selected.entry((id, set)).or_default();
+                    let platforms = store.platform_set(&index, &id, top)?;
+                    let tags = selected.entry((id, platforms)).or_default();
                     tags.extend(tag.filter(|tag| !tags.contains(tag)));
                 }
             }
@@ -152,11 +155,14 @@ impl ImageStore {
             let mut roots = Vec::new();
             for ((tagged, (list, ids)), tags) in selected {
                 let top = tags.first().and_then(|tag| index.top_digest(tag));
-                let own = ids.iter().map(|id| store.bundle(id, top.as_ref()));
-                let own = own.collect::<Result<Vec<_>, _>>()?;
-                let list = list.map(|list| updated_index(list, &own, &index));
-                roots.push((list.unwrap_or_else(|| own[0].manifest.clone()), tags.clone()));
-                for bundle in own {
+                let platform_bundles = ids.iter().map(|id| store.bundle(id, top.as_ref()));
+                let platform_bundles = platform_bundles.collect::<Result<Vec<_>, _>>()?;
+                let list = list.map(|list| updated_index(list, &platform_bundles, &index));
+                roots.push((
+                    list.unwrap_or_else(|| platform_bundles[0].manifest.clone()),
+                    tags.clone(),
+                ));
+                for bundle in platform_bundles {
                     let tags = if bundle.config.0 == tagged { tags.clone() } else { Vec::new() };
                     bundles.push((bundle, tags));
                 }
@@ -183,7 +189,9 @@ pub(crate) fn write_archive(
     let mut archive = tar::Builder::new(output);
     let layout = br#"{"imageLayoutVersion":"1.0.0"}"#;
     add(&mut archive, "oci-layout", layout.len() as u64, &layout[..])?;
-    for (name, document) in [("index.json", index(roots)), ("manifest.json", docker(images))] {
+    for (name, document) in
+        [("index.json", index_json(roots)), ("manifest.json", docker_manifest_json(images))]
+    {
         let bytes = document.to_string().into_bytes();
         add(&mut archive, name, bytes.len() as u64, &bytes[..])?;
     }
@@ -227,7 +235,7 @@ fn blob_path(digest: &Digest) -> String {
 }
 
 /// Builds `index.json` with one entry per tag, as Docker and Podman expect.
-fn index(documents: &[Root]) -> Value {
+fn index_json(documents: &[Root]) -> Value {
     let mut entries = Vec::new();
     for ((digest, bytes), tags) in documents {
         let kind = serde_json::from_slice::<Value>(bytes)
@@ -251,7 +259,7 @@ fn index(documents: &[Root]) -> Value {
     json!({"schemaVersion": 2, "mediaType": MediaType::ImageIndex.to_string(), "manifests": entries})
 }
 
-fn docker(images: &[(Bundle, Vec<Reference>)]) -> Value {
+fn docker_manifest_json(images: &[(Bundle, Vec<Reference>)]) -> Value {
     let image = |(image, tags): &(Bundle, Vec<Reference>)| {
         let tags: Vec<String> = tags.iter().map(Reference::familiar).collect();
         let layers: Vec<String> =

@@ -36,7 +36,9 @@ struct Level {
     to: PathBuf,
     /// The existing directory at the destination, if any.
     lower: Option<Dir>,
+    /// The directory's entry in the source.
     found: TreeEntry,
+    /// The type of the file that is already at the destination, if any.
     existing: Option<FileType>,
     /// Whether the directory is in the plan. An excluded directory is added only when a descendant
     /// is included.
@@ -57,7 +59,7 @@ impl CopyPlan {
         filter: Filter,
     ) -> Result<(), CopyError> {
         let found = source.found.ok_or_else(|| CopyError::Missing(source.path.clone()))?;
-        let number = self.add_origin(origin);
+        let origin_index = self.add_origin(origin);
         let modified = modified(&found.stat);
         let dir_item = self.implicit_dir(options, modified);
         let (path, is_dir) = self.destination(destination, &dir_item)?;
@@ -67,14 +69,14 @@ impl CopyPlan {
             if let Some(parent) = path.parent() {
                 self.ensure_dir(parent, &dir_item)?;
             }
-            let item = self.item(number, &found, &source.path, options);
+            let item = self.item(origin_index, &found, &source.path, options);
             let existing = self.existing_type(&path)?;
-            return self.add_copy(path, item, &found, number, existing);
+            return self.add_copy(path, item, &found, origin_index, existing);
         };
 
         self.ensure_dir(&path, &dir_item)?;
-        let level = self.level(dir, source.path, path, found, filter)?;
-        self.walk(number, level, options)
+        let level = self.open_level(dir, source.path, path, found, filter)?;
+        self.walk(origin_index, level, options)
     }
 
     /// Plans a copy of `source` that preserves its parent directories below `pivot` (`--parents`).
@@ -88,7 +90,7 @@ impl CopyPlan {
         filter: Filter,
     ) -> Result<(), CopyError> {
         let found = source.found.ok_or_else(|| CopyError::Missing(source.path.clone()))?;
-        let number = self.add_origin(origin);
+        let origin_index = self.add_origin(origin);
         let dir_item = self.implicit_dir(options, modified(&found.stat));
         let (base, _) = self.destination(destination, &dir_item)?;
         self.ensure_dir(&base, &dir_item)?;
@@ -106,23 +108,23 @@ impl CopyPlan {
             dir = dir.enter(part).map_err(CopyError::at(&from))?;
             let found = dir.stat().map_err(CopyError::at(&from))?;
             let found = found.ok_or_else(|| CopyError::Changed(from.clone()))?;
-            let item = self.item(number, &found, &from, options);
+            let item = self.item(origin_index, &found, &from, options);
             let existing = self.existing_type(&to)?;
-            self.add_copy(to.clone(), item, &found, number, existing)?;
+            self.add_copy(to.clone(), item, &found, origin_index, existing)?;
         }
 
         if let Some(name) = below.file_name() {
             to.push(name);
-            let item = self.item(number, &found, &source.path, options);
+            let item = self.item(origin_index, &found, &source.path, options);
             let existing = self.existing_type(&to)?;
-            self.add_copy(to.clone(), item, &found, number, existing)?;
+            self.add_copy(to.clone(), item, &found, origin_index, existing)?;
         }
 
         match source.dir {
             None => Ok(()),
             Some(dir) => {
-                let level = self.level(dir, source.path, to, found, filter)?;
-                self.walk(number, level, options)
+                let level = self.open_level(dir, source.path, to, found, filter)?;
+                self.walk(origin_index, level, options)
             }
         }
     }
@@ -165,7 +167,8 @@ impl CopyPlan {
         self.ensure_dir(&path, &dir_item)
     }
 
-    fn level(
+    /// Lists a source directory that is already in the plan, to start a walk.
+    fn open_level(
         &self,
         dir: Dir,
         from: PathBuf,

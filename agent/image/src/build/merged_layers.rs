@@ -77,6 +77,7 @@ impl Tree {
         Self { layers: Arc::default(), is_context: false, writable_dirs: Arc::default() }
     }
 
+    /// Returns whether both trees are clones of one tree.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.layers, &other.layers)
     }
@@ -93,8 +94,8 @@ impl Tree {
     }
 
     pub(super) fn root(&self) -> io::Result<Dir> {
-        let own = |layer: &SafeDir| layer.open_dir_nofollow(Path::new("")).map(Arc::new);
-        let parts = self.layers.iter().map(own).enumerate();
+        let reopen = |layer: &SafeDir| layer.open_dir_nofollow(Path::new("")).map(Arc::new);
+        let parts = self.layers.iter().map(reopen).enumerate();
         let parts = parts.map(|(number, part)| Ok((number, part?))).collect::<io::Result<_>>()?;
         Ok(Dir { parts, is_context: self.is_context, open: self.layers.len() })
     }
@@ -187,17 +188,20 @@ impl Dir {
         }
 
         let open = self.open + parts.len();
-        match parts.is_empty() {
-            true => Err(io::ErrorKind::NotADirectory.into()),
-            false if open > MAX_OPEN_DIRS => {
-                Err(io::Error::other("directories are nested too deeply across too many layers"))
-            }
-            false => Ok(Self { parts, is_context: self.is_context, open }),
+        if parts.is_empty() {
+            return Err(io::ErrorKind::NotADirectory.into());
         }
+        if open > MAX_OPEN_DIRS {
+            return Err(io::Error::other(
+                "directories are nested too deeply across too many layers",
+            ));
+        }
+        Ok(Self { parts, is_context: self.is_context, open })
     }
 
     /// Returns the sorted names of the visible entries.
     pub(super) fn names(&self) -> io::Result<Vec<OsString>> {
+        // Whether each name is visible. The topmost layer that has the name decides.
         let mut names: BTreeMap<OsString, bool> = BTreeMap::new();
         let mut memory = MemoryBudget::new(MAX_LISTING_BYTES);
         for (_, part) in &self.parts {
@@ -256,24 +260,24 @@ impl Dir {
         follow_last: bool,
         links: &mut Vec<PathBuf>,
     ) -> io::Result<ResolvedPath> {
-        let mut todo = PathWalk::new(path);
-        let mut at: Vec<(OsString, Self)> = Vec::new();
-        while let Some(step) = todo.next() {
+        let mut remaining = PathWalk::new(path);
+        let mut entered: Vec<(OsString, Self)> = Vec::new();
+        while let Some(step) = remaining.next() {
             let Step::Name(name) = step else {
                 if step == Step::Root {
-                    at.clear();
-                } else if at.pop().is_none() && self.is_context {
+                    entered.clear();
+                } else if entered.pop().is_none() && self.is_context {
                     return Err(io::Error::other("path leads out of the context"));
                 }
                 continue;
             };
 
-            let dir = at.last().map_or(self, |(_, dir)| dir);
-            let mut path: PathBuf = at.iter().map(|(name, _)| name).chain([&name]).collect();
+            let dir = entered.last().map_or(self, |(_, dir)| dir);
+            let mut path: PathBuf = entered.iter().map(|(name, _)| name).chain([&name]).collect();
             check_path_length(&path)?;
             let Some(found) = dir.lookup(&name)? else {
                 // The remaining components do not exist, so resolve them lexically.
-                for step in todo {
+                for step in remaining {
                     if step == Step::Parent {
                         path.pop();
                     } else {
@@ -287,11 +291,11 @@ impl Dir {
             match kind(&found.stat) {
                 FileType::Directory => {
                     let inner = dir.enter(&name)?;
-                    at.push((name, inner));
+                    entered.push((name, inner));
                 }
-                FileType::Symlink if follow_last || !todo.is_finished() => {
+                FileType::Symlink if follow_last || !remaining.is_finished() => {
                     let target = tree.read_link(found.layer, &path)?;
-                    todo.follow(&target)?;
+                    remaining.follow(&target)?;
                     if target.is_absolute() && self.is_context {
                         let message =
                             format!("symlink {} points out of the context", path.display());
@@ -299,15 +303,15 @@ impl Dir {
                     }
                     links.push(path);
                 }
-                _ if todo.is_finished() => {
+                _ if remaining.is_finished() => {
                     return Ok(ResolvedPath { path, found: Some(found), dir: None });
                 }
                 _ => return Err(io::ErrorKind::NotADirectory.into()),
             }
         }
 
-        let path = at.iter().map(|(name, _)| name).collect();
-        let dir = at.pop().map_or_else(|| self.clone(), |(_, dir)| dir);
+        let path = entered.iter().map(|(name, _)| name).collect();
+        let dir = entered.pop().map_or_else(|| self.clone(), |(_, dir)| dir);
         Ok(ResolvedPath { path, found: dir.stat()?, dir: Some(dir) })
     }
 }

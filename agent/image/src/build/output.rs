@@ -52,6 +52,7 @@ fn format_time(time: SystemTime) -> Value {
     jiff::Timestamp::try_from(time).map_or(Value::Null, |time| time.to_string().into())
 }
 
+/// Serializes the image config. `labels` override those of the Dockerfile.
 fn configuration(
     stage: &Stage,
     layers: &[Digest],
@@ -60,14 +61,14 @@ fn configuration(
 ) -> Vec<u8> {
     let mut run: RunConfig = stage.state.config().clone();
     if !labels.is_empty() {
-        let own = match run.remove("Labels") {
-            Some(Value::Object(own)) => own,
+        let from_dockerfile = match run.remove("Labels") {
+            Some(Value::Object(from_dockerfile)) => from_dockerfile,
             _ => Map::new(),
         };
         let labels = labels.iter().map(|(name, value)| (name.clone(), value.as_str().into()));
         run.insert(
             "Labels".to_owned(),
-            own.into_iter().chain(labels).collect::<Map<_, _>>().into(),
+            from_dockerfile.into_iter().chain(labels).collect::<Map<_, _>>().into(),
         );
     }
 
@@ -100,19 +101,20 @@ fn history(entries: &[HistoryEntry], epoch: Option<&Value>) -> Vec<Value> {
             None => created.map(format_time),
         },
     };
-    let own =
+    let first_timed_step =
         entries.iter().find(|entry| matches!(entry, HistoryEntry::Built { created: Some(_), .. }));
-    let first = own.or_else(|| entries.iter().rev().find(|entry| time(entry).is_some()));
-    let mut last = first.and_then(time);
+    let first =
+        first_timed_step.or_else(|| entries.iter().rev().find(|entry| time(entry).is_some()));
+    let mut last_time = first.and_then(time);
 
     let entry = |entry: &HistoryEntry| {
-        let HistoryEntry::Built { created_by, has_layer, .. } = entry else {
-            let HistoryEntry::Base(entry) = entry else { return Value::Null };
-            return entry.clone();
+        let (created_by, has_layer) = match entry {
+            HistoryEntry::Base(inherited) => return inherited.clone(),
+            HistoryEntry::Built { created_by, has_layer, .. } => (created_by, has_layer),
         };
-        last = time(entry).or_else(|| last.clone());
+        last_time = time(entry).or_else(|| last_time.clone());
         let mut fields = Map::new();
-        fields.extend(last.clone().map(|created| ("created".to_owned(), created)));
+        fields.extend(last_time.clone().map(|created| ("created".to_owned(), created)));
         fields.insert("created_by".to_owned(), created_by.as_str().into());
         if !has_layer {
             fields.insert("empty_layer".to_owned(), true.into());
@@ -156,17 +158,18 @@ pub(super) fn store_images(
     names: &[Reference],
     owners: &Owners,
 ) -> Result<(Digest, Digest), ImageError> {
-    let ManifestSet { manifests, index: all, tagged } = ManifestSet::new(store, &images)?;
+    let ManifestSet { manifests, index: image_index, tagged } = ManifestSet::new(store, &images)?;
     let mut stored = None;
     for (number, (image, manifest)) in images.into_iter().zip(manifests).enumerate() {
+        // A single-platform image keeps its previous manifest, so that its digest does not change.
         let mut before = names.iter().filter_map(|name| store.pinned_before(name, &image.config.0));
-        let manifest = match before.next().filter(|_| all.is_none()) {
+        let manifest = match before.next().filter(|_| image_index.is_none()) {
             Some(digest) => (digest.clone(), store.content.read_blob(&digest)?.into()),
             None => manifest,
         };
 
-        let digest = all.as_ref().map_or(&manifest.0, |(digest, _)| digest).clone();
-        let manifests = [manifest].into_iter().chain(all.clone()).collect();
+        let digest = image_index.as_ref().map_or(&manifest.0, |(digest, _)| digest).clone();
+        let manifests = [manifest].into_iter().chain(image_index.clone()).collect();
         let documents = Documents { config: image.config, manifests, platform: image.platform };
         let names = if number == tagged { names } else { &[] };
         let id = store.register_image(documents, names, owners.clone(), None)?;
@@ -191,8 +194,9 @@ pub(super) fn archive(
         let bundle = Bundle::new(store, image.config, manifest, &image.layers)?;
         bundles.push((bundle, if number == tagged { names.to_vec() } else { Vec::new() }));
     }
-    let own = bundles.get(tagged).map(|(bundle, _)| (&bundle.config.0, &bundle.manifest));
-    let (id, manifest) = own.ok_or_else(|| ImageError::NotFound("the build result".to_owned()))?;
+    let tagged_image = bundles.get(tagged).map(|(bundle, _)| (&bundle.config.0, &bundle.manifest));
+    let (id, manifest) =
+        tagged_image.ok_or_else(|| ImageError::NotFound("the build result".to_owned()))?;
     let root = index.unwrap_or_else(|| manifest.clone());
     let id = id.clone();
     let digest = root.0.clone();

@@ -87,7 +87,7 @@ fn extract_as<R: BufRead>(
     };
 
     while let Some(entry) = archive.next()? {
-        extractor.entry(archive, &entry)?;
+        extractor.extract_entry(archive, &entry)?;
     }
     archive.drain()?;
     extractor.remove_reserved_dirs()?;
@@ -102,9 +102,11 @@ struct Extractor {
     /// The memory used by `times`, in bytes.
     times_size: usize,
     space: FreeSpaceGuard,
+    /// The total bytes of file data so far.
     content: u64,
     /// Whether any directory so far has a default ACL.
     has_default_acl: bool,
+    /// Whether whiteout names have their special meaning.
     is_layer: bool,
     /// Directories with a whiteout name. They are not part of the image, but aufs stores the
     /// targets of hard links in `.wh..wh.plnk`, so they exist until the archive ends.
@@ -112,7 +114,7 @@ struct Extractor {
 }
 
 impl Extractor {
-    fn entry<R: BufRead>(
+    fn extract_entry<R: BufRead>(
         &mut self,
         archive: &mut Archive<R>,
         entry: &Entry,
@@ -122,7 +124,9 @@ impl Extractor {
         let path = path::clean(&entry.path).ok_or_else(outside)?;
         if path.is_empty() {
             return match entry.kind {
-                Kind::Directory => self.root(entry).map_err(|source| failed(b"/", source)),
+                Kind::Directory => {
+                    self.set_root_metadata(entry).map_err(|source| failed(b"/", source))
+                }
                 // Some tools write an empty entry without a name, which Docker skips.
                 Kind::File if entry.path.is_empty() && entry.size == 0 => Ok(()),
                 _ => Err(outside()),
@@ -146,8 +150,8 @@ impl Extractor {
             }
         }
 
-        match path::classify(name) {
-            _ if !self.is_layer => {}
+        let name_kind = if self.is_layer { path::classify(name) } else { Name::Plain };
+        match name_kind {
             Name::Plain => {}
             Name::Meta => return Ok(()),
             Name::Opaque => {
@@ -163,12 +167,12 @@ impl Extractor {
 
         let directory = self.directories.ensure(parent).map_err(io)?;
         if let Some(special) = SpecialFile::from_entry(entry) {
-            return self.special(&directory, name, entry, special).map_err(io);
+            return self.create_special(&directory, name, entry, special).map_err(io);
         }
         match entry.kind {
-            Kind::Directory => self.directory(&directory, &path, entry).map_err(io),
-            Kind::HardLink => self.hard_link(&directory, &path, entry),
-            _ => self.file(archive, &directory, &path, entry),
+            Kind::Directory => self.create_directory(&directory, &path, entry).map_err(io),
+            Kind::HardLink => self.create_hard_link(&directory, &path, entry),
+            _ => self.create_file(archive, &directory, &path, entry),
         }
     }
 
@@ -187,15 +191,17 @@ impl Extractor {
         Ok(())
     }
 
-    fn root(&mut self, entry: &Entry) -> io::Result<()> {
+    fn set_root_metadata(&mut self, entry: &Entry) -> io::Result<()> {
         let root = self.directories.existing(b"")?;
         self.defer_time(b"", entry);
         attributes::metadata(entry).apply(&root)
     }
 
-    fn directory(&mut self, parent: &OwnedFd, path: &[u8], entry: &Entry) -> io::Result<()> {
+    fn create_directory(&mut self, parent: &OwnedFd, path: &[u8], entry: &Entry) -> io::Result<()> {
         let (_, name) = dir_handles::split(path);
-        if dir_handles::create(parent, name, true)? {
+        let replace_file = true;
+        let is_new = dir_handles::create(parent, name, replace_file)?;
+        if is_new {
             // The new directory may have replaced a symlink through which cached handles were
             // opened.
             self.directories.invalidate();
@@ -208,7 +214,7 @@ impl Extractor {
         Ok(())
     }
 
-    fn file<R: BufRead>(
+    fn create_file<R: BufRead>(
         &mut self,
         archive: &mut Archive<R>,
         directory: &OwnedFd,
@@ -293,7 +299,7 @@ impl Extractor {
     }
 
     /// Creates a hard link. The target is relative to the layer root and must be in the same layer.
-    fn hard_link(
+    fn create_hard_link(
         &mut self,
         directory: &OwnedFd,
         path: &[u8],
@@ -310,7 +316,7 @@ impl Extractor {
         }
 
         let (target_parent, target_name) = dir_handles::split(&target);
-        let absent = |error: io::Error| {
+        let to_error = |error: io::Error| {
             if dir_handles::is_errno(&error, Errno::NOENT)
                 || dir_handles::is_errno(&error, Errno::NOTDIR)
             {
@@ -320,7 +326,7 @@ impl Extractor {
             }
         };
 
-        let target_directory = self.directories.existing(target_parent).map_err(absent)?;
+        let target_directory = self.directories.existing(target_parent).map_err(to_error)?;
         let link = |directory: &OwnedFd| {
             rustix::fs::linkat(&target_directory, target_name, directory, name, AtFlags::empty())
         };
@@ -330,19 +336,19 @@ impl Extractor {
             Err(Errno::EXIST) => {
                 let stat = |directory: &OwnedFd, name: &[u8]| {
                     rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)
-                        .map_err(|errno| absent(errno.into()))
+                        .map_err(|errno| to_error(errno.into()))
                 };
                 let (old, new) = (stat(directory, name)?, stat(&target_directory, target_name)?);
                 if (old.st_dev, old.st_ino) == (new.st_dev, new.st_ino) {
                     return Ok(());
                 }
-                self.replacing(directory, name, link).map_err(absent)
+                self.replacing(directory, name, link).map_err(to_error)
             }
-            result => result.map_err(|errno| absent(errno.into())),
+            result => result.map_err(|errno| to_error(errno.into())),
         }
     }
 
-    fn special(
+    fn create_special(
         &mut self,
         directory: &OwnedFd,
         name: &[u8],
@@ -393,16 +399,17 @@ impl Extractor {
             self.times_size += size(path);
         }
         if self.times_size > MAX_DEFERRED_TIMES_BYTES {
-            let is_above = |other: &[u8]| {
+            let is_ancestor_or_self = |other: &[u8]| {
                 path.strip_prefix(other).is_some_and(|rest| {
                     other.is_empty() || rest.is_empty() || rest.starts_with(b"/")
                 })
             };
-            let above = self.times.iter().filter(|(other, _)| is_above(other));
-            let above: BTreeMap<_, _> = above.map(|(path, time)| (path.clone(), *time)).collect();
+            let still_deferred = self.times.iter().filter(|(other, _)| is_ancestor_or_self(other));
+            let still_deferred: BTreeMap<_, _> =
+                still_deferred.map(|(path, time)| (path.clone(), *time)).collect();
             self.set_times();
-            self.times_size = above.keys().map(|path| size(path)).sum();
-            self.times = above;
+            self.times_size = still_deferred.keys().map(|path| size(path)).sum();
+            self.times = still_deferred;
         }
     }
 
@@ -427,10 +434,12 @@ impl Extractor {
 /// Writes a chunk to a new file, leaving holes for all-zero pages, which are common in database and
 /// VM files. Returns whether the end of the chunk was written.
 fn write_sparse(file: &File, chunk: &[u8], at: u64) -> io::Result<bool> {
-    let (mut from, mut end) = (0, 0);
+    // `chunk[from..end]` is the data that has been scanned but not yet written.
+    let mut from = 0;
+    let mut end = 0;
     while end < chunk.len() {
-        let to_next = PAGE - ((at + end as u64) % PAGE as u64) as usize;
-        let page = &chunk[end..chunk.len().min(end + to_next)];
+        let to_page_end = PAGE - ((at + end as u64) % PAGE as u64) as usize;
+        let page = &chunk[end..chunk.len().min(end + to_page_end)];
         if page == [0; PAGE] {
             file.write_all_at(&chunk[from..end], at + from as u64)?;
             from = end + PAGE;
@@ -447,7 +456,7 @@ fn white_out(directory: &OwnedFd, name: &[u8]) -> io::Result<()> {
     let created = rustix::fs::mknodat(directory, name, FileType::CharacterDevice, Mode::empty(), 0);
     match created {
         Err(Errno::EXIST) => match dir_handles::open_child(directory, name) {
-            Ok(own) => dir_handles::set_opaque(&own),
+            Ok(existing) => dir_handles::set_opaque(&existing),
             Err(error)
                 if dir_handles::is_errno(&error, Errno::NOTDIR)
                     || dir_handles::is_errno(&error, Errno::LOOP) =>

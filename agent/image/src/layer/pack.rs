@@ -98,8 +98,8 @@ fn pack_by<W: Write>(
     let mut packer = Packer::new(output);
     let mut stat = top.stat().map_err(&io)?;
     change(&mut stat);
-    let own = SafeDir::from_path(root).map(Source::Dir).map_err(&io)?;
-    packer.add(Path::new(""), &stat, own).map_err(&io)?;
+    let root_source = SafeDir::from_path(root).map(Source::Dir).map_err(&io)?;
+    packer.add(Path::new(""), &stat, root_source).map_err(&io)?;
     // Opening a small file takes as long as reading it, so use one thread for each job.
     let (sender, opened) = mpsc::sync_channel(MAX_QUEUED_BATCHES);
     thread::scope(|scope| {

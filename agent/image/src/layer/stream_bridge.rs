@@ -36,8 +36,9 @@ pub(super) struct FeedReader<'scope> {
     source: mpsc::Receiver<Feed>,
     current: Bytes,
     ended: bool,
-    /// The chunks not yet sent to the writer thread, and their size.
-    batch: (Vec<Bytes>, usize),
+    /// The chunks not yet sent to the writer thread.
+    batch: Vec<Bytes>,
+    batch_bytes: usize,
     batch_sender: SyncSender<Vec<Bytes>>,
     writer: ScopedJoinHandle<'scope, Result<Digest, LayerError>>,
     /// The number of bytes received, shared with the decompression ratio check.
@@ -65,7 +66,8 @@ impl<'scope> FeedReader<'scope> {
             source,
             current: Bytes::new(),
             ended: false,
-            batch: (Vec::new(), 0),
+            batch: Vec::new(),
+            batch_bytes: 0,
             batch_sender,
             writer,
             count: Arc::default(),
@@ -152,14 +154,15 @@ impl<'scope> FeedReader<'scope> {
             self.error = Some(LayerError::TooLong { want: *want });
             return false;
         }
-        self.batch.0.push(bytes.clone());
-        self.batch.1 += bytes.len().max(MIN_CHUNK_COST);
-        self.batch.1 < BATCH_BYTES || self.flush_batch()
+        self.batch.push(bytes.clone());
+        self.batch_bytes += bytes.len().max(MIN_CHUNK_COST);
+        self.batch_bytes < BATCH_BYTES || self.flush_batch()
     }
 
     /// Sends the current batch to the writer thread. Returns false if that thread has failed.
     fn flush_batch(&mut self) -> bool {
-        let (batch, _) = std::mem::take(&mut self.batch);
+        let batch = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
         let is_sent = self.batch_sender.send(batch).is_ok();
         self.ended |= !is_sent;
         is_sent

@@ -63,8 +63,9 @@ pub(crate) fn unpack(
     root: &Path,
     expected: Expected,
 ) -> Result<Unpacked, LayerError> {
-    let (full, blocks) = sync_channel(BLOCKS);
-    let (used, free) = channel();
+    // Decompressed blocks go to the extractor, which sends their buffers back for reuse.
+    let (block_sender, block_receiver) = sync_channel(BLOCKS);
+    let (recycle_sender, recycle_receiver) = channel();
     let diff_id = expected.diff_id;
 
     // A disk error aborts the transfer immediately unless a digest is expected. Corrupt data can
@@ -79,21 +80,30 @@ pub(crate) fn unpack(
     let (decoded, extracted) = std::thread::scope(|scope| {
         let reader = FeedReader::new(scope, feed, blob, expected.blob);
         let decoder = scope.spawn(|| {
-            let (full, free) = (full, free);
+            // Move the channel ends into this thread instead of borrowing them. The sender is
+            // then dropped when decoding ends, which unblocks the extractor.
+            let (block_sender, recycle_receiver) = (block_sender, recycle_receiver);
             // A panic in a decompressor fails only this layer.
-            catch(|| decode(reader, &full, &free, should_abort)).unwrap_or(Err(LayerError::Stopped))
+            catch(|| decode(reader, &block_sender, &recycle_receiver, should_abort))
+                .unwrap_or(Err(LayerError::Stopped))
         });
-        let blocks = BlockReader::new(blocks, used, diff_id.as_ref(), expected.stop.clone());
+        let blocks = BlockReader::new(
+            block_receiver,
+            recycle_sender,
+            diff_id.as_ref(),
+            expected.stop.clone(),
+        );
         let extracted = untar(blocks, root, &disk_failed);
         (decoder.join().unwrap_or(Err(LayerError::Stopped)), extracted)
     });
 
     let (decoded, extracted) = match (decoded, extracted) {
-        // `Stopped` is usually a consequence, so prefer any other error.
+        // The read error only reflects that the decoder stopped or the layer was cancelled.
         (
             Err(LayerError::Stopped),
             Err(LayerError::Extract(ExtractError::Tar(TarError::Read(_)))),
         ) => return Err(LayerError::Stopped),
+        // Any other extraction error is more useful than the decoder's `Stopped`.
         (Err(LayerError::Stopped), Err(error)) => return Err(error),
         (Err(error), _) | (Ok(_), Err(error)) => return Err(error),
         (Ok(decoded), Ok(extracted)) => (decoded, extracted),
@@ -126,21 +136,25 @@ struct Extracted {
 
 /// A block of decompressed data, or the verified end of the stream.
 enum Block {
+    /// A buffer and the number of valid bytes in it.
     Data(Vec<u8>, usize),
     End,
 }
 
+/// Decompresses the feed into blocks, and then verifies the compressed blob.
 fn decode(
     mut feed: FeedReader<'_>,
-    full: &SyncSender<Block>,
-    free: &Receiver<Vec<u8>>,
+    block_sender: &SyncSender<Block>,
+    recycle_receiver: &Receiver<Vec<u8>>,
     should_abort: impl Fn() -> bool,
 ) -> Result<Decoded, LayerError> {
     let pumped = feed
         .peek(PEEK_LEN)
         .map_err(|_| LayerError::Stopped)
         .and_then(Compression::detect)
-        .and_then(|compression| Ok((compression, pump(&mut feed, compression, full, free)?)));
+        .and_then(|compression| {
+            Ok((compression, pump(&mut feed, compression, block_sender, recycle_receiver)?))
+        });
     if should_abort() {
         return Err(LayerError::Stopped);
     }
@@ -148,7 +162,7 @@ fn decode(
     let (blob, size) = feed.finish()?;
     let (compression, complete) = pumped?;
     // Send `End` only after the blob has been verified.
-    if !complete || full.send(Block::End).is_err() {
+    if !complete || block_sender.send(Block::End).is_err() {
         return Err(LayerError::Stopped);
     }
     Ok(Decoded { blob, size, compression })
@@ -158,16 +172,16 @@ fn decode(
 fn pump(
     feed: &mut FeedReader<'_>,
     compression: Compression,
-    full: &SyncSender<Block>,
-    free: &Receiver<Vec<u8>>,
+    block_sender: &SyncSender<Block>,
+    recycle_receiver: &Receiver<Vec<u8>>,
 ) -> Result<bool, LayerError> {
     let damaged = |source: io::Error| LayerError::Decode { compression, source: source.into() };
-    let packed = feed.byte_counter();
-    let mut total = 0u64;
+    let compressed_bytes = feed.byte_counter();
+    let mut decompressed_bytes = 0u64;
     let mut reader = compression.reader(feed).map_err(damaged)?;
 
     loop {
-        let mut block = free.try_recv().unwrap_or_else(|_| vec![0; BLOCK]);
+        let mut block = recycle_receiver.try_recv().unwrap_or_else(|_| vec![0; BLOCK]);
         let mut length = 0;
         while length < block.len() {
             match reader.read(&mut block[length..]) {
@@ -181,13 +195,13 @@ fn pump(
             return Ok(true);
         }
 
-        total += length as u64;
+        decompressed_bytes += length as u64;
         decompression_limit::check(
-            packed.load(Ordering::Relaxed),
-            total,
+            compressed_bytes.load(Ordering::Relaxed),
+            decompressed_bytes,
             decompression_limit::LAYER_ALLOWANCE,
         )?;
-        if full.send(Block::Data(block, length)).is_err() {
+        if block_sender.send(Block::Data(block, length)).is_err() {
             return Ok(false);
         }
     }
@@ -207,8 +221,8 @@ fn untar(
 
 /// A reader that hashes the decompressed blocks as they arrive.
 struct BlockReader {
-    blocks: Receiver<Block>,
-    used: Sender<Vec<u8>>,
+    block_receiver: Receiver<Block>,
+    recycle_sender: Sender<Vec<u8>>,
     hasher: Hasher,
     current: Vec<u8>,
     position: usize,
@@ -219,15 +233,15 @@ struct BlockReader {
 
 impl BlockReader {
     fn new(
-        blocks: Receiver<Block>,
-        used: Sender<Vec<u8>>,
+        block_receiver: Receiver<Block>,
+        recycle_sender: Sender<Vec<u8>>,
         diff_id: Option<&Digest>,
         stop: CancelToken,
     ) -> Self {
         let hasher = Hasher::for_digest(diff_id);
         Self {
-            blocks,
-            used,
+            block_receiver,
+            recycle_sender,
             hasher,
             current: Vec::new(),
             position: 0,
@@ -242,15 +256,15 @@ impl BufRead for BlockReader {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         self.stop.check().map_err(io::Error::other)?;
         if self.position == self.length && !self.ended {
-            let used = std::mem::take(&mut self.current);
+            let consumed = std::mem::take(&mut self.current);
             self.position = 0;
             self.length = 0;
-            if !used.is_empty() {
+            if !consumed.is_empty() {
                 // The decoder may already have finished.
-                let _ = self.used.send(used);
+                let _ = self.recycle_sender.send(consumed);
             }
 
-            match self.blocks.recv() {
+            match self.block_receiver.recv() {
                 Ok(Block::Data(block, length)) => {
                     self.hasher.update(&block[..length]);
                     self.current = block;

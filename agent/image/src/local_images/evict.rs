@@ -47,7 +47,7 @@ impl Inner {
 
         let inspect = move |store: &Arc<Self>| {
             if store.content.has_expired_layers() {
-                store.collect();
+                store.collect_garbage();
             }
             let root = store.content.layout().root();
             let target = shortfall(root);

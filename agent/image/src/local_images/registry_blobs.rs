@@ -83,10 +83,10 @@ impl RegistryBlobs {
     pub async fn adopt(&self, digest: &Digest) -> Result<Option<u64>, ImageError> {
         let wanted = digest.clone();
         self.with_blob(digest, move |store, path| {
-            let own = store.content.layout().blob(&wanted);
+            let image_blob = store.content.layout().blob(&wanted);
             // Sync first, because image blobs become visible before they are durable.
-            File::open(&own)?.sync_data()?;
-            match fs::hard_link(own, path) {
+            File::open(&image_blob)?.sync_data()?;
+            match fs::hard_link(image_blob, path) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => use_now(path)?,
             }
@@ -106,6 +106,7 @@ impl RegistryBlobs {
         self.store.blocking(digest.as_str(), remove).await
     }
 
+    /// Calls `work` with the blob's path on a blocking thread. Maps a missing file to `None`.
     async fn with_blob<T: Send + 'static>(
         &self,
         digest: &Digest,
@@ -213,6 +214,7 @@ impl BlobUpload {
         let keep = move |store: &Arc<Inner>| {
             let path = store.content.layout().registry_blob(&digest);
             let failed = |error| ImageError::io("create", &path, error);
+            // The upload was hashed with SHA-256 before its digest was known.
             let got = match digest.algorithm() == Algorithm::Sha256 {
                 true => self.hasher.finish(),
                 false => rehash(&self.file, &digest).map_err(failed)?,

@@ -98,21 +98,21 @@ pub(crate) fn read(content_type: Option<&str>, bytes: &[u8]) -> Result<Document,
         Some(other) => return Err(ManifestError::Schema(other)),
     }
 
-    let index = value.get("manifests").is_some();
-    let manifest = value.get("layers").is_some();
-    if index && (manifest || value.get("config").is_some()) {
+    let has_index_fields = value.get("manifests").is_some();
+    let has_layers = value.get("layers").is_some();
+    if has_index_fields && (has_layers || value.get("config").is_some()) {
         return Err(ManifestError::Ambiguous);
     }
 
-    let own = value.get("mediaType").and_then(serde_json::Value::as_str);
+    let declared = value.get("mediaType").and_then(serde_json::Value::as_str);
     let sent = content_type.map(|text| text.split(';').next().unwrap_or_default().trim());
-    let known = |text: &&str| ACCEPT.contains(text);
-    match own.or(sent.filter(known)) {
+    let is_supported = |text: &&str| ACCEPT.contains(text);
+    match declared.or(sent.filter(is_supported)) {
         Some(OCI_INDEX | DOCKER_LIST) => read_index(value),
         Some(OCI_MANIFEST | DOCKER_MANIFEST) => read_manifest(value),
         Some(other) => Err(ManifestError::Type(excerpt(other))),
-        None if index => read_index(value),
-        None if manifest => read_manifest(value),
+        None if has_index_fields => read_index(value),
+        None if has_layers => read_manifest(value),
         None => Err(ManifestError::Type(excerpt(sent.unwrap_or("unknown")))),
     }
 }
@@ -166,8 +166,13 @@ impl Index {
 
     /// Returns the digests of the listed manifests, excluding attestation manifests.
     pub(crate) fn image_digests(&self) -> impl Iterator<Item = &Digest> {
-        let is_image = |own: &Option<Platform>| own.as_ref().is_none_or(|own| own.os != "unknown");
-        self.manifests.iter().filter(move |(own, _)| is_image(own)).map(|(_, blob)| &blob.digest)
+        let is_image = |platform: &Option<Platform>| {
+            platform.as_ref().is_none_or(|platform| platform.os != "unknown")
+        };
+        self.manifests
+            .iter()
+            .filter(move |(platform, _)| is_image(platform))
+            .map(|(_, blob)| &blob.digest)
     }
 
     /// Returns the manifest that best matches `wanted`. Ties go to the first entry, and an entry
@@ -177,7 +182,8 @@ impl Index {
             Some(platform) => wanted.rank(platform),
             None => Some(u8::MAX),
         };
-        let ranked = self.manifests.iter().filter_map(|(own, blob)| Some((rank(own)?, blob)));
+        let ranked =
+            self.manifests.iter().filter_map(|(platform, blob)| Some((rank(platform)?, blob)));
         ranked.min_by_key(|(rank, _)| *rank).map(|(_, blob)| blob)
     }
 

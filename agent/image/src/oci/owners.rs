@@ -48,6 +48,7 @@ impl Owners {
     }
 
     fn named(names: &[Reference], shared: bool) -> Self {
+        // An image without names gets one owner with an empty repository.
         let repositories = names.iter().map(repository).chain(names.is_empty().then(String::new));
         let owner = |repository| Owner { repository, stack: String::new(), shared };
         Self(repositories.map(owner).collect())
@@ -79,16 +80,13 @@ impl Owners {
 
     /// Returns whether the image is known not to have come from an external registry.
     pub(crate) fn is_from_cluster(&self) -> bool {
-        !self.0.is_empty()
-            && !self.0.iter().any(|owner| owner.shared && owner.repository.is_empty())
+        !self.0.is_empty() && !self.0.iter().any(Owner::is_public)
     }
 
     /// Returns whether the image is public or was created in the repository of `name`.
     pub(crate) fn cover(&self, name: &Reference) -> bool {
         let wanted = repository(name);
-        self.0
-            .iter()
-            .any(|owner| owner.repository == wanted || owner.shared && owner.repository.is_empty())
+        self.0.iter().any(|owner| owner.repository == wanted || owner.is_public())
     }
 
     /// Returns whether `reader` may read the image `id`.
@@ -105,14 +103,19 @@ impl Owners {
 }
 
 impl Owner {
+    /// Returns whether this is the owner of images that an external registry has served.
+    fn is_public(&self) -> bool {
+        self.shared && self.repository.is_empty()
+    }
+
     fn permits(&self, reader: &ImageReader) -> bool {
-        let any =
+        let matches_any =
             |patterns: &[String], text: &str| patterns.iter().any(|pattern| matches(pattern, text));
-        if any(&reader.grants, &self.repository) {
+        if matches_any(&reader.grants, &self.repository) {
             return true;
         }
         if !self.stack.is_empty() {
-            return any(&reader.stacks, &self.stack);
+            return matches_any(&reader.stacks, &self.stack);
         }
         if reader.other_repositories.contains(&self.repository) {
             return false;
@@ -126,11 +129,11 @@ impl Owner {
             if reader.other_stacks.iter().any(|other| other == stack) {
                 return false;
             }
-            if reader.stacks.iter().any(|own| own == stack) {
+            if reader.stacks.iter().any(|allowed| allowed == stack) {
                 return true;
             }
         }
-        self.shared || stacks.any(|stack| !stack.is_empty() && any(&reader.stacks, stack))
+        self.shared || stacks.any(|stack| !stack.is_empty() && matches_any(&reader.stacks, stack))
     }
 }
 

@@ -184,30 +184,27 @@ fn is_tag(tag: &str) -> bool {
         && tag.bytes().all(|b| word(b) || matches!(b, b'.' | b'-'))
 }
 
+/// Returns whether `registry` is a host name or a bracketed IPv6 address, with an optional port.
 fn is_registry(registry: &str) -> bool {
-    let (host, port) = match registry.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        Some((address, rest)) => {
-            if address.parse::<std::net::Ipv6Addr>().is_err() {
-                return false;
-            }
-            ("", rest.strip_prefix(':').or((!rest.is_empty()).then_some("-")))
-        }
-        None => match registry.split_once(':') {
-            Some((host, port)) => (host, Some(port)),
-            None => (registry, None),
-        },
-    };
+    let is_port =
+        |port: &str| port.bytes().all(|b| b.is_ascii_digit()) && port.parse::<u16>().is_ok();
+    if let Some((address, rest)) = registry.strip_prefix('[').and_then(|rest| rest.split_once(']'))
+    {
+        let has_valid_suffix = rest.is_empty() || rest.strip_prefix(':').is_some_and(is_port);
+        return address.parse::<std::net::Ipv6Addr>().is_ok() && has_valid_suffix;
+    }
 
-    let label = |label: &str| {
+    let (host, port) = match registry.split_once(':') {
+        Some((host, port)) => (host, Some(port)),
+        None => (registry, None),
+    };
+    let is_label = |label: &str| {
         let bytes = label.as_bytes();
         bytes.first().is_some_and(u8::is_ascii_alphanumeric)
             && bytes.last().is_some_and(u8::is_ascii_alphanumeric)
             && bytes.iter().all(|b| b.is_ascii_alphanumeric() || *b == b'-')
     };
-    (registry.starts_with('[') || host.split('.').all(label))
-        && port.is_none_or(|port| {
-            port.bytes().all(|b| b.is_ascii_digit()) && port.parse::<u16>().is_ok()
-        })
+    (registry.starts_with('[') || host.split('.').all(is_label)) && port.is_none_or(is_port)
 }
 
 /// Returns whether `component` consists of `[a-z0-9]+` runs joined by one dot, one or two

@@ -41,6 +41,7 @@ const UNRESPONSIVE_PENALTY: Duration = Duration::from_secs(60);
 /// How long a peer that sent invalid data is denylisted.
 const CORRUPT_DATA_PENALTY: Duration = Duration::from_secs(600);
 
+/// The fetch of one blob from peers. Reports its outcome to the cluster when dropped.
 pub(crate) struct PeerFetch {
     store: Arc<Inner>,
     peers: Arc<dyn Peers>,
@@ -55,10 +56,13 @@ pub(crate) struct PeerFetch {
 struct State {
     /// The active peers, each with the time it last sent data.
     active: Vec<(Peer, Instant)>,
+    /// The peers that have been dropped for this blob.
     avoid: BTreeSet<NodeId>,
+    /// The peers that have sent data.
     contributors: BTreeSet<NodeId>,
     /// The owners that came with the last complete document. See [`BlobPart::owners`].
     owners: Option<Vec<ImageOwner>>,
+    /// The number of peer lookups so far.
     searches: usize,
     /// Whether peers are the last resort. See [`BlobRequest`].
     is_last_resort: bool,
@@ -147,7 +151,7 @@ impl PeerFetch {
     pub(crate) async fn size(&self) -> Option<u64> {
         let found = async {
             loop {
-                let peer = self.peer(0).await?;
+                let peer = self.select_peer(0).await?;
                 if let Some(size) = self.read(&peer, 0, 1).await.and_then(|part| part.size) {
                     return Some(size);
                 }
@@ -161,7 +165,7 @@ impl PeerFetch {
     pub(crate) async fn document(&self, limit: u64, time_limit: Duration) -> Option<Bytes> {
         let found = async {
             loop {
-                let peer = self.peer(0).await?;
+                let peer = self.select_peer(0).await?;
                 match self.read_whole(&peer, limit).await {
                     Some(bytes) if self.request.blob.matches(&bytes) => return Some(bytes),
                     Some(_) => self.drop_peer(&peer, "digest mismatch", CORRUPT_DATA_PENALTY).await,
@@ -187,6 +191,7 @@ impl PeerFetch {
                     self.state.lock().await.owners = part.owners;
                     return Some(got.freeze());
                 }
+                // More parts follow.
                 Some(size) if size <= limit && (got.len() as u64) < size => {}
                 // The peer is still downloading the blob.
                 None if got.len() as u64 <= limit => {}
@@ -204,7 +209,7 @@ impl PeerFetch {
         let mut got = BytesMut::new();
         let mut index = at / MAX_PART_BYTES;
         loop {
-            let peer = self.peer(index).await?;
+            let peer = self.select_peer(index).await?;
             index += 1;
             let have = got.len() as u64;
             let Some(part) = self.read(&peer, at + have, length - have).await else { continue };
@@ -218,18 +223,19 @@ impl PeerFetch {
         }
     }
 
-    /// Selects a peer, querying the managers if necessary. Returns `None` when no peers are left.
-    async fn peer(&self, index: u64) -> Option<Peer> {
+    /// Selects a peer round-robin by `index`, querying the managers if necessary. Returns `None`
+    /// when no peers are left.
+    async fn select_peer(&self, index: u64) -> Option<Peer> {
         // Hold the lock during the lookup so that concurrent parts share its result.
         let mut state = self.state.lock().await;
         if state.active.is_empty() && state.searches < MAX_LOOKUPS {
             state.searches += 1;
-            let mut avoid = self.store.denylist.active();
-            avoid.extend(&state.avoid);
-            state.active = self.find(state.is_last_resort, &avoid).await;
+            let mut excluded = self.store.denylist.active();
+            excluded.extend(&state.avoid);
+            state.active = self.find(state.is_last_resort, &excluded).await;
             // As a last resort, retry denylisted peers. One corrupt layer should not block all
             // images that only that node has, and the data is verified anyway.
-            if state.active.is_empty() && state.is_last_resort && avoid != state.avoid {
+            if state.active.is_empty() && state.is_last_resort && excluded != state.avoid {
                 state.active = self.find(true, &state.avoid).await;
             }
             if state.active.is_empty() {
@@ -256,11 +262,11 @@ impl PeerFetch {
         let read = self.peers.read(peer, &self.request, at, length);
         let timed_out = || Err(PeerError::Failed("request timed out".to_owned()));
 
-        let (reason, time) = match timeout(REQUEST_TIMEOUT, read)
+        let (reason, penalty) = match timeout(REQUEST_TIMEOUT, read)
             .await
             .unwrap_or_else(|_| timed_out())
         {
-            // The peer reports a complete blob, so no more data will arrive.
+            // The peer's complete copy ends at or before the offset, so no more data will arrive.
             Ok(BlobPart { data, size: Some(size), .. })
                 if data.is_empty() && (1..=at).contains(&size) =>
             {
@@ -275,7 +281,7 @@ impl PeerFetch {
             Err(error) => (error.to_string(), UNRESPONSIVE_PENALTY),
         };
 
-        self.drop_peer(peer, &reason, time).await;
+        self.drop_peer(peer, &reason, penalty).await;
         None
     }
 
@@ -305,15 +311,15 @@ impl PeerFetch {
         !is_stalled
     }
 
-    /// Stops using `peer` for this blob and denylists it for `time`.
-    async fn drop_peer(&self, peer: &Peer, reason: &str, time: Duration) {
+    /// Stops using `peer` for this blob and denylists it for `penalty`, unless that is zero.
+    async fn drop_peer(&self, peer: &Peer, reason: &str, penalty: Duration) {
         let mut state = self.state.lock().await;
         state.active.retain(|(other, _)| other != peer);
         if state.avoid.insert(peer.node) {
             tracing::debug!(node.id = %peer.node, blob = %self.request.blob, reason, "dropping peer");
         }
-        if !time.is_zero() {
-            self.store.denylist.add(peer.node, time);
+        if !penalty.is_zero() {
+            self.store.denylist.add(peer.node, penalty);
         }
     }
 }

@@ -84,15 +84,18 @@ impl Token {
 /// Neither side's scopes are always right. A challenge may name a placeholder, and a gateway may
 /// know the repository by another name than the client does. Some token servers refuse a whole
 /// request because of one scope, so both sides are also tried alone.
-pub(super) fn scope_candidates(own: &[String], challenged: &[String]) -> Vec<Vec<String>> {
-    let is_new = |scope: &&String| !own.iter().any(|own| covers(own, scope));
+pub(super) fn scope_candidates(
+    client_scopes: &[String],
+    challenged: &[String],
+) -> Vec<Vec<String>> {
+    let is_new = |scope: &&String| !client_scopes.iter().any(|known| covers(known, scope));
     let new: Vec<String> = challenged.iter().filter(is_new).cloned().collect();
     if new.is_empty() {
-        return vec![own.to_vec()];
+        return vec![client_scopes.to_vec()];
     }
 
     // Some token servers read only the first scope.
-    vec![[new.as_slice(), own].concat(), challenged.to_vec(), own.to_vec()]
+    vec![[new.as_slice(), client_scopes].concat(), challenged.to_vec(), client_scopes.to_vec()]
 }
 
 /// Returns whether `scope` includes all of `other`. Both have the form `TYPE:NAME:ACTION,...`.

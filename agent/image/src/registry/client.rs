@@ -97,7 +97,9 @@ pub(super) struct Client {
     port: Option<u16>,
     /// The path at which to install the registry's CA certificate.
     ca_path: Option<PathBuf>,
+    /// The client for the registry itself, which presents the client certificate.
     registry: reqwest::Client,
+    /// The client for all other servers, such as token servers and blob storage.
     others: reqwest::Client,
     /// The CA files of `others`.
     others_trust: Arc<TlsFiles>,
@@ -117,22 +119,22 @@ impl Client {
         is_isolated: IsIsolated,
         trust_level: RegistryTrust,
     ) -> Result<Self, RegistryError> {
-        let own = SsrfGuard::new(host, Arc::clone(&is_isolated));
+        let registry_guard = SsrfGuard::new(host, Arc::clone(&is_isolated));
         let ssrf_guard = match trust_level {
-            RegistryTrust::Trusted => own.clone(),
+            RegistryTrust::Trusted => registry_guard.clone(),
             RegistryTrust::Untrusted => SsrfGuard::for_remote(is_isolated),
         };
         // Present the client certificate only to the registry.
-        let others = TlsFiles { client_cert: None, ..trust.clone() };
+        let others_trust = TlsFiles { client_cert: None, ..trust.clone() };
         Ok(Self {
             name: name.into(),
             host: host.into(),
             // Use a scheme without a default port, because the parser drops default ports.
             port: Url::parse(&format!("registry://{name}")).ok().and_then(|url| url.port()),
             ca_path,
-            registry: guarded_client(name, trust, &own)?,
-            others: guarded_client(name, &others, &ssrf_guard)?,
-            others_trust: Arc::new(others),
+            registry: guarded_client(name, trust, &registry_guard)?,
+            others: guarded_client(name, &others_trust, &ssrf_guard)?,
+            others_trust: Arc::new(others_trust),
             ssrf_guard,
             trust_level,
         })
@@ -184,14 +186,15 @@ impl Client {
         authorization: &Authorization,
         spec: &HttpRequest<'_>,
     ) -> Result<HttpResponse, RegistryError> {
-        let mut at = url.clone();
+        let mut current = url.clone();
         let mut redirected_to = None;
         for _ in 0..=MAX_REDIRECTS {
+            // After a redirect to another origin, credentials are never sent again.
             let (referrer, authorization) = match redirected_to {
                 None => (referrer, Some(authorization)),
                 Some(_) => (Referrer::RedirectTarget, None),
             };
-            let response = self.send_once(referrer, &at, authorization, spec).await?;
+            let response = self.send_once(referrer, &current, authorization, spec).await?;
 
             let next = self.redirect_location(&response)?;
             let next = next
@@ -205,15 +208,15 @@ impl Client {
                 });
             };
 
-            if at.scheme() == "https" && next.scheme() != "https" {
+            if current.scheme() == "https" && next.scheme() != "https" {
                 return Err(self.redirect_error(&next, "which does not use TLS"));
             }
             if next.origin() != url.origin() {
                 redirected_to = Some(origin(&next));
             }
-            at = next;
+            current = next;
         }
-        Err(self.redirect_error(&at, "which redirects too many times"))
+        Err(self.redirect_error(&current, "which redirects too many times"))
     }
 
     /// Returns the URL that a response redirects to, if any.
@@ -236,6 +239,7 @@ impl Client {
         url.host_str() == Some(&self.host) && port == self.port
     }
 
+    /// Sends one request without following redirects, and enforces the SSRF policy.
     async fn send_once(
         &self,
         referrer: Referrer,
@@ -245,14 +249,15 @@ impl Client {
     ) -> Result<reqwest::Response, RegistryError> {
         let host = url.host_str().unwrap_or_default();
         let is_from_registry = referrer == Referrer::Registry;
-        let is_own = is_from_registry && self.is_registry(url);
+        let is_to_registry = is_from_registry && self.is_registry(url);
+        // A trusted registry may also refer to other ports on its own host.
         let is_trusted_host =
             is_from_registry && host == &*self.host && self.trust_level == RegistryTrust::Trusted;
-        if !is_own && !is_trusted_host {
+        if !is_to_registry && !is_trusted_host {
             self.ssrf_guard.check(host).map_err(|blocked| self.blocked_error(blocked.0))?;
         }
 
-        let client = if is_own { &self.registry } else { &self.others };
+        let client = if is_to_registry { &self.registry } else { &self.others };
         let mut request = client.request(spec.method.clone(), url.clone());
         if let Some(authorization) = authorization {
             request = authorization.add_to(request);
@@ -277,7 +282,7 @@ impl Client {
             // This timeout also covers response headers that trickle in.
             match tokio::time::timeout(CONNECT_TIMEOUT + READ_TIMEOUT, &mut sending).await {
                 Ok(Ok(response)) => {
-                    let peer = response.remote_addr().filter(|_| !is_own);
+                    let peer = response.remote_addr().filter(|_| !is_to_registry);
                     self.ssrf_guard
                         .check_peer(peer)
                         .map_err(|blocked| self.blocked_error(blocked.0))?;
@@ -373,10 +378,10 @@ impl HttpResponse {
         let chunk = chunk.map_err(|_| self.client.timeout_error())?;
         let chunk = chunk.map_err(|error| self.client.transport_error(error))?;
         let length = chunk.as_ref().map_or(0, Bytes::len) as u64;
-        match chunk.is_none() || self.throughput.keeps_up(start.elapsed(), length) {
-            true => Ok(chunk),
-            false => Err(self.client.timeout_error()),
+        if chunk.is_some() && !self.throughput.record_and_check(start.elapsed(), length) {
+            return Err(self.client.timeout_error());
         }
+        Ok(chunk)
     }
 }
 
@@ -388,7 +393,8 @@ struct Throughput {
 }
 
 impl Throughput {
-    fn keeps_up(&mut self, waited: Duration, received: u64) -> bool {
+    /// Records a chunk. Returns false if it ends a [`READ_TIMEOUT`] period with too few bytes.
+    fn record_and_check(&mut self, waited: Duration, received: u64) -> bool {
         self.waited += waited;
         self.received += received;
         if self.waited < READ_TIMEOUT {
@@ -418,9 +424,11 @@ mod tests {
     fn trickling_server_times_out() {
         let second = Duration::from_secs(1);
         let mut throughput = Throughput::default();
-        assert!((0..59).all(|_| throughput.keeps_up(second, 1)));
-        assert!(!throughput.keeps_up(second, 1));
-        assert!((0..600).all(|_| throughput.keeps_up(second, MIN_BYTES_PER_PERIOD / 60 + 1)));
+        assert!((0..59).all(|_| throughput.record_and_check(second, 1)));
+        assert!(!throughput.record_and_check(second, 1));
+        assert!(
+            (0..600).all(|_| throughput.record_and_check(second, MIN_BYTES_PER_PERIOD / 60 + 1))
+        );
     }
 
     #[test]

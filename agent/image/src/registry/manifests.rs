@@ -21,7 +21,7 @@ pub(crate) struct Fetched {
 }
 
 impl Session {
-    /// Fetches a manifest or an index by tag or digest, and checks it.
+    /// Fetches a manifest or an index by tag (`Ok`) or digest (`Err`), and verifies it.
     pub(crate) async fn document(
         &self,
         reference: &Reference,

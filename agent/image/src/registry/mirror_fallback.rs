@@ -141,7 +141,7 @@ impl Sources {
         *corrupt_attempts <= self.mirrors.len()
     }
 
-    /// Fetches and verifies a manifest or an index by tag or digest.
+    /// Fetches and verifies a manifest or an index by tag (`Ok`) or digest (`Err`).
     pub(crate) async fn document(
         &self,
         version: Result<&str, &Digest>,

@@ -134,24 +134,25 @@ impl Registries {
             redirect_tokens: Mutex::default(),
         };
 
-        let mut over_tls = None;
+        let mut tls_error = None;
         for scheme in schemes {
             session.base = base(scheme)?;
             let is_last = *scheme == schemes[schemes.len() - 1];
             match session.ping(*scheme == "http", is_last && retry).await {
                 Ok(()) => return Ok(session),
-                Err(error) if !is_last && error.is_tls_error() => over_tls = Some(error),
+                Err(error) if !is_last && error.is_tls_error() => tls_error = Some(error),
                 // If both schemes failed, a certificate error is more useful than the plain HTTP
                 // error.
                 Err(error) => {
-                    let certificate = over_tls.filter(RegistryError::is_certificate_error);
+                    let certificate = tls_error.filter(RegistryError::is_certificate_error);
                     return Err(certificate.unwrap_or(error));
                 }
             }
         }
-        Err(over_tls.unwrap_or(RegistryError::Refused { host: host.to_owned() }))
+        Err(tls_error.unwrap_or(RegistryError::Refused { host: host.to_owned() }))
     }
 
+    /// Returns the cached client for `host`, or creates one if its certificate files have changed.
     fn client(
         &self,
         host: &str,

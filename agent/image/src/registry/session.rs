@@ -37,8 +37,8 @@ pub(crate) struct Session {
 
 impl Session {
     /// Requests the API root and authenticates if challenged (distribution-spec, "Determining
-    /// Support").
-    pub(super) async fn ping(&self, plain: bool, retry: bool) -> Result<(), RegistryError> {
+    /// Support"). `is_plain_http` is set if the session uses no TLS, and `retry` enables retries.
+    pub(super) async fn ping(&self, is_plain_http: bool, retry: bool) -> Result<(), RegistryError> {
         let anonymous = Authorization::None;
         let request = HttpRequest::default();
         let response = match retry {
@@ -54,7 +54,7 @@ impl Session {
                 self.authenticate_at_root(&response).boxed().await
             }
             // A TLS server responds to plain HTTP with 400.
-            StatusCode::BAD_REQUEST if plain => {
+            StatusCode::BAD_REQUEST if is_plain_http => {
                 Err(self.status_error(response, "the API version check").await)
             }
             // Some registries do not serve the API root, so defer errors to the first real request.

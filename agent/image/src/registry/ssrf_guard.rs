@@ -70,6 +70,7 @@ impl SsrfGuard {
 
     /// Creates the policy for a registry that is treated as remote regardless of its address.
     pub(super) fn for_remote(is_isolated: IsIsolated) -> Self {
+        // No host has the empty name, so the policy never learns a more private address.
         Self::new("", is_isolated)
     }
 
@@ -109,8 +110,10 @@ impl SsrfGuard {
     pub(crate) fn check_peer(&self, peer: Option<SocketAddr>) -> Result<(), BlockedHost> {
         let is_container = |peer: &IpAddr| (self.0.is_isolated)(peer.to_canonical());
         // The operator's proxy may be a container.
-        let is_refused = self.0.proxies.is_empty() && self.max_locality() < Locality::Container;
-        let peer = peer.map(|peer| peer.ip()).filter(|peer| is_refused && is_container(peer));
+        let blocks_containers =
+            self.0.proxies.is_empty() && self.max_locality() < Locality::Container;
+        let peer =
+            peer.map(|peer| peer.ip()).filter(|peer| blocks_containers && is_container(peer));
         peer.map_or(Ok(()), |peer| Err(BlockedHost(peer.to_string())))
     }
 
@@ -125,7 +128,8 @@ impl SsrfGuard {
     }
 
     fn locality(&self, address: IpAddr) -> Locality {
-        if is_host_local(address) || self.0.registry.is_none() && is_node_address(address) {
+        let blocks_node_addresses = self.0.registry.is_none();
+        if is_host_local(address) || (blocks_node_addresses && is_node_address(address)) {
             Locality::Local
         } else if (self.0.is_isolated)(address.to_canonical()) {
             Locality::Container
@@ -136,8 +140,9 @@ impl SsrfGuard {
 
     /// Returns the most private class of address that is allowed.
     fn max_locality(&self) -> Locality {
-        let own = self.0.registry.as_deref().and_then(literal).or_else(|| *self.0.furthest.lock());
-        own.map_or(Locality::Remote, |own| self.locality(own))
+        let registry_address =
+            self.0.registry.as_deref().and_then(literal).or_else(|| *self.0.furthest.lock());
+        registry_address.map_or(Locality::Remote, |address| self.locality(address))
     }
 
     async fn addresses(self, name: String) -> io::Result<Vec<SocketAddr>> {
@@ -145,7 +150,8 @@ impl SsrfGuard {
         self.choose(&name, all).map_err(io::Error::other)
     }
 
-    /// Filters the resolved addresses of `name` by the policy.
+    /// Filters the resolved addresses of `name` by the policy. If `name` is the registry, first
+    /// records its least private address.
     fn choose(&self, name: &str, mut all: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, BlockedHost> {
         // Use only IPv4 for `localhost`, because any local user could bind the loopback address
         // that the registry does not use.

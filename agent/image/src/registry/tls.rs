@@ -46,9 +46,10 @@ pub fn config(trust: &TlsFiles) -> Result<ClientConfig, RegistryError> {
             let chain = CertificateDer::pem_file_iter(certificate)
                 .and_then(Iterator::collect::<Result<Vec<_>, _>>)
                 .map_err(|error| cert_file_error(certificate, error.to_string()))?;
-            let own = PrivateKeyDer::from_pem_file(key);
-            let own = own.map_err(|error| cert_file_error(key, error.to_string()))?;
-            let built = builder.with_client_auth_cert(chain, own);
+            let private_key = PrivateKeyDer::from_pem_file(key);
+            let private_key =
+                private_key.map_err(|error| cert_file_error(key, error.to_string()))?;
+            let built = builder.with_client_auth_cert(chain, private_key);
             built.map_err(|error| cert_file_error(certificate, error.to_string()))?
         }
     };
@@ -139,7 +140,8 @@ impl ServerCertVerifier for Verifier {
             // webpki checks the validity period before the issuer, so only the name remains to be
             // verified.
             Err(Error::InvalidCertificate(error))
-                if lacks_issuer(error) && self.pinned.iter().any(|own| **own == **end_entity) =>
+                if lacks_issuer(error)
+                    && self.pinned.iter().any(|pinned| **pinned == **end_entity) =>
             {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
                 Ok(ServerCertVerified::assertion())

@@ -26,6 +26,8 @@ const BUFFER_SIZE: usize = 512 << 10;
 /// Initial chunk size in bytes if the registry rejects a monolithic upload. It is halved until
 /// accepted.
 const INITIAL_CHUNK_SIZE: u64 = 32 << 20;
+/// The chunk size with which any blob is sent in one request.
+const UNCHUNKED: u64 = u64::MAX;
 /// The smallest chunk size to try, in bytes.
 const MIN_CHUNK_SIZE: u64 = 256 << 10;
 
@@ -93,7 +95,7 @@ impl Session {
         sent.set(LayerState::Uploading);
         let mut backoff = Backoff::default();
         let mut resumed = None;
-        let mut size = u64::MAX;
+        let mut chunk_size = UNCHUNKED;
         loop {
             let mut upload = match resumed.take() {
                 Some(upload) => upload,
@@ -101,18 +103,23 @@ impl Session {
             };
             let from = upload.from;
             sent.rewind(from);
-            let Err(error) = self.send_blob(&mut upload, blob, &path, size, sent).await else {
+            let Err(error) = self.send_blob(&mut upload, blob, &path, chunk_size, sent).await
+            else {
                 return Ok(LayerState::Done);
             };
 
-            if error.is_too_large() && size > upload.min_chunk.max(MIN_CHUNK_SIZE) {
-                size =
-                    if size == u64::MAX { INITIAL_CHUNK_SIZE.min(blob.size / 2) } else { size / 2 };
-                size = size.max(upload.min_chunk).max(MIN_CHUNK_SIZE);
-                tracing::debug!(blob = %blob.digest, size, "upload too large, retrying with smaller chunks");
+            if error.is_too_large() && chunk_size > upload.min_chunk.max(MIN_CHUNK_SIZE) {
+                let smaller = if chunk_size == UNCHUNKED {
+                    INITIAL_CHUNK_SIZE.min(blob.size / 2)
+                } else {
+                    chunk_size / 2
+                };
+                chunk_size = smaller.max(upload.min_chunk).max(MIN_CHUNK_SIZE);
+                tracing::debug!(blob = %blob.digest, size = chunk_size, "upload too large, retrying with smaller chunks");
                 continue;
             }
 
+            // After progress, start counting failures again.
             if sent.current() >= from + MIN_BYTES_PER_PERIOD {
                 backoff.reset();
             }

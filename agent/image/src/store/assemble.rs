@@ -145,7 +145,8 @@ impl Inner {
     ) -> Result<(), ImageError> {
         for (digest, bytes) in documents {
             let is_intact = || self.content.read_blob(digest).is_ok_and(|stored| *bytes == stored);
-            if !(self.content.has_blob(digest) && is_intact()) {
+            let is_stored = self.content.has_blob(digest) && is_intact();
+            if !is_stored {
                 self.content.write_blob(digest, bytes)?;
             }
         }

@@ -121,7 +121,7 @@ fn work(queue: &Receiver<Job>, gc_requested: &AtomicBool) {
                 // Clear the flag first so that later requests schedule another collection.
                 gc_requested.swap(false, Ordering::AcqRel);
                 if let Some(store) = store.upgrade() {
-                    store.collect();
+                    store.collect_garbage();
                 }
             }
             Job::Notify(done) => drop(done.send(())),

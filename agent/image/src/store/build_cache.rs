@@ -24,6 +24,7 @@ const MAX_IDLE_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The cache may use the disk size divided by this number, but at least `MIN_SIZE_LIMIT` bytes.
 const DISK_DIVISOR: u64 = 10;
 const MIN_SIZE_LIMIT: u64 = 2 << 30;
+/// The file that holds the highest sequence number known to be on disk.
 const SYNCED: &str = "synced";
 
 /// The result of a build step.
@@ -51,6 +52,7 @@ struct Entry {
     uses: u64,
     /// The sequence number, in write order.
     number: u64,
+    /// The ID of the boot in which the entry was written.
     boot: String,
 }
 
@@ -97,6 +99,7 @@ struct State {
     ids: BTreeMap<Digest, Digest>,
     /// The number of entries per [`StepResult::about`].
     operations: BTreeMap<Digest, usize>,
+    /// The highest sequence number so far.
     number: u64,
     /// Entries used since they were last written, and whether each must be written at the next
     /// opportunity.
@@ -117,8 +120,9 @@ impl BuildCache {
             let entry = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
             let is_valid = |entry: &Entry| {
                 let layer = entry.result.layer.as_ref();
-                layer.is_none_or(|layer| content.layer_size(layer).is_some())
-                    && (entry.boot == boot || entry.number <= synced)
+                let is_layer_stored = layer.is_none_or(|layer| content.layer_size(layer).is_some());
+                let is_intact = entry.boot == boot || entry.number <= synced;
+                is_layer_stored && is_intact
             };
             let id = format!("sha256:{name}").parse::<Digest>();
             match (id, entry.filter(is_valid)) {
@@ -240,13 +244,13 @@ impl Inner {
         Some(entry.result.clone())
     }
 
-    /// Persists new aliases and last-use times with hourly granularity. With `at_shutdown`,
+    /// Persists new aliases and last-use times with hourly granularity. With `persist_all`,
     /// persists all usage data. Usage that has not been persisted is lost in a crash.
-    pub(crate) fn persist_usage(&self, at_shutdown: bool) {
+    pub(crate) fn persist_usage(&self, persist_all: bool) {
         let mut state = self.steps.state();
         let State { entries, used, .. } = &mut *state;
         used.retain(|id, is_dirty| {
-            let Some(entry) = entries.get(id).filter(|_| *is_dirty || at_shutdown) else {
+            let Some(entry) = entries.get(id).filter(|_| *is_dirty || persist_all) else {
                 return true;
             };
             if let Err(error) = self.steps.write(id, entry) {
@@ -262,9 +266,9 @@ impl Inner {
         let mut state = self.steps.state();
         self.content.pin(result.layer.as_slice());
         for key in keys {
-            let old = state.ids.get(key).cloned();
-            if let Some(old) = old.and_then(|old| Some((state.remove(&old)?, old))) {
-                self.delete_step(&old.1, &old.0);
+            let Some(old_id) = state.ids.get(key).cloned() else { continue };
+            if let Some(old_entry) = state.remove(&old_id) {
+                self.delete_step(&old_id, &old_entry);
             }
         }
         state.number += 1;
@@ -295,9 +299,10 @@ impl Inner {
 
     pub(crate) fn cached_steps(&self) -> Vec<CachedStep> {
         let state = self.steps.state();
-        let mut own: BTreeMap<&Digest, usize> = BTreeMap::new();
+        // Each entry pins its layer once, so any further pins belong to another user.
+        let mut cache_pins: BTreeMap<&Digest, usize> = BTreeMap::new();
         for layer in state.entries.values().filter_map(|entry| entry.result.layer.as_ref()) {
-            *own.entry(layer).or_default() += 1;
+            *cache_pins.entry(layer).or_default() += 1;
         }
         let needed = self.catalog.with_locked(|index| self.content.needed(index));
         let mut steps: Vec<_> = state
@@ -305,8 +310,8 @@ impl Inner {
             .iter()
             .map(|(id, entry)| {
                 let layer = entry.result.layer.as_ref();
-                let others = |layer: &Digest| {
-                    needed.contains(layer) || self.content.pins(layer) > own[layer]
+                let is_used_elsewhere = |layer: &Digest| {
+                    needed.contains(layer) || self.content.pins(layer) > cache_pins[layer]
                 };
                 CachedStep {
                     id: id.clone(),
@@ -315,7 +320,7 @@ impl Inner {
                     created: entry.result.created,
                     used: entry.used,
                     uses: entry.uses,
-                    in_use: layer.is_some_and(others),
+                    in_use: layer.is_some_and(is_used_elsewhere),
                 }
             })
             .collect();
@@ -342,7 +347,7 @@ impl Inner {
             }
         }
         if !removed.is_empty() {
-            self.collect();
+            self.collect_garbage();
         }
         (removed, self.content.collected() - before)
     }

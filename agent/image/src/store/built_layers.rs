@@ -39,10 +39,10 @@ impl Inner {
     ) -> Result<(Digest, Lease), ImageError> {
         let number = self.content.number();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let name = Digest::of(format!("layer {number:x} of {}", now.as_nanos()).as_bytes());
-        let lease = Lease::new(self, vec![name.clone()]);
-        self.content.adopt_files(number, &name, files)?;
-        Ok((name, lease))
+        let temporary_id = Digest::of(format!("layer {number:x} of {}", now.as_nanos()).as_bytes());
+        let lease = Lease::new(self, vec![temporary_id.clone()]);
+        self.content.adopt_files(number, &temporary_id, files)?;
+        Ok((temporary_id, lease))
     }
 
     /// Computes a layer's diff ID and registers the layer under it, unless an identical layer
@@ -54,24 +54,25 @@ impl Inner {
     /// disk.
     pub(crate) fn hash_layer(
         self: &Arc<Self>,
-        name: &Digest,
+        temporary_id: &Digest,
         should_continue: impl Fn() -> bool,
     ) -> Result<(Digest, Lease), ImageError> {
-        let root = self.content.layer_files(name);
-        let root = root.ok_or_else(|| ImageError::ContentMissing { content: name.clone() })?;
+        let root = self.content.layer_files(temporary_id);
+        let root =
+            root.ok_or_else(|| ImageError::ContentMissing { content: temporary_id.clone() })?;
         let limit = PackLimit::new(&root, should_continue);
         let limit = limit.map_err(|error| ImageError::io("read", &root, error))?;
         let size = Cell::new(0);
-        let add = |found: &mut rustix::fs::Stat| {
+        let visit_file = |found: &mut rustix::fs::Stat| {
             limit.check_file(found);
             if kind(found) == rustix::fs::FileType::RegularFile {
                 size.set(size.get() + u64::try_from(found.st_size).unwrap_or(0));
             }
         };
-        let packed = pack_trusted(&root, summed(limit.wrap(io::sink())), add)?;
+        let packed = pack_trusted(&root, hashing_writer(limit.wrap(io::sink())), visit_file)?;
         let (diff_id, length, _) = finish(packed).map_err(|e| ImageError::io("read", &root, e))?;
         let lease = Lease::new(self, vec![diff_id.clone()]);
-        self.content.name_layer(name, &diff_id, size.get(), length)?;
+        self.content.name_layer(temporary_id, &diff_id, size.get(), length)?;
         Ok((diff_id, lease))
     }
 
@@ -108,6 +109,7 @@ impl Inner {
         Ok(true)
     }
 
+    /// Packs a locally built layer into the new file `path`, verifies its digest and rewinds it.
     fn pack_plain(&self, diff_id: &Digest, path: &Path) -> Result<File, ImageError> {
         let io = |error| ImageError::io("write", path, error);
         let (packed, root) = self.pack_built(diff_id, GuardedFile::new(path).map_err(io)?)?;
@@ -160,20 +162,21 @@ impl Inner {
     ) -> Result<(LayerBlob, File), ImageError> {
         let io = |error| ImageError::io("write", path, error);
         let missing = || ImageError::ContentMissing { content: diff_id.clone() };
-        let file = summed(GuardedFile::new(path).map_err(io)?);
+        let file = hashing_writer(GuardedFile::new(path).map_err(io)?);
         let encoder = GzEncoder::new(file, flate2::Compression::default());
         let output = Counted { output: encoder, counter: packed };
         let written = if self.content.is_built_locally(diff_id) {
             self.pack_built(diff_id, output)?.0
         } else {
             let blob = self.content.layer_blob(diff_id).ok_or_else(missing)?;
-            let mut output = summed(output);
+            let mut output = hashing_writer(output);
             io::copy(&mut self.open_layer(diff_id, &blob)?, &mut output).map_err(io)?;
             output
         };
         let (actual, _, Counted { output: encoder, .. }) = finish(written).map_err(io)?;
         let (digest, size, GuardedFile { file, .. }) =
             encoder.finish().and_then(finish).map_err(io)?;
+        // Only SHA-256 is computed here, so a diff ID of another algorithm cannot be compared.
         if actual.algorithm() == diff_id.algorithm() && actual != *diff_id {
             return Err(missing());
         }
@@ -188,7 +191,7 @@ impl Inner {
     ) -> Result<(BufWriter<HashingWriter<W>>, PathBuf), ImageError> {
         let root = self.content.layer_files(diff_id);
         let root = root.ok_or_else(|| ImageError::ContentMissing { content: diff_id.clone() })?;
-        match pack_trusted(&root, summed(output), |_| ()) {
+        match pack_trusted(&root, hashing_writer(output), |_| ()) {
             Ok(packed) => Ok((packed, root)),
             Err(PackError::Io { source, .. }) if is_full(&source) => {
                 Err(ImageError::DiskFull { path: self.content.layout().root().to_owned() })
@@ -227,6 +230,8 @@ impl Content {
         freed
     }
 
+    /// Moves `files` into the store as the layer `number`, registered under the temporary ID
+    /// `name`.
     fn adopt_files(&self, number: u64, name: &Digest, files: &Path) -> Result<(), ImageError> {
         let staging = self.staging()?;
         let moved = fs::rename(files, staging.path().join("fs"));
@@ -317,7 +322,7 @@ struct HashingWriter<W> {
     output: W,
 }
 
-fn summed<W: Write>(output: W) -> BufWriter<HashingWriter<W>> {
+fn hashing_writer<W: Write>(output: W) -> BufWriter<HashingWriter<W>> {
     let sum = HashingWriter { hasher: Hasher::new(Algorithm::Sha256), count: 0, output };
     BufWriter::with_capacity(BUFFER_SIZE, sum)
 }

@@ -95,20 +95,24 @@ pub struct CachedDir {
 }
 
 impl Caches {
-    fn lock(&self, key: InstanceKey) -> Arc<RwLock<()>> {
+    /// Returns the lock of a cache instance without acquiring it.
+    fn instance_lock(&self, key: InstanceKey) -> Arc<RwLock<()>> {
         let mut locks = self.locks.lock();
         Arc::clone(locks.entry(key).or_default())
     }
 
+    /// Locks an instance of the cache `id` according to `sharing`. Returns its number and the
+    /// guard.
     async fn acquire(&self, id: &str, sharing: Sharing) -> (usize, Lock) {
-        let first = self.lock((id.to_owned(), 0));
+        let first = self.instance_lock((id.to_owned(), 0));
         match sharing {
             Sharing::Shared => (0, Lock::Shared { _guard: first.read_owned().await }),
             Sharing::Locked => (0, Lock::Exclusive { _guard: first.write_owned().await }),
             Sharing::Private => {
                 let mut number = 0;
                 loop {
-                    if let Ok(guard) = self.lock((id.to_owned(), number)).try_write_owned() {
+                    if let Ok(guard) = self.instance_lock((id.to_owned(), number)).try_write_owned()
+                    {
                         return (number, Lock::Exclusive { _guard: guard });
                     }
                     number += 1;
@@ -148,7 +152,7 @@ impl Inner {
             move |_: &Arc<Self>| if listed.is_dir() { names(&listed) } else { Ok(Vec::new()) };
         for entry in self.blocking("a cache mount", list).await? {
             let Ok(number) = entry.parse::<usize>() else { continue };
-            let exclusive = self.caches.lock((id.clone(), number)).write_owned().await;
+            let exclusive = self.caches.instance_lock((id.clone(), number)).write_owned().await;
             let path = dir.join(entry);
             let remove = move |inner: &Arc<Self>| {
                 let _exclusive = exclusive;
@@ -179,7 +183,7 @@ impl Inner {
     ) -> Result<CacheGuard, ImageError> {
         let (number, lock) = self.caches.acquire(&id, sharing).await;
         // The first user of a shared cache creates it while the others wait.
-        let creating = self.caches.lock((format!("{id}/new"), number)).write_owned().await;
+        let creating = self.caches.instance_lock((format!("{id}/new"), number)).write_owned().await;
         let name = name.to_owned();
 
         self.blocking("a cache mount", move |inner| {
@@ -220,6 +224,7 @@ impl Inner {
         Ok(staging)
     }
 
+    /// Lists all cache mounts and context mirrors, least recently used first.
     pub(crate) fn cached_dirs(&self) -> Result<Vec<CachedDir>, ImageError> {
         let root = root(self.content.layout());
         if !root.is_dir() {
@@ -243,7 +248,7 @@ impl Inner {
                     size: size(&path),
                     created: time(&dir.join(NAME)).unwrap_or(used),
                     used,
-                    in_use: self.caches.lock((id.clone(), number)).try_write().is_err(),
+                    in_use: self.caches.instance_lock((id.clone(), number)).try_write().is_err(),
                 });
             }
         }
@@ -269,6 +274,8 @@ impl Inner {
         self.prune_dirs(dirs, None, 0).map_or(0, |(_, freed)| freed)
     }
 
+    /// Removes idle `dirs` that were last used before `until`, in order, until `keep_bytes` remain.
+    /// Returns their IDs and the bytes freed.
     pub(crate) fn prune_dirs(
         &self,
         dirs: Vec<CachedDir>,
@@ -287,13 +294,14 @@ impl Inner {
 
             let (id, number) = dir.id.split_once('-').unwrap_or((&dir.id, "0"));
             let key = (id.to_owned(), number.parse().unwrap_or(0));
-            let lock = self.caches.lock(key);
+            let lock = self.caches.instance_lock(key);
             let Ok(_exclusive) = lock.try_write() else { continue };
 
             let _changing = self.caches.changing.lock();
             let parent = root(self.content.layout()).join(id);
             self.content.deleter().discard(&parent.join(number))?;
-            if names(&parent)?.iter().all(|name| name.parse::<usize>().is_err()) {
+            let has_instances = names(&parent)?.iter().any(|name| name.parse::<usize>().is_ok());
+            if !has_instances {
                 self.content.deleter().discard(&parent)?;
             }
 
@@ -312,6 +320,7 @@ impl Inner {
     }
 }
 
+/// Returns the path of the file whose mtime records the last use of the instance `dir`.
 fn use_mark(dir: &Path) -> PathBuf {
     dir.with_file_name(USED).with_extension(dir.file_name().unwrap_or_default())
 }

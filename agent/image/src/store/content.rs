@@ -26,7 +26,8 @@ use crate::oci::manifest::MAX_DOCUMENT;
 use crate::store::blob_reader::OpenBlob;
 use crate::store::inflight_blobs::InflightBlobs;
 
-const MINUTE: Duration = Duration::from_secs(60);
+/// Minimum time between two writes of an image's last-use time.
+const USE_RECORD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The blobs, layers and snapshots on disk, with an in-memory inventory that only this type
 /// modifies.
@@ -114,6 +115,7 @@ impl Content {
         let LayerScan { diff_ids, damaged, next } =
             scan_layers(&layout, &deleter, &referenced, &mut state)?;
 
+        // A layer that belongs to an image needs no retention deadline.
         for diff_id in index.images.values().flat_map(|image| &image.layers) {
             if let Some(layer) = state.layers.get_mut(diff_id) {
                 layer.retain_until = None;
@@ -122,10 +124,11 @@ impl Content {
 
         let has_layers =
             |image: &Record| image.layers.iter().all(|layer| state.layers.contains_key(layer));
-        let is_whole = index.images.values().all(has_layers);
+        let are_images_complete = index.images.values().all(has_layers);
         for number in damaged {
             let path = layout.layer(number);
-            if referenced.contains(&number) || !is_whole {
+            // A damaged layer has no known diff ID, so it could be the one that an image lacks.
+            if referenced.contains(&number) || !are_images_complete {
                 return Err(ImageError::Damaged { path });
             }
             // A power failure interrupted this layer before anything referred to it.
@@ -168,6 +171,7 @@ impl Content {
         self.state.try_lock().unwrap_or_else(|| run_blocking(|| self.state.lock()))
     }
 
+    /// Allocates a new number for a layer or staging directory.
     pub(super) fn number(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
@@ -187,6 +191,7 @@ impl Content {
         Ok(Staging::new(path, self.deleter.clone()))
     }
 
+    /// Protects `digests` from garbage collection until a matching [`Self::unpin`].
     pub(crate) fn pin(&self, digests: &[Digest]) {
         let mut state = self.state();
         for digest in digests {
@@ -225,14 +230,16 @@ impl Content {
     /// Records that an image was used. Writes at most once a minute, because a write can block on
     /// the disk while a stat does not.
     pub(crate) fn mark_used(&self, image: &Digest) {
-        let is_stale = |used: SystemTime| !used.elapsed().is_ok_and(|age| age < MINUTE);
+        let is_stale =
+            |used: SystemTime| !used.elapsed().is_ok_and(|age| age < USE_RECORD_INTERVAL);
         if self.last_used(image).is_some_and(is_stale) {
             // The image may have been removed.
             let _ = use_now(&self.layout.blob(image));
         }
     }
 
-    /// Returns when an image was last used, or `None` if it does not exist.
+    /// Returns when an image was last used, which is the mtime of its config, or `None` if it does
+    /// not exist.
     pub(crate) fn last_used(&self, image: &Digest) -> Option<SystemTime> {
         fs::metadata(self.layout.blob(image)).and_then(|found| found.modified()).ok()
     }
@@ -398,30 +405,38 @@ impl Content {
         let spared = retained_layers::select_retained(&mut state.layers, &state.blobs, &needed);
         needed.extend(&spared);
 
+        // Returns whether the path was removed.
         let discard = |path: &Path| match self.deleter.discard(path) {
-            Ok(()) => false,
+            Ok(()) => true,
             Err(error) => {
                 tracing::warn!(%error, "cannot remove unreferenced content");
-                true
+                false
             }
         };
 
         let State { layers, blobs, collected, .. } = state;
         // A locally built layer temporarily has two digests for one directory.
         let is_needed = |(diff_id, _): &(&Digest, &Layer)| needed.contains(diff_id);
-        let mut done: BTreeSet<u64> =
+        let mut handled_dirs: BTreeSet<u64> =
             layers.iter().filter(is_needed).map(|(_, layer)| layer.number).collect();
         layers.retain(|diff_id, layer| {
-            if needed.contains(diff_id) || !done.insert(layer.number) {
-                return needed.contains(diff_id);
+            if needed.contains(diff_id) {
+                return true;
             }
-            let stays = discard(&self.layout.layer(layer.number));
-            *collected += if stays { 0 } else { layer.disk_usage(blobs) };
-            stays
+            if !handled_dirs.insert(layer.number) {
+                // The directory is kept or removed under its other digest.
+                return false;
+            }
+
+            let is_removed = discard(&self.layout.layer(layer.number));
+            if is_removed {
+                *collected += layer.disk_usage(blobs);
+            }
+            !is_removed
         });
 
         needed.extend(layers.values().map(|layer| &layer.blob.digest));
-        blobs.retain(|digest| needed.contains(digest) || discard(&self.layout.blob(digest)));
+        blobs.retain(|digest| needed.contains(digest) || !discard(&self.layout.blob(digest)));
     }
 }
 

@@ -1,4 +1,7 @@
 //! The image index, which maps references to images. Does no I/O.
+//!
+//! A name is a fully qualified tag or digest reference; only the latter contains `@`. The `top`
+//! digest of a name is the manifest or multi-platform index that the name resolves to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -32,7 +35,8 @@ pub(crate) struct Index {
     /// this, because any pull or load of the same image can add indexes to its record that list
     /// arbitrary images.
     root_digests: BTreeMap<String, Digest>,
-    /// When each name was last resolved at a registry.
+    /// When each name was last resolved at a registry. The Unix epoch marks a tag that was only
+    /// adopted (see [`Self::adopt`]).
     pulled: BTreeMap<String, SystemTime>,
     /// A revision counter, incremented on every change.
     changes: u64,
@@ -124,9 +128,10 @@ impl Index {
             // Keep an index digest pointing at the native platform's image, because services are
             // pinned to it.
             let holder = self.names.get(&name.to_string()).filter(|_| name.digest().is_some());
-            if !(is_foreign && holder.is_some_and(|holder| is_native(&self.images[holder]))) {
-                self.name(name, id.clone(), Some(top.clone()));
+            if is_foreign && holder.is_some_and(|holder| is_native(&self.images[holder])) {
+                continue;
             }
+            self.name(name, id.clone(), Some(top.clone()));
         }
     }
 
@@ -164,14 +169,17 @@ impl Index {
             let mut owners = Owners::default();
             for (text, named) in &self.names {
                 let top = self.root_digests.get(text);
-                if *named != id && top.is_none_or(|top| !self.images[&id].documents.contains(top)) {
+                let lists_image = |top: &Digest| self.images[&id].documents.contains(top);
+                let refers_to_image = *named == id || top.is_some_and(lists_image);
+                if !refers_to_image {
                     continue;
                 }
                 let Ok(name) = text.parse::<Reference>() else { continue };
+                let was_resolved =
+                    self.pulled(&name).is_some_and(|at| at != SystemTime::UNIX_EPOCH);
                 // A copy from a peer looks like a pull by digest from Docker Hub.
-                let is_pulled = self.pulled(&name).is_some_and(|at| at != SystemTime::UNIX_EPOCH)
-                    && name.registry() != CLUSTER
-                    && (name.registry() != DOCKER_HUB || name.digest().is_none());
+                let may_be_from_peer = name.registry() == DOCKER_HUB && name.digest().is_some();
+                let is_pulled = was_resolved && name.registry() != CLUSTER && !may_be_from_peer;
                 owners.add(if is_pulled { Owners::public() } else { Owners::shared(&[name]) });
             }
 
@@ -198,6 +206,7 @@ impl Index {
         self.set_name(name, id, top);
     }
 
+    /// Points `name` at an image like [`Self::name`], but keeps its pull time.
     fn set_name(&mut self, name: &Reference, id: Digest, top: Option<Digest>) {
         let name = name.to_string();
         match top {
@@ -223,6 +232,7 @@ impl Index {
         let is_listed =
             |image: &Record| top.as_ref().is_some_and(|top| image.documents.contains(top));
         let all = self.images.iter().filter(|(id, image)| **id == named || is_listed(image));
+        // Prefer the best platform, and among equals the named image.
         let ranked =
             all.filter_map(|(id, image)| Some((platform.rank(&image.platform)?, *id != named, id)));
         ranked.min().map(|(_, _, id)| id.clone())
@@ -247,9 +257,9 @@ impl Index {
             return self.pulled(name).is_none();
         }
         let wanted = name.name();
-        let mut own =
+        let mut names_in_repository =
             self.names.iter().filter(|(name, image)| **image == id && repository(name) == wanted);
-        own.all(|(name, _)| !self.pulled.contains_key(name))
+        names_in_repository.all(|(name, _)| !self.pulled.contains_key(name))
     }
 
     /// Returns the images and tags to export for `name`. As with `docker save`, a bare repository
@@ -278,8 +288,8 @@ impl Index {
     /// Returns whether every name of the image came from a registry, so that it can be pulled
     /// again.
     pub(crate) fn is_at_registry(&self, id: &Digest) -> bool {
-        let mut own = self.names.iter().filter(|(_, image)| *image == id).peekable();
-        own.peek().is_some() && own.all(|(name, _)| self.pulled.contains_key(name))
+        let mut image_names = self.names.iter().filter(|(_, image)| *image == id).peekable();
+        image_names.peek().is_some() && image_names.all(|(name, _)| self.pulled.contains_key(name))
     }
 
     /// Removes an image and all of its names.
@@ -320,8 +330,9 @@ impl Index {
 
     /// Returns other repositories on the registry of `name` that are known to contain `layer`.
     pub(crate) fn repositories_with(&self, layer: &Digest, name: &Reference) -> Vec<String> {
-        let is_of = |id: &Digest| self.images[id].layers.contains(layer);
-        let known = self.names.iter().filter(|(text, id)| text.contains('@') && is_of(id));
+        // Digest references record the repositories that an image was pulled from or pushed to.
+        let has_layer = |id: &Digest| self.images[id].layers.contains(layer);
+        let known = self.names.iter().filter(|(text, id)| text.contains('@') && has_layer(id));
         let known = known.filter_map(|(text, _)| text.parse::<Reference>().ok());
         let others = known.filter(|other| other.registry() == name.registry());
         let others = others.map(|other| other.repository().to_owned());
@@ -356,6 +367,7 @@ impl Index {
         self.prune_name_metadata();
     }
 
+    /// Removes the pull times and top digests of names that no longer exist.
     fn prune_name_metadata(&mut self) {
         self.pulled.retain(|name, _| self.names.contains_key(name));
         self.root_digests.retain(|name, _| self.names.contains_key(name));
@@ -405,6 +417,7 @@ impl Index {
                 }),
             };
         }
+        // Nothing matches. That is an error only if `name` is not a valid reference either.
         reference.map(|_| None).map_err(ImageError::from)
     }
 
@@ -454,8 +467,8 @@ impl Index {
 
     /// Returns an image's tags and its digest references.
     pub(crate) fn names_of(&self, id: &Digest) -> (Vec<String>, Vec<String>) {
-        let own = self.names.iter().filter(|(_, image)| *image == id);
-        own.map(|(name, _)| familiar(name)).partition(|name| !name.contains('@'))
+        let image_names = self.names.iter().filter(|(_, image)| *image == id);
+        image_names.map(|(name, _)| familiar(name)).partition(|name| !name.contains('@'))
     }
 
     pub(crate) fn summaries(&self) -> Vec<ImageSummary> {
@@ -487,32 +500,33 @@ impl Index {
         users: impl Fn(&Digest) -> Vec<String>,
     ) -> Result<Removed, ImageError> {
         let id = self.find(name)?.ok_or_else(|| ImageError::NotFound(name.to_owned()))?;
-        let own: Vec<String> = self
+        let image_names: Vec<String> = self
             .names
             .iter()
             .filter(|(_, image)| **image == id)
             .map(|(name, _)| name.clone())
             .collect();
 
+        // This is `None` if the image was specified by ID or by a bare digest.
         let requested = name.parse::<Reference>().ok().filter(|requested| {
             self.by_reference(requested).as_ref() == Some(&id) && name.parse::<Digest>().is_err()
         });
         let to_remove: Vec<String> = match &requested {
-            Some(requested) => names_removed_with(requested, &own),
+            Some(requested) => names_removed_with(requested, &image_names),
             None => {
                 let repositories: BTreeSet<&str> =
-                    own.iter().map(|name| repository(name)).collect();
+                    image_names.iter().map(|name| repository(name)).collect();
                 if repositories.len() > 1 && !force {
                     let names = self.names_of(&id).0;
                     return Err(ImageError::SeveralNames { image: id.short().to_owned(), names });
                 }
-                own.clone()
+                image_names.clone()
             }
         };
 
-        let is_last = to_remove.len() == own.len();
-        let users = if is_last { users(&id) } else { Vec::new() };
-        let deletes_image = is_last && users.is_empty();
+        let removes_all_names = to_remove.len() == image_names.len();
+        let users = if removes_all_names { users(&id) } else { Vec::new() };
+        let deletes_image = removes_all_names && users.is_empty();
         let can_untag = force && !to_remove.is_empty();
         if !users.is_empty() && !can_untag {
             return Err(ImageError::InUse { image: name.to_owned(), users });
@@ -539,22 +553,23 @@ fn repository(name: &str) -> &str {
     name[slash..].find(':').map_or(name, |colon| &name[..slash + colon])
 }
 
-/// Returns which of an image's names, `own`, are removed with `requested`. Removing the last tag in
-/// a repository also removes the digest references in it.
-fn names_removed_with(requested: &Reference, own: &[String]) -> Vec<String> {
+/// Returns which of `image_names` are removed with `requested`. Removing the last tag in a
+/// repository also removes the digest references in it.
+fn names_removed_with(requested: &Reference, image_names: &[String]) -> Vec<String> {
     let tag = requested.to_string();
     let name = requested.name();
     let is_other_tag =
         |other: &String| *other != tag && repository(other) == name && !other.contains('@');
-    let is_last_tag = !own.iter().any(is_other_tag);
+    let is_last_tag = !image_names.iter().any(is_other_tag);
 
     let is_removed = |other: &&String| {
         let goes_with_tag = is_last_tag && repository(other) == name;
         **other == tag || goes_with_tag
     };
-    own.iter().filter(is_removed).cloned().collect()
+    image_names.iter().filter(is_removed).cloned().collect()
 }
 
+/// Shortens a fully qualified name for display.
 fn familiar(name: &str) -> String {
     name.parse::<Reference>().map_or_else(|_| name.to_owned(), |reference| reference.familiar())
 }

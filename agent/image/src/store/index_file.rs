@@ -3,7 +3,7 @@
 //! Content must be durable before an index that refers to it, but syncfs can be slow on a busy
 //! disk. Additions ([`Catalog::add`]) therefore do not wait. They are visible immediately and are
 //! written to a file that is valid until the next reboot, so they survive an agent crash. A
-//! background flush ([`Inner::flush`](super::Inner::settle)) makes them durable, and a power
+//! background flush ([`Inner::flush`](super::Inner::flush)) makes them durable, and a power
 //! failure before then loses only those additions. Removals ([`Catalog::update`]) are synchronous,
 //! because the content is deleted next.
 
@@ -116,6 +116,8 @@ impl Catalog {
         })
     }
 
+    /// Applies `change` to a copy of the index. If the copy differs, calls `write` and publishes
+    /// it.
     fn change<T>(
         &self,
         change: impl FnOnce(&mut Index) -> Result<T, ImageError>,

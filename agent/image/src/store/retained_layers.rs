@@ -69,7 +69,7 @@ impl Inner {
     pub(crate) fn evict_retained(&self) -> u64 {
         let before = self.content.collected();
         self.content.release_retained(&self.content.retained_layers());
-        self.collect();
+        self.collect_garbage();
         self.content.collected() - before
     }
 }

@@ -102,6 +102,8 @@ impl SnapshotRecord {
 }
 
 impl Content {
+    /// Creates the snapshot `id`, or returns it if it exists with the same parents. A snapshot with
+    /// missing layers is linked to the current layers of its image.
     pub(crate) fn prepare_snapshot(
         &self,
         id: &str,
@@ -117,13 +119,14 @@ impl Content {
         if let Some(record) = known {
             let is_same = match record.is_complete {
                 true => record.parents == *parents,
+                // An incomplete record lacks layers, so only the image can be compared.
                 false => parents.image.is_some() && record.parents.image == parents.image,
             };
             if !is_same {
                 return Err(ImageError::SnapshotConflict { id: id.to_owned() });
             }
             if record.is_complete {
-                return Ok(snapshot(self.layout(), id, record));
+                return Ok(snapshot_dirs(self.layout(), id, record));
             }
         }
 
@@ -137,7 +140,7 @@ impl Content {
         };
         let numbers = parents.layers.iter().rev().map(number).collect::<Result<Vec<_>, _>>()?;
         let record = SnapshotRecord { parents: parents.clone(), numbers, is_complete: true };
-        let snapshot = snapshot(self.layout(), id, &record);
+        let snapshot = snapshot_dirs(self.layout(), id, &record);
 
         if is_broken {
             // The image was pulled again, so its layers have new numbers.
@@ -168,7 +171,7 @@ impl Content {
     pub(crate) fn snapshot(&self, id: &str) -> Option<(Snapshot, Parents)> {
         let state = self.state();
         let record = state.snapshots.get(id)?;
-        Some((snapshot(self.layout(), id, record), record.parents.clone()))
+        Some((snapshot_dirs(self.layout(), id, record), record.parents.clone()))
     }
 
     /// Renames a snapshot if it is based on `image` and `to` is unused.
@@ -216,11 +219,11 @@ impl Content {
     /// Returns the IDs of the snapshots that are based on `image`.
     pub(crate) fn users(&self, image: &Digest) -> Vec<String> {
         let state = self.state();
-        let of = state
+        let based_on_image = state
             .snapshots
             .iter()
             .filter(|(_, record)| record.parents.image.as_ref() == Some(image));
-        of.map(|(id, _)| id.clone()).collect()
+        based_on_image.map(|(id, _)| id.clone()).collect()
     }
 }
 
@@ -240,6 +243,8 @@ pub(super) fn read_all(
 
         match read(&dir)? {
             Some(links) if is_id(&id) => drop(snapshots.insert(id, links)),
+            // An invalid snapshot is kept if it has an upper directory, which may hold a
+            // container's data.
             _ => match fs::symlink_metadata(dir.join("upper")) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => deleter.discard(&dir)?,
                 _ => {
@@ -270,7 +275,7 @@ fn read(dir: &Path) -> Result<Option<Links>, ImageError> {
     Ok(numbers.map(|numbers| Links { image, numbers }))
 }
 
-fn snapshot(layout: &Layout, id: &str, record: &SnapshotRecord) -> Snapshot {
+fn snapshot_dirs(layout: &Layout, id: &str, record: &SnapshotRecord) -> Snapshot {
     let dir = layout.snapshot(id);
     // Overlayfs rejects duplicate directories. The topmost occurrence is sufficient.
     let mut seen = BTreeSet::new();

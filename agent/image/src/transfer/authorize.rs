@@ -84,7 +84,8 @@ pub(super) struct OwnerSearch<'a> {
 }
 
 impl OwnerSearch<'_> {
-    /// Returns `known` with the further owners that permit the reader, or the denial.
+    /// Searches for owners beyond `known` until one permits the reader, and returns them all. Fails
+    /// with [`ImageError::OtherStack`] if none does.
     pub(super) async fn authorize(&self, name: &str, known: Owners) -> Result<Owners, ImageError> {
         let Some(reader) = &self.credentials.reader else { return Ok(known) };
         let owners = self.complete(known, |owners| owners.permit(reader, self.id)).await;
@@ -131,7 +132,7 @@ impl OwnerSearch<'_> {
 
     async fn is_complete_on_a_peer(&self) -> bool {
         let Some(peers) = self.store.peers.get() else { return false };
-        // Nobody is downloading a random blob, so only the nodes that have the image are found.
+        // No node is downloading a random blob, so the lookup finds only nodes that have the image.
         let blob = Digest::of(&RandomState::new().hash_one(self.id.as_str()).to_be_bytes());
         let manifest = Some(self.manifest.clone());
         let request = BlobRequest { blob, manifest, is_last_resort: true, any_form: false };
@@ -168,6 +169,7 @@ impl OwnerSearch<'_> {
             let mut found = peers.find(&request, &asked).await;
             found.retain(|peer| asked.insert(peer.node));
 
+            // Read one byte of the config, because each response also lists the image's owners.
             let mut reads = Vec::new();
             for peer in &found {
                 reads.push(timeout(REQUEST_TIMEOUT, peers.read(peer, &request, 0, 1)));
@@ -182,7 +184,7 @@ impl OwnerSearch<'_> {
         peers.report_finished(self.id, false);
     }
 
-    /// Returns the owners that follow from the registry's having the image.
+    /// Checks whether the registry has the image, and returns the owners that this proves.
     async fn ask_registry(&self, known: &Owners) -> Option<Owners> {
         let reference = self.reference?;
         let registry = Sources::new(&self.store.registries, reference, self.credentials);
@@ -191,11 +193,10 @@ impl OwnerSearch<'_> {
             let owners = if known.is_private() { Owners::private } else { Owners::shared };
             return Some(owners(slice::from_ref(reference)));
         }
-        // Docker Hub is implied by any short name, and is not told about images built here.
+        // Any short name implies Docker Hub, so do not query it for images built in the cluster.
         let is_short = !reference.familiar().contains('/');
-        if reference.registry() == DOCKER_HUB
-            && (self.credentials.is_local_image || is_short && known.is_private())
-        {
+        let is_built_here = self.credentials.is_local_image || (is_short && known.is_private());
+        if reference.registry() == DOCKER_HUB && is_built_here {
             return None;
         }
         // A deployer's registry can claim any digest. Only the config's contents are proof.

@@ -71,10 +71,10 @@ impl Reader<'_> {
             true => top.document.clone(),
             false => self.top(digest).await?.document,
         };
-        let Document::Manifest(own) = document else { return Ok(Vec::new()) };
+        let Document::Manifest(parsed) = document else { return Ok(Vec::new()) };
         let chain = self.chain();
         chain.set_manifest(digest);
-        let config = manifest::read_config(&chain.config(&own.config).await?.0);
+        let config = manifest::read_config(&chain.config(&parsed.config).await?.0);
         let (config, _) =
             config.map_err(|source| invalid(self.reference, "configuration", source))?;
         let paths = config.config().iter().flat_map(|run| run.volumes()).flatten();
@@ -102,7 +102,8 @@ impl Reader<'_> {
         }))
     }
 
-    async fn earlier(&self, request: &CheckImageTagRequest) -> Vec<Top> {
+    /// Reads the top documents of the images in `request`. Skips those that fail or time out.
+    async fn read_earlier_images(&self, request: &CheckImageTagRequest) -> Vec<Top> {
         let known = request.running.iter().chain(&request.others);
         let digests: Vec<Digest> = known.filter_map(|digest| digest.parse().ok()).collect();
         let reads = stream::iter(digests).map(|digest| async move { self.top(&digest).await.ok() });
@@ -173,7 +174,7 @@ impl ImageStore {
         }
 
         let reader = Reader { store: &self.inner, reference, credentials, platforms: &platforms };
-        for old in reader.earlier(request).await {
+        for old in reader.read_earlier_images(request).await {
             let name = old.digest.to_string();
             let is_same = !platforms.is_empty()
                 && platforms

@@ -133,7 +133,7 @@ async fn pull_with_retries(
     credentials: RegistryCredentials,
     tracker: Arc<PullTracker>,
 ) -> Result<Digest, ImageError> {
-    let once = || {
+    let attempt = || {
         let reference = reference.clone();
         let platform = platform.clone();
         pull(Arc::clone(&store), reference, platform, credentials.clone(), Arc::clone(&tracker))
@@ -141,18 +141,18 @@ async fn pull_with_retries(
 
     let is_present = find_local_by_digest(&store, &reference, &platform).is_some();
     let started = Instant::now();
-    let mut pulled = once().await;
+    let mut pulled = attempt().await;
     for _ in 0..MAX_RETRIES {
         if !matches!(pulled, Err(ImageError::Unavailable(_) | ImageError::NoReplica(_))) {
             break;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
-        pulled = once().await;
+        pulled = attempt().await;
     }
 
     if matches!(pulled, Err(ImageError::DiskFull { .. })) && store.reclaim_space().await?.freed > 0
     {
-        pulled = once().await;
+        pulled = attempt().await;
     }
     if pulled.is_err() {
         store.pull_metrics.failures.inc();
@@ -162,6 +162,7 @@ async fn pull_with_retries(
     pulled
 }
 
+/// Makes one attempt to pull an image, and returns its ID.
 async fn pull(
     store: Arc<Inner>,
     reference: Reference,
@@ -178,7 +179,7 @@ async fn pull(
     }
 
     let chain = Arc::new(SourceChain::new(&store, &reference, &credentials));
-    let plan = plan(&chain, &reference, &platform).await?;
+    let plan = fetch_plan(&chain, &reference, &platform).await?;
     chain.set_manifest(&plan.documents[0].0);
     let _ = tracker.resolved.set(plan.top.clone());
     let signed = check_signatures(&store, &reference, &credentials, &plan).await?;
@@ -198,14 +199,18 @@ async fn pull(
         // A replica must know the image's owners after the node that built it is lost.
         owners = search.complete(owners, |owners| owners.cover(&reference)).await;
     }
-    // Nothing has revealed the digests of the layers yet, which are enough to read them.
+    // Authorize before progress reports reveal the layer digests, which suffice to read the layers.
     let owners = search.authorize(&name, owners).await?;
 
     let diff_ids = check_config(&name, &config, &plan.manifest, &platform)?;
     let layer_lease = Lease::new(&store, diff_ids.clone());
 
-    let rows: Vec<LayerTracker> =
-        plan.manifest.layers.iter().map(|l| LayerTracker::new(l.digest.clone(), l.size)).collect();
+    let rows: Vec<LayerTracker> = plan
+        .manifest
+        .layers
+        .iter()
+        .map(|blob| LayerTracker::new(blob.digest.clone(), blob.size))
+        .collect();
     let rows = tracker.rows.get_or_init(|| rows);
     let wanted = plan.manifest.layers.iter().zip(&diff_ids).zip(rows);
     let queue = Arc::default();
@@ -260,7 +265,7 @@ async fn check_signatures(
     }
 
     let sources = Sources::new(&store.registries, reference, credentials);
-    let manifests: Vec<&Digest> = plan.documents.iter().rev().map(|(own, _)| own).collect();
+    let manifests: Vec<&Digest> = plan.documents.iter().rev().map(|(digest, _)| digest).collect();
     let checked = signature::check(store, &sources, reference, &manifests, signers);
     checked.await.map(Some)
 }
@@ -273,7 +278,7 @@ fn check_config(
     platform: &Platform,
 ) -> Result<Vec<Digest>, ImageError> {
     let broken = |what, source| ImageError::Manifest { image: name.to_owned(), what, source };
-    let (config_read, diff_ids) =
+    let (parsed, diff_ids) =
         manifest::read_config(config).map_err(|source| broken("configuration", source))?;
     let layers = manifest.layers.len();
     let count = diff_ids.len();
@@ -281,21 +286,22 @@ fn check_config(
         return Err(broken("manifest", ManifestError::Layers { layers, diff_ids: count }));
     }
 
-    let own_platform = manifest::platform_of(&config_read).unwrap_or_else(|| platform.clone());
+    let image_platform = manifest::platform_of(&parsed).unwrap_or_else(|| platform.clone());
     // As in Docker, the default platform accepts any architecture, because the image may be
     // mislabeled or run under emulation.
-    let is_default = *platform == Platform::host() && platform.os == own_platform.os;
-    if !is_default && platform.rank(&own_platform).is_none() {
+    let is_default = *platform == Platform::host() && platform.os == image_platform.os;
+    if !is_default && platform.rank(&image_platform).is_none() {
         return Err(ImageError::NoPlatform {
             image: name.to_owned(),
             wanted: platform.clone(),
-            available: vec![own_platform],
+            available: vec![image_platform],
         });
     }
     Ok(diff_ids)
 }
 
-/// Returns the intact local image for a digest reference, which needs no registry request.
+/// Returns the ID of the intact local image for a digest reference, and the reference's digest.
+/// Such a pull needs no registry request.
 fn find_local_by_digest(
     store: &Inner,
     reference: &Reference,
@@ -310,13 +316,14 @@ fn find_local_by_digest(
 }
 
 /// Resolves the reference to the manifest for `platform`.
-async fn plan(
+async fn fetch_plan(
     chain: &SourceChain,
     reference: &Reference,
     platform: &Platform,
 ) -> Result<Plan, ImageError> {
     let image = reference.familiar();
     let broken = |source| ImageError::Manifest { image: image.clone(), what: "manifest", source };
+    // The chain takes `Ok` for a tag and `Err` for a digest.
     let version = match (reference.digest(), reference.tag()) {
         (Some(digest), _) => Err(digest),
         (None, tag) => Ok(tag.unwrap_or("latest")),
@@ -346,12 +353,12 @@ async fn plan(
         available: index.platforms(),
     })?;
 
-    let own = chain.document(Err(&chosen.digest)).await?;
-    match manifest::read(own.content_type.as_deref(), &own.bytes).map_err(broken)? {
+    let fetched = chain.document(Err(&chosen.digest)).await?;
+    match manifest::read(fetched.content_type.as_deref(), &fetched.bytes).map_err(broken)? {
         Document::Manifest(manifest) => Ok(Plan {
             top: top.digest.clone(),
             manifest,
-            documents: vec![(own.digest, own.bytes), (top.digest, top.bytes)],
+            documents: vec![(fetched.digest, fetched.bytes), (top.digest, top.bytes)],
         }),
         Document::Index(_) => Err(broken(ManifestError::Type("nested index".to_owned()))),
     }

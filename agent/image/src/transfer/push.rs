@@ -90,6 +90,7 @@ async fn push(
         let preserved = published.map(|top| store.listed_blobs(&ids, &top)).transpose()?;
         Ok((list, ids, preserved.unwrap_or_default()))
     });
+    // `list` is the multi-platform index, if any, and `ids` are the images to push.
     let (list, ids, preserved) = listed.await?;
 
     let images = ImageStore { inner: Arc::clone(store) };
@@ -103,9 +104,9 @@ async fn push(
     let rows = layers.iter().map(|layer| LayerTracker::new(layer.clone(), size(layer))).collect();
     let rows: &Vec<LayerTracker> = tracker.rows.get_or_init(|| rows);
 
-    let others = layers.iter().map(|layer| index.repositories_with(layer, reference));
-    let others: Vec<Vec<String>> = others.collect();
-    let readable: BTreeSet<&String> = others.iter().flatten().collect();
+    let mount_candidates = layers.iter().map(|layer| index.repositories_with(layer, reference));
+    let mount_candidates: Vec<Vec<String>> = mount_candidates.collect();
+    let all_mount_candidates: BTreeSet<&String> = mount_candidates.iter().flatten().collect();
     let session = store.registries.session_to_push(reference, credentials).await?;
     let transfer = Transfer::new(store, &session, preserved);
 
@@ -114,8 +115,9 @@ async fn push(
     for id in &ids {
         transfer.send_config(id).await?;
     }
-    let sent = layers.iter().zip(&others).zip(rows);
-    let sent = sent.map(|((layer, others), row)| transfer.send_layer(layer, others, row));
+    let sent = layers.iter().zip(&mount_candidates).zip(rows);
+    let sent = sent
+        .map(|((layer, mount_candidates), row)| transfer.send_layer(layer, mount_candidates, row));
     let sent = try_join_all(sent).await?;
     let sent: BTreeMap<&Digest, LayerBlob> = layers.iter().zip(sent).collect();
 
@@ -127,7 +129,7 @@ async fn push(
         use_sent_blobs(&mut bundle, &sent);
         // Reuse the original manifest if possible, which preserves its digest and signatures.
         if let Some(original) = bundle.original.take()
-            && transfer.has_all_layers(&original, &readable).await?
+            && transfer.has_all_layers(&original, &all_mount_candidates).await?
         {
             bundle.manifest = (Digest::of(&original), original);
         }
@@ -140,18 +142,20 @@ async fn push(
 
     let names = [reference.with_digest(digest.clone()), reference.clone()];
     let top = digest.clone();
-    let keep = move |store: &Arc<Inner>| {
+    let record_push = move |store: &Arc<Inner>| {
         store.store_manifests(&bundles, list.as_ref())?;
         store.add(|index| {
             // The image may have been removed or retagged during the push.
-            if index.by_reference(&names[1]).as_ref() == Some(&id) {
+            let [_, tagged] = &names;
+            if index.by_reference(tagged).as_ref() == Some(&id) {
+                // A push by digest records only the digest reference, which comes first.
                 let names = if mode == PushMode::Tagged { &names[..] } else { &names[..1] };
                 index.add_names(&id, names, &top, SystemTime::now());
             }
             Ok(())
         })
     };
-    store.blocking(&name, keep).await?;
+    store.blocking(&name, record_push).await?;
     tracing::info!(image = name, %digest, "image pushed");
     Ok(digest)
 }
@@ -176,9 +180,9 @@ async fn put_manifests(
     list: Option<&(Digest, Bytes)>,
 ) -> Result<Digest, ImageError> {
     if list.is_some() {
-        for Bundle { manifest: (digest, own), .. } in bundles {
-            let kind = manifest::media_type(own);
-            session.put_manifest(digest.as_str(), kind, own.clone()).await?;
+        for Bundle { manifest: (digest, bytes), .. } in bundles {
+            let kind = manifest::media_type(bytes);
+            session.put_manifest(digest.as_str(), kind, bytes.clone()).await?;
         }
     }
 
@@ -227,12 +231,14 @@ impl<'a> Transfer<'a> {
     /// `others`.
     async fn has_all_layers(
         &self,
-        own: &[u8],
+        manifest_bytes: &[u8],
         others: &BTreeSet<&String>,
     ) -> Result<bool, ImageError> {
-        let Ok(Document::Manifest(own)) = manifest::read(None, own) else { return Ok(false) };
+        let Ok(Document::Manifest(parsed)) = manifest::read(None, manifest_bytes) else {
+            return Ok(false);
+        };
         let others: Vec<String> = others.iter().copied().cloned().collect();
-        for layer in &own.layers {
+        for layer in &parsed.layers {
             if self.session.find_or_mount(&layer.digest, &others).await?.is_none() {
                 return Ok(false);
             }
@@ -334,8 +340,8 @@ impl Inner {
         for id in ids {
             let bundle = self.bundle(id, Some(top))?;
             let bytes = bundle.original.as_ref().unwrap_or(&bundle.manifest.1);
-            if let Ok(Document::Manifest(own)) = manifest::read(None, bytes) {
-                blobs.extend(own.layers.into_iter().map(|layer| layer.digest));
+            if let Ok(Document::Manifest(parsed)) = manifest::read(None, bytes) {
+                blobs.extend(parsed.layers.into_iter().map(|layer| layer.digest));
             }
         }
         Ok(blobs)

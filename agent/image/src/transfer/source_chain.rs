@@ -90,7 +90,8 @@ impl SourceChain {
         let manifest = self.manifest.get().cloned();
         let wanted =
             BlobRequest { blob: blob.clone(), manifest, is_last_resort: false, any_form: false };
-        let search = || PeerFetch::begin(&self.store, peers, wanted, corrupt > 0);
+        let single_peer = corrupt > 0;
+        let search = || PeerFetch::begin(&self.store, peers, wanted, single_peer);
         (corrupt < MAX_CORRUPT_TRANSFERS).then(search)
     }
 
@@ -100,13 +101,14 @@ impl SourceChain {
         let manifest = self.manifest.get().cloned();
         let wanted =
             BlobRequest { blob: diff_id.clone(), manifest, is_last_resort: true, any_form: true };
-        let search = PeerFetch::begin(&self.store, self.store.peers.get()?, wanted, true);
+        let single_peer = true;
+        let search = PeerFetch::begin(&self.store, self.store.peers.get()?, wanted, single_peer);
         search.restart().await;
         Some(search)
     }
 
-    /// Fetches and verifies a manifest or index by tag or digest. Peers are never trusted to
-    /// resolve a tag.
+    /// Fetches and verifies a manifest or index by tag (`Ok`) or digest (`Err`). Peers are never
+    /// trusted to resolve a tag.
     pub(crate) async fn document(
         &self,
         version: Result<&str, &Digest>,
@@ -153,34 +155,35 @@ impl SourceChain {
         }
     }
 
-    /// Fetches a document. Before peers can read it here, calls `found` with the owners that the
-    /// source vouches for if the document is a config.
+    /// Fetches a document from the local store, peers or `at_registry`. Calls `record_owners` with
+    /// the owners that the source reports, before peers can read the document from this node.
     async fn fetch_small(
         &self,
         digest: &Digest,
         max_len: u64,
         at_registry: impl Future<Output = Result<Fetched, RegistryError>>,
-        found: impl FnOnce(Owners),
+        record_owners: impl FnOnce(Owners),
     ) -> Result<Fetched, ImageError> {
         let to_fetched = |bytes| Fetched { digest: digest.clone(), content_type: None, bytes };
         if let Some(bytes) = self.read_local(digest).await {
-            found(Owners::default());
+            record_owners(Owners::default());
             return Ok(to_fetched(bytes));
         }
 
-        // The cluster registry serves any blob under any repository's name.
+        // A pull from the cluster registry proves no ownership, because that registry serves any
+        // blob under any repository's name.
         let is_external = self.reference.registry() != CLUSTER;
-        let pulled = if is_external { Owners::public() } else { Owners::default() };
+        let registry_owners = if is_external { Owners::public() } else { Owners::default() };
         let Some(search) = self.search(digest) else {
             let fetched = at_registry.await?;
-            found(pulled);
+            record_owners(registry_owners);
             return Ok(fetched);
         };
 
         let (fetched, owners) = match search.document(max_len, PEER_TIMEOUT).await {
             Some(bytes) => (to_fetched(bytes), self.owners_from(&search).await),
             None => match self.fall_back(at_registry).await {
-                Ok(fetched) => (fetched, pulled),
+                Ok(fetched) => (fetched, registry_owners),
                 Err(error) => {
                     search.restart().await;
                     let bytes = search.document(max_len, LAST_RESORT_TIMEOUT).await;
@@ -189,12 +192,13 @@ impl SourceChain {
             },
         };
 
-        found(owners);
+        record_owners(owners);
         self.share(search, digest, &fetched.bytes).await;
         Ok(fetched)
     }
 
-    /// Returns the owners that a peer sent. A peer of release 0.1 knows none, so the name counts.
+    /// Returns the owners that a peer sent. A peer of release 0.1 sends none, so they are derived
+    /// from the image name.
     async fn owners_from(&self, search: &PeerFetch) -> Owners {
         match search.owners().await {
             Some(owners) => Owners::from_proto(&owners),

@@ -151,7 +151,9 @@ impl RemoteCache {
 
             let loaded = match pulled {
                 Ok(image) => {
-                    store.blocking("the build cache", move |store| read(store, &image)).await
+                    store
+                        .blocking("the build cache", move |store| read_records(store, &image))
+                        .await
                 }
                 Err(error) => Err(error),
             };
@@ -172,12 +174,12 @@ impl RemoteCache {
         if !self.inline {
             return;
         }
-        let mut own = sorted_records(records);
-        own.retain(|step| {
+        let mut steps = sorted_records(records);
+        steps.retain(|step| {
             step.result.layer.as_ref().is_none_or(|layer| image.layers.contains(layer))
         });
         if let Ok(Value::Object(mut config)) = serde_json::from_slice(&image.config.1) {
-            config.insert(CONFIG_KEY.to_owned(), json!(own));
+            config.insert(CONFIG_KEY.to_owned(), json!(steps));
             let bytes: Bytes = Value::from(config).to_string().into();
             image.config = (Digest::of(&bytes), bytes);
         }
@@ -194,9 +196,10 @@ impl RemoteCache {
     ) -> Result<(), BuildError> {
         for Target { name, is_optional } in &self.to {
             let steps = sorted_records(records);
-            let own = name.clone();
+            let image_name = name.clone();
             let owners = owners.clone();
-            let keep = move |store: &Arc<Inner>| store_cache_image(store, steps, &own, owners);
+            let keep =
+                move |store: &Arc<Inner>| store_cache_image(store, steps, &image_name, owners);
             let sent = async {
                 store.blocking("the build cache", keep).await?;
                 store.push(name, credentials, |_| ()).await
@@ -265,7 +268,10 @@ fn unsupported(option: &str, text: &str, expected: &str) -> BuildError {
 
 /// Reads the cache records of an image and leases its layers. Records that refer to layers outside
 /// the image are dropped.
-fn read(store: &Arc<Inner>, image: &Image) -> Result<(Vec<CacheRecord>, Lease), ImageError> {
+fn read_records(
+    store: &Arc<Inner>,
+    image: &Image,
+) -> Result<(Vec<CacheRecord>, Lease), ImageError> {
     let lease = Lease::new(store, image.layers.clone());
     let config: Map<String, Value> =
         serde_json::from_slice(&store.content.read_blob(&image.id)?).unwrap_or_default();
@@ -283,6 +289,7 @@ fn store_cache_image(
     name: &Reference,
     owners: Owners,
 ) -> Result<(), ImageError> {
+    // Collect the distinct layers, and drop the steps whose layers no longer fit in one image.
     let mut layers = Vec::new();
     steps.retain(|step| match &step.result.layer {
         Some(layer) if layers.contains(layer) => true,
@@ -376,7 +383,7 @@ mod tests {
             size: 0,
         };
         let mut imported = ImportedCache::default();
-        imported.add(read(&store.inner, &image).unwrap());
+        imported.add(read_records(&store.inner, &image).unwrap());
         let found = imported.find(&[second.clone(), first.clone()]).unwrap();
         assert_eq!(found.layer, Some(own));
         assert!(imported.knows_step(&first) && !imported.knows_step(&second));

@@ -71,13 +71,20 @@ impl FileVersion {
 /// A file hash cache with two generations. When the young generation is full, it replaces the old.
 #[derive(Default)]
 pub(crate) struct HashCache {
-    known: Mutex<(HashMap<FileVersion, FileHash>, HashMap<FileVersion, FileHash>)>,
+    generations: Mutex<Generations>,
+}
+
+#[derive(Default)]
+struct Generations {
+    young: HashMap<FileVersion, FileHash>,
+    old: HashMap<FileVersion, FileHash>,
 }
 
 impl HashCache {
+    /// Returns the cached hash of a file, and moves it to the young generation.
     pub(in crate::build) fn find(&self, identity: &FileVersion) -> Option<FileHash> {
-        let mut known = self.known.lock();
-        let (young, old) = &mut *known;
+        let mut generations = self.generations.lock();
+        let Generations { young, old } = &mut *generations;
         if let Some(sum) = young.get(identity) {
             return Some(*sum);
         }
@@ -110,11 +117,11 @@ impl HashCache {
 
     /// Caches the hash of a file that is not being modified.
     pub(in crate::build) fn insert(&self, identity: FileVersion, sum: FileHash) {
-        let mut known = self.known.lock();
-        if known.0.len() >= MAX_ENTRIES {
-            known.1 = std::mem::take(&mut known.0);
+        let mut generations = self.generations.lock();
+        if generations.young.len() >= MAX_ENTRIES {
+            generations.old = std::mem::take(&mut generations.young);
         }
-        known.0.insert(identity, sum);
+        generations.young.insert(identity, sum);
     }
 
     /// Re-keys a cached hash after a new hard link changed the file's ctime.
@@ -130,9 +137,9 @@ impl HashCache {
 
     /// Removes a stale hash so that the file is read again.
     pub(in crate::build) fn invalidate(&self, identity: &FileVersion) {
-        let mut known = self.known.lock();
-        known.0.remove(identity);
-        known.1.remove(identity);
+        let mut generations = self.generations.lock();
+        generations.young.remove(identity);
+        generations.old.remove(identity);
     }
 }
 
@@ -190,6 +197,7 @@ fn add_content(hasher: &mut Sha256, file: &File, stop: &CancelToken) -> io::Resu
             break;
         }
     }
+    // End with an impossible offset and the file size, so that trailing zeros affect the hash.
     for number in [u64::MAX, at] {
         hasher.update(number.to_le_bytes());
     }

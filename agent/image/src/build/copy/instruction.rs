@@ -101,7 +101,7 @@ impl CopyRequest {
 
         for input in &self.sources {
             let tree = &input.from.tree;
-            for (pivot, source) in self.sources(input, stop)? {
+            for (pivot, source) in self.match_sources(input, stop)? {
                 stop.check().map_err(|_| CopyError::Stopped)?;
                 let resolved = source.open(tree)?;
                 let name = source.name;
@@ -170,6 +170,7 @@ impl CopyRequest {
         let mut filter = Filter::default();
         filter.add(&input.ignore, Path::new(""), &resolved.path, stop).map_err(stopped)?;
         if filter.verdict(&resolved.path, is_dir) == Verdict::Exclude {
+            // An ignored file is an error only if the instruction names it without a wildcard.
             let is_named = clean(&input.path) == resolved.path;
             if is_named {
                 return Err(CopyError::Ignored(resolved.path.clone()));
@@ -209,7 +210,7 @@ impl CopyRequest {
 
     /// Returns the matches of a source, each with its `--parents` pivot: the directory before
     /// `/./`.
-    fn sources(
+    fn match_sources(
         &self,
         input: &CopySource,
         stop: &CancelToken,
@@ -232,6 +233,7 @@ impl CopyRequest {
         let rest = rest.trim_start_matches('/');
         let is_pattern = is_pattern(pivot);
         let mut all = Vec::new();
+        // `**` crosses directories only after the pivot.
         for source in find(tree, root, pivot, false, memory, stop)? {
             stop.check().map_err(|_| CopyError::Stopped)?;
             let resolved = source.open(tree)?;
@@ -254,6 +256,7 @@ impl CopyRequest {
     }
 }
 
+/// Removes empty and `.` components from a path.
 fn clean(path: &str) -> PathBuf {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).collect()
 }

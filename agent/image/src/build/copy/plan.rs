@@ -29,6 +29,8 @@ const DEFAULT_DIR_MODE: u32 = 0o755;
 /// The `--chmod` bits that apply to implicitly created directories.
 const PERMISSIONS: u32 = 0o777;
 const SETGID: u32 = 0o2000;
+/// The index of the destination image in [`CopyPlan::origins`].
+const DESTINATION: usize = 0;
 
 /// Ownership and mode overrides for all files of a step.
 #[derive(Debug, Clone, Default)]
@@ -120,7 +122,8 @@ impl CopyPlan {
 
     /// Returns whether the layer would change the image.
     pub(in crate::build) fn has_changes(&self) -> bool {
-        let is_from_image = |item: &Item| matches!(item.content, Content::Copied { origin: 0, .. });
+        let is_from_image =
+            |item: &Item| matches!(item.content, Content::Copied { origin: DESTINATION, .. });
         !self.items.values().all(is_from_image)
     }
 
@@ -128,8 +131,9 @@ impl CopyPlan {
         &self.stop
     }
 
+    /// Returns the index of a source tree, adding it if it is new.
     pub(in crate::build) fn add_origin(&mut self, origin: &Origin) -> usize {
-        let known = self.origins.iter().position(|own| own.tree.is_same(&origin.tree));
+        let known = self.origins.iter().position(|other| other.tree.is_same(&origin.tree));
         known.unwrap_or_else(|| {
             self.origins.push(origin.clone());
             self.origins.len() - 1
@@ -159,13 +163,13 @@ impl CopyPlan {
     }
 
     /// Resolves a destination through the image's symlinks. Also returns whether it is a directory,
-    /// meaning that it ends in a slash or already exists as one.
+    /// meaning that it already exists as one or ends in a slash. The latter is added to the plan.
     pub(in crate::build) fn destination(
         &mut self,
         text: &Path,
         dir_item: &Item,
     ) -> Result<(PathBuf, bool), CopyError> {
-        let tree = &self.origins[0].tree;
+        let tree = &self.origins[DESTINATION].tree;
         let entry = self.root.resolve(text, tree, true).map_err(CopyError::at(text))?;
         if text.as_os_str().as_bytes().ends_with(b"/") {
             self.ensure_dir(&entry.path, dir_item)?;
@@ -178,7 +182,7 @@ impl CopyPlan {
 
     /// Looks up a symlink-free path in the destination image.
     pub(in crate::build) fn lookup_lower(&self, path: &Path) -> Result<ResolvedPath, CopyError> {
-        match self.root.resolve(path, &self.origins[0].tree, false) {
+        match self.root.resolve(path, &self.origins[DESTINATION].tree, false) {
             // A path below a regular file does not exist.
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
                 Ok(ResolvedPath { path: path.to_owned(), found: None, dir: None })
@@ -209,7 +213,7 @@ impl CopyPlan {
             let item = match entry.found {
                 None => self.new_dir(&dir, dir_item.clone()),
                 Some(found) if entry.dir.is_some() => {
-                    self.item(0, &found, &dir, &CopyOptions::default())
+                    self.item(DESTINATION, &found, &dir, &CopyOptions::default())
                 }
                 Some(_) => return Err(CopyError::File(Path::new("/").join(dir))),
             };
@@ -248,6 +252,8 @@ impl CopyPlan {
         check_kind(path, is_dir, self.items.get(path).map(|item| item.kind).or(existing))
     }
 
+    /// Creates the plan entry for a copy of `found`, which is at `path` in the source tree
+    /// `origin`.
     pub(in crate::build) fn item(
         &self,
         origin: usize,
@@ -260,7 +266,7 @@ impl CopyPlan {
         // As in BuildKit, a socket is copied as an empty file.
         let is_socket = kind(stat) == FileType::Socket;
         let mode = stat.st_mode & 0o7777;
-        let own = match self.origins[origin].keeps_owners {
+        let default_owner = match self.origins[origin].keeps_owners {
             true => (stat.st_uid, stat.st_gid),
             false => (0, 0),
         };
@@ -268,7 +274,7 @@ impl CopyPlan {
         Item {
             kind: if is_socket { FileType::RegularFile } else { kind(stat) },
             mode: options.chmod.as_ref().map_or(mode, |chmod| chmod.apply(mode, is_dir)),
-            owner: options.owner.unwrap_or(own),
+            owner: options.owner.unwrap_or(default_owner),
             modified: modified(stat),
             device: stat.st_rdev,
             size: u64::try_from(stat.st_size).unwrap_or(0),
@@ -297,7 +303,7 @@ impl CopyPlan {
         let is_dir = item.kind == FileType::Directory;
         let replaces = self.origins[origin].replaces;
         if replaces && !is_dir {
-            self.clear(&path);
+            self.remove_descendants(&path);
         }
         if !is_dir && found.stat.st_nlink > 1 {
             // Account for the extra copy of the path that `resolve_hard_links` stores.
@@ -310,25 +316,25 @@ impl CopyPlan {
         let entry = self.items.entry(path);
         if !replaces {
             let existing = match &entry {
-                btree_map::Entry::Occupied(own) => Some(own.get().kind),
+                btree_map::Entry::Occupied(slot) => Some(slot.get().kind),
                 btree_map::Entry::Vacant(_) => existing,
             };
             check_kind(entry.key(), is_dir, existing)?;
         }
 
         match entry {
-            btree_map::Entry::Occupied(mut own) => {
-                own.insert(item);
+            btree_map::Entry::Occupied(mut slot) => {
+                slot.insert(item);
             }
-            btree_map::Entry::Vacant(own) => {
-                own.insert(item);
+            btree_map::Entry::Vacant(slot) => {
+                slot.insert(item);
             }
         }
         Ok(())
     }
 
     /// Removes the planned descendants of a directory that a file replaces.
-    fn clear(&mut self, path: &Path) {
+    fn remove_descendants(&mut self, path: &Path) {
         let after = self.items.range::<Path, _>((Bound::Excluded(path), Bound::Unbounded));
         let below = after.map(|(below, _)| below).take_while(|below| below.starts_with(path));
         for below in below.cloned().collect::<Vec<_>>() {
@@ -366,11 +372,11 @@ impl CopyPlan {
         let mut first: HashMap<_, PathBuf> = HashMap::new();
         for (path, item) in &mut self.items {
             let Content::Copied { origin, identity, .. } = &item.content else { continue };
-            let own = (*origin, identity.file());
-            if item.kind == FileType::Directory || !self.linked.contains(&own) {
+            let inode = (*origin, identity.file());
+            if item.kind == FileType::Directory || !self.linked.contains(&inode) {
                 continue;
             }
-            match first.entry(own) {
+            match first.entry(inode) {
                 Entry::Occupied(first) => item.content = Content::HardLink(first.get().clone()),
                 Entry::Vacant(entry) => {
                     entry.insert(path.clone());

@@ -70,10 +70,11 @@ impl CopyPlan {
             space: FreeSpaceGuard::new(),
         };
 
-        let mut own = writer();
-        own.write(&dirs)?;
+        // Files need their directories, and hard links need their targets.
+        let mut main_writer = writer();
+        main_writer.write(&dirs)?;
         if parts == 1 {
-            own.write(&files)?;
+            main_writer.write(&files)?;
         } else {
             thread::scope(|scope| {
                 let parts = files.chunks(files.len().div_ceil(parts)).map(|part| {
@@ -84,12 +85,12 @@ impl CopyPlan {
                 parts.try_for_each(|part| part.join().unwrap_or(Err(CopyError::Stopped)))
             })?;
         }
-        own.write(&hard_links)?;
+        main_writer.write(&hard_links)?;
 
         // Set directory metadata last: creating entries changes the mtime, and the final mode may
         // deny access to non-root users.
         for (_, path, item) in dirs.iter().rev() {
-            own.finish_dir(path, item)?;
+            main_writer.finish_dir(path, item)?;
         }
         Ok(())
     }
@@ -130,6 +131,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
+    /// Writes `items`, each with its index in the plan.
     fn write(&mut self, items: &[(usize, &PathBuf, &Item)]) -> Result<(), CopyError> {
         for (number, path, item) in items {
             self.plan.stop().check().map_err(|_| CopyError::Stopped)?;
@@ -150,28 +152,29 @@ impl Writer<'_> {
             return false;
         }
 
-        let times = self.time(item);
+        let mtime = self.clamped_mtime(item);
         let Ok((dir, name)) = self.open_parent(path) else { return false };
         let (Some(previous), Some(sum)) = (self.previous, sum) else { return false };
-        let Some((own, stat)) = self.lookup_previous(path) else { return false };
+        let Some((previous_dir, stat)) = self.lookup_previous(path) else { return false };
 
         let before = FileVersion::from_stat(&stat);
-        let is_same = (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid)
+        let can_reuse = (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid)
             == (item.mode, item.owner.0, item.owner.1)
-            && modified(&stat) == times
+            && modified(&stat) == mtime
             && self.links_left > 0
             && previous.hashes.find(&before) == Some(sum);
-        if !is_same || linkat(&own, name, &dir, name, AtFlags::empty()).is_err() {
+        if !can_reuse || linkat(&previous_dir, name, &dir, name, AtFlags::empty()).is_err() {
             return false;
         }
 
         self.links_left -= 1;
-        if let Ok(stat) = own.lstat(name) {
+        if let Ok(stat) = previous_dir.lstat(name) {
             previous.hashes.rekey(&before, FileVersion::from_stat(&stat), sum);
         }
         true
     }
 
+    /// Creates one entry. `sum` is the hash that its contents had when the cache key was computed.
     fn add(&mut self, path: &Path, item: &Item, sum: Option<FileHash>) -> Result<(), CopyError> {
         // The layer root already exists.
         if path.as_os_str().is_empty() {
@@ -186,8 +189,8 @@ impl Writer<'_> {
         match (&item.content, item.kind) {
             (_, FileType::Directory) => mkdirat(&dir, name, Mode::RWXU).map_err(os),
             (Content::HardLink(first), _) => {
-                let (own, first) = self.open_parent(first).map_err(io)?;
-                linkat(&own, first, &dir, name, AtFlags::empty()).map_err(os)
+                let (target_dir, target_name) = self.open_parent(first).map_err(io)?;
+                linkat(&target_dir, target_name, &dir, name, AtFlags::empty()).map_err(os)
             }
             (Content::Inline(text), _) => {
                 let mut file = dir.create(name).map_err(io)?;
@@ -203,11 +206,12 @@ impl Writer<'_> {
                 match source {
                     Source::File(file) => {
                         let copied = self.copy(&file, &dir, name, item).map_err(io)?;
-                        let attributes = origin.keeps_owners.then_some(file.as_fd());
+                        let xattr_source = origin.keeps_owners.then_some(file.as_fd());
 
                         // Image files are immutable, but context files may have changed since they
                         // were hashed.
-                        if let (Some(sum), None) = (sum, attributes)
+                        let context_hash = if origin.keeps_owners { None } else { sum };
+                        if let Some(sum) = context_hash
                             && !self.matches_hash(&dir, name, sum).map_err(io)?
                         {
                             if let Some(previous) = self.previous {
@@ -216,16 +220,16 @@ impl Writer<'_> {
                             return Err(changed());
                         }
 
-                        self.set_metadata(copied.as_fd(), item, attributes).map_err(io)?;
+                        self.set_metadata(copied.as_fd(), item, xattr_source).map_err(io)?;
                         let now = fstat(&file).map_err(os)?;
                         if FileVersion::from_stat(&now) != *identity {
                             return Err(changed());
                         }
 
-                        if let (Some(previous), Some(sum), None) = (self.previous, sum, attributes)
-                        {
-                            let own = fstat(&copied).map_err(os)?;
-                            previous.hashes.insert(FileVersion::from_stat(&own), sum);
+                        // Record the hash of the copy, so that the next build can hard-link it.
+                        if let (Some(previous), Some(sum)) = (self.previous, context_hash) {
+                            let written = fstat(&copied).map_err(os)?;
+                            previous.hashes.insert(FileVersion::from_stat(&written), sum);
                         }
                         Ok(())
                     }
@@ -377,7 +381,7 @@ impl Writer<'_> {
         self.set_metadata(dir.as_fd(), item, xattr_source.as_ref().map(AsFd::as_fd)).map_err(io)
     }
 
-    fn time(&self, item: &Item) -> (i64, i64) {
+    fn clamped_mtime(&self, item: &Item) -> (i64, i64) {
         match self.latest {
             Some(latest) if item.modified.0 >= latest => (latest, 0),
             _ => item.modified,
@@ -385,7 +389,7 @@ impl Writer<'_> {
     }
 
     fn times(&self, item: &Item) -> Timestamps {
-        let (seconds, nanos) = self.time(item);
+        let (seconds, nanos) = self.clamped_mtime(item);
         let time = Timespec { tv_sec: seconds as _, tv_nsec: nanos as _ };
         Timestamps { last_access: time, last_modification: time }
     }

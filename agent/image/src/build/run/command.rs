@@ -16,6 +16,7 @@ use super::mount_stubs::{clamp_timestamps, remove_mount_stubs};
 use super::{
     Command, CommandMount, MountSource, NetworkMode, ResourceGuard, SnapshotGuard, SshAgent,
 };
+use crate::build::MAIN_CONTEXT;
 use crate::build::cache::step_dedup::InflightStep;
 use crate::build::copy;
 use crate::build::copy::instruction::CopyRequest;
@@ -82,7 +83,8 @@ impl Inputs {
         })
     }
 
-    fn file(&mut self, data: Arc<[u8]>, target: String, owner: Owner) {
+    /// Mounts `data` as a file at `target`.
+    fn add_file(&mut self, data: Arc<[u8]>, target: String, owner: Owner) {
         let Owner { uid, gid, mode } = owner;
         let source = MountSource::File { data, mode, owner: (uid, gid) };
         self.all.push(Input::Other(CommandMount { target, source }));
@@ -123,12 +125,12 @@ fn secret_as_text<'a>(
     })
 }
 
-/// Converts the inputs to mounts. Adds the temporary directories that they need to `held`.
+/// Converts the inputs to mounts. Adds the temporary directories that they need to `guards`.
 fn command_mounts(
     store: &Inner,
     inputs: Vec<Input>,
     caches: &BTreeMap<String, CacheGuard>,
-    held: &mut Vec<ResourceGuard>,
+    guards: &mut Vec<ResourceGuard>,
 ) -> Result<Vec<CommandMount>, ImageError> {
     let mut mounts = Vec::new();
     for input in inputs {
@@ -136,12 +138,13 @@ fn command_mounts(
             Input::Files { files, part, target, writable } => {
                 let mut dirs = files.dirs(store)?;
                 let mut writes = None;
-                // A read-only overlay needs at least two lower directories.
                 if writable || dirs.len() == 1 {
-                    let (upper, work) = scratch(store, held)?;
-                    match writable {
-                        true => writes = Some((upper, work)),
-                        false => dirs.push(upper),
+                    let (upper, work) = create_scratch_dirs(store, guards)?;
+                    if writable {
+                        writes = Some((upper, work));
+                    } else {
+                        // A read-only overlay needs two lower directories, so add an empty one.
+                        dirs.push(upper);
                     }
                 }
 
@@ -160,6 +163,7 @@ fn command_mounts(
 }
 
 impl StageBuilder<'_> {
+    /// Executes a RUN instruction, unless its result is cached or an identical command provides it.
     pub(in crate::build) async fn run(
         &self,
         instruction: &Instruction,
@@ -167,24 +171,25 @@ impl StageBuilder<'_> {
         step: &mut StepReporter,
     ) -> Result<StepOutcome, BuildError> {
         let location = &instruction.location;
-        let network = self.network(run, location)?;
+        let network = self.authorize_network(run, location)?;
         let process = self.state.process(run);
         let mut inputs = self.resolve_inputs(run, &process, location).await?;
         let operation = self.operation_digest(instruction, run, &process, &inputs, &network);
-        let files: Vec<StageRootfs> = inputs.files().cloned().collect();
+        let mounted_files: Vec<StageRootfs> = inputs.files().cloned().collect();
 
         // Wait for pending layer digests only if this command has run before, so that a cache hit
         // is possible.
-        let is_settled = self.files.is_hashed() && files.iter().all(StageRootfs::is_hashed);
+        let has_all_digests =
+            self.files.is_hashed() && mounted_files.iter().all(StageRootfs::is_hashed);
         let mut keys = Vec::new();
-        if !self.no_cache && (is_settled || self.knows_step(&operation)) {
-            keys = cache_key(operation.clone(), self.files.clone(), files.clone()).await?;
+        if !self.no_cache && (has_all_digests || self.knows_step(&operation)) {
+            keys = cache_key(operation.clone(), self.files.clone(), mounted_files.clone()).await?;
         }
         if let Some(found) = self.find_cached(keys.clone()).await? {
             return Ok(found);
         }
 
-        let inflight = self.dedup_entry(&operation, &files).map_err(at(location))?;
+        let inflight = self.dedup_entry(&operation, &mounted_files).map_err(at(location))?;
         // Check the cache again while holding the dedup entry, so that a step that just finished is
         // not missed.
         if let Some(found) = self.find_cached(keys).await? {
@@ -192,8 +197,9 @@ impl StageBuilder<'_> {
         }
 
         self.require_platform(location)?;
-        let mut first = match inflight.try_lock() {
-            Ok(first) => first,
+        // Identical commands take turns on this lock. The first to succeed leaves its result in it.
+        let mut shared_result = match inflight.try_lock() {
+            Ok(shared_result) => shared_result,
             Err(_) => {
                 step.start().await;
                 step.note(
@@ -204,8 +210,8 @@ impl StageBuilder<'_> {
             }
         };
 
-        if let Some(done) = first.clone() {
-            let keys = cache_key(operation.clone(), self.files.clone(), files);
+        if let Some(done) = shared_result.clone() {
+            let keys = cache_key(operation.clone(), self.files.clone(), mounted_files);
             self.cache_result(instruction, operation, &done, keys);
             return Ok(StepOutcome { is_cached: true, ..done });
         }
@@ -217,20 +223,20 @@ impl StageBuilder<'_> {
         env.extend(scope.proxies());
         let secrets = std::mem::take(&mut inputs.secrets);
         env.append(&mut inputs.env);
-        let command = self.command(process.args, env, inputs, network, run.insecure).await;
+        let command = self.prepare_command(process.args, env, inputs, network, run.insecure).await;
         let command = command.map_err(at(location))?;
         let command = self.run_to_completion(command, &secrets, step, location).await?;
 
         let layer = self.commit_layer(command).await.map_err(at(location))?;
         let created = self.created();
         // The time distinguishes two executions of one step, which can have different effects.
-        let lineages: Vec<_> = files.iter().map(StageRootfs::lineage).collect();
+        let lineages: Vec<_> = mounted_files.iter().map(StageRootfs::lineage).collect();
         let id = Digest::of(json!([operation, lineages, created]).to_string().as_bytes());
         let done = StepOutcome { id, layer, created, is_cached: false, is_recorded: false };
 
-        let keys = cache_key(operation.clone(), self.files.clone(), files);
+        let keys = cache_key(operation.clone(), self.files.clone(), mounted_files);
         self.cache_result(instruction, operation, &done, keys);
-        *first = Some(done.clone());
+        *shared_result = Some(done.clone());
         Ok(done)
     }
 
@@ -244,7 +250,7 @@ impl StageBuilder<'_> {
         let mut inputs = Inputs::default();
         if let Some(script) = &process.script {
             let owner = Owner { uid: 0, gid: 0, mode: SCRIPT_MODE };
-            inputs.file(script.content.as_bytes().into(), script.path.clone(), owner);
+            inputs.add_file(script.content.as_bytes().into(), script.path.clone(), owner);
         }
         for mount in self.state.mounts(run)? {
             self.resolve_mount(mount, &mut inputs, location).await?;
@@ -344,8 +350,13 @@ impl StageBuilder<'_> {
 
     /// Returns the command's network mode, after checking that the build has the required
     /// entitlements.
-    fn network(&self, run: &Run, location: &SourceLocation) -> Result<NetworkMode, BuildError> {
-        let allowed = |what: &str| self.solver.spec.entitlements.iter().any(|own| own == what);
+    fn authorize_network(
+        &self,
+        run: &Run,
+        location: &SourceLocation,
+    ) -> Result<NetworkMode, BuildError> {
+        let allowed =
+            |what: &str| self.solver.spec.entitlements.iter().any(|granted| granted == what);
         let refuse = |option, what| {
             at(location)(format!(
                 "{option} gives the command access to the host; allow it with --allow {what}"
@@ -355,6 +366,8 @@ impl StageBuilder<'_> {
             return Err(refuse("--security=insecure", "security.insecure"));
         }
 
+        // The instruction's `--network` overrides that of the build. A build on the host network
+        // needs no entitlement.
         Ok(match (run.network, self.solver.spec.network.as_str()) {
             (Network::None, _) | (Network::Default, "none") => NetworkMode::None,
             (Network::Default, "host") => NetworkMode::Host,
@@ -369,6 +382,8 @@ impl StageBuilder<'_> {
         })
     }
 
+    /// Resolves the source of `mount`, and adds the mount and its part of the cache key to
+    /// `inputs`.
     async fn resolve_mount(
         &self,
         mount: Mount,
@@ -423,7 +438,7 @@ impl StageBuilder<'_> {
                     inputs.env.push(format!("{name}={value}"));
                 }
                 if let Some(target) = target {
-                    inputs.file(data, target, owner);
+                    inputs.add_file(data, target, owner);
                 }
             }
             Mount::Ssh { id, required, target, owner } => {
@@ -472,18 +487,18 @@ impl StageBuilder<'_> {
         inputs: &mut Inputs,
         location: &SourceLocation,
     ) -> Result<Option<Arc<[u8]>>, BuildError> {
-        let copies = inputs.mounted.entry(id.to_owned()).or_default();
-        *copies += 1;
-        if *copies > MAX_SECRET_MOUNTS {
+        let mount_count = inputs.mounted.entry(id.to_owned()).or_default();
+        *mount_count += 1;
+        if *mount_count > MAX_SECRET_MOUNTS {
             return Err(at(location)(format!(
                 "secret {id:?} is mounted more than {MAX_SECRET_MOUNTS} times"
             )));
         }
 
-        let own = self.solver.on_demand.secret(id).await?;
+        let provided = self.solver.on_demand.secret(id).await?;
         // A build without the secret must not reuse a result that was built with it.
-        inputs.key_parts.push(own.is_some().into());
-        let Some(secret) = own else {
+        inputs.key_parts.push(provided.is_some().into());
+        let Some(secret) = provided else {
             return match required {
                 true => Err(at(location)(format!(
                     "secret {id:?} is required; pass it with --secret id={id},src=FILE"
@@ -528,7 +543,7 @@ impl StageBuilder<'_> {
     ) -> Result<(StageRootfs, String), BuildError> {
         let paths = std::slice::from_ref(&source);
         let resolved = match from {
-            None => self.solver.context("", paths, location).await?,
+            None => self.solver.context(MAIN_CONTEXT, paths, location).await?,
             Some(from) => self.solver.resolve_from(self.number, from, paths, location).await?,
         };
         let context = match resolved {
@@ -539,15 +554,15 @@ impl StageBuilder<'_> {
         // The layer has the files at their real path, without the symlinks that lead there.
         let tree = context.origin.tree.clone();
         let path = PathBuf::from(&source);
-        let real = self.solver.store.spawn(move |_| {
+        let resolving = self.solver.store.spawn(move |_| {
             let found = tree.root().and_then(|root| root.resolve(&path, &tree, true));
             found.ok().and_then(|found| found.path.to_str().map(str::to_owned))
         });
-        let part = real.await.map_err(|_| BuildError::Stopped)?;
+        let part = resolving.await.map_err(|_| BuildError::Stopped)?;
 
-        let mut put = CopyRequest::whole_context(context, self.solver.now);
-        put.parents = true;
-        put.sources[0].path.clone_from(&source);
+        let mut request = CopyRequest::whole_context(context, self.solver.now);
+        request.parents = true;
+        request.sources[0].path.clone_from(&source);
         let description = format!("mounted from the context: {source}");
 
         // Bypass the remote cache in both directions. Mounted files are meant to stay out of
@@ -565,7 +580,7 @@ impl StageBuilder<'_> {
         };
 
         let _permit = self.solver.work_permits.acquire().await;
-        let built = self.solver.store.spawn(move |_| builder.copy(&put)).await;
+        let built = self.solver.store.spawn(move |_| builder.copy(&request)).await;
         let (done, builder) = built.map_err(|_| BuildError::Stopped)?.map_err(at(location))?;
         let CopyLayerBuilder { operation, keys, cache_records, .. } = builder;
         let files = StageRootfs::from_context(done.layer.clone(), done.id.clone());
@@ -577,7 +592,7 @@ impl StageBuilder<'_> {
     }
 
     /// Prepares the command and its mounts, waiting for any locked caches.
-    async fn command(
+    async fn prepare_command(
         &self,
         args: Vec<String>,
         env: Vec<String>,
@@ -593,14 +608,15 @@ impl StageBuilder<'_> {
         })?;
 
         let caches = self.acquire_caches(&inputs.all).await?;
-        let mut held = Vec::new();
-        let mounts = command_mounts(store, inputs.all, &caches, &mut held)?;
-        held.extend(caches.into_values().map(ResourceGuard::Cache));
+        let mut guards = Vec::new();
+        let mounts = command_mounts(store, inputs.all, &caches, &mut guards)?;
+        guards.extend(caches.into_values().map(ResourceGuard::Cache));
 
         let names = self.files.names();
-        let own = id.clone();
-        let files =
-            store.blocking(&id, move |store| SnapshotGuard::new(store, &own, names)).await?;
+        let snapshot_id = id.clone();
+        let files = store
+            .blocking(&id, move |store| SnapshotGuard::new(store, &snapshot_id, names))
+            .await?;
 
         let spec = &solver.spec;
         Ok(Command {
@@ -619,7 +635,7 @@ impl StageBuilder<'_> {
             limits: spec.limits.clone().unwrap_or_default(),
             cgroup_parent: spec.cgroup_parent.clone(),
             files,
-            _guards: held,
+            _guards: guards,
         })
     }
 
@@ -647,14 +663,15 @@ impl StageBuilder<'_> {
             first_use.get_or_try_init(prepare).await?;
         }
 
-        let mut held = BTreeMap::new();
+        let mut guards = BTreeMap::new();
         for (name, (sharing, attrs, from)) in wanted {
             let share = PoolShare::new(self.solver.runner.copy_memory_pool());
-            let fill = from.map(|(files, part)| fill(files, part, self.solver.stop.clone(), share));
+            let fill = from
+                .map(|(files, part)| seed_callback(files, part, self.solver.stop.clone(), share));
             let cache = store.acquire_cache(&name, sharing, attrs, fill).await?;
-            held.insert(name, cache);
+            guards.insert(name, cache);
         }
-        Ok(held)
+        Ok(guards)
     }
 
     /// Commits the command's changes as a layer. Returns `None` if nothing changed.
@@ -668,12 +685,15 @@ impl StageBuilder<'_> {
         self.solver
             .store
             .blocking(&command.id.clone(), move |store| {
-                let own = IsolatedLayer::new(store, command.snapshot(), exposure(&command), &stop)?;
-                let upper = own.path();
+                let isolated =
+                    IsolatedLayer::new(store, command.snapshot(), exposure(&command), &stop)?;
+                let upper = isolated.path();
                 let io = |error| ImageError::io("read", upper, error);
                 let requested = command.mounts.iter().map(|mount| &mount.target[..]);
                 let targets = default_mounts.iter().copied().chain(requested);
-                if !remove_mount_stubs(upper, &files.tree(store)?, targets).map_err(io)? {
+                let has_changes =
+                    remove_mount_stubs(upper, &files.tree(store)?, targets).map_err(io)?;
+                if !has_changes {
                     return Ok(None);
                 }
 
@@ -688,20 +708,23 @@ impl StageBuilder<'_> {
 }
 
 /// Creates temporary upper and work directories for writes that will be discarded.
-fn scratch(store: &Inner, held: &mut Vec<ResourceGuard>) -> Result<(PathBuf, PathBuf), ImageError> {
+fn create_scratch_dirs(
+    store: &Inner,
+    guards: &mut Vec<ResourceGuard>,
+) -> Result<(PathBuf, PathBuf), ImageError> {
     let staging = store.content.staging()?;
     let dirs = ["upper", "work"].map(|name| staging.path().join(name));
     for dir in &dirs {
         let created = std::fs::create_dir(dir);
         created.map_err(|error| ImageError::io("create", dir, error))?;
     }
-    held.push(ResourceGuard::Staging(staging));
+    guards.push(ResourceGuard::Staging(staging));
     let [upper, work] = dirs;
     Ok((upper, work))
 }
 
 /// Returns a callback that seeds a new cache mount.
-fn fill(files: StageRootfs, part: String, stop: CancelToken, share: PoolShare) -> Fill {
+fn seed_callback(files: StageRootfs, part: String, stop: CancelToken, share: PoolShare) -> Fill {
     Box::new(move |store: &Arc<Inner>, path: &Path| {
         copy::fill(files.tree(store)?, &part, path, stop, share).map_err(|error| match error {
             CopyError::Image(error) => error,

@@ -56,16 +56,16 @@ impl IsolatedLayer {
         exposure: Option<&str>,
         stop: &CancelToken,
     ) -> Result<Self, ImageError> {
-        let is_whole = || {
-            let is_whole =
+        let is_lossless = || {
+            let checked =
                 SafeDir::from_path(&snapshot.upper).and_then(|top| packs_losslessly(&top));
-            is_whole.map_err(|error| ImageError::io("read", &snapshot.upper, error))
+            checked.map_err(|error| ImageError::io("read", &snapshot.upper, error))
         };
         let reason = if let Some(reason) = exposure {
             reason
         } else if !is_unreferenced(snapshot, &store.content.layout().empty()) {
             "another process has its files open"
-        } else if !is_whole()? {
+        } else if !is_lossless()? {
             "it contains data that tar cannot represent"
         } else {
             return Ok(Self { path: snapshot.upper.clone(), _copy: None });
@@ -103,20 +103,20 @@ pub(in crate::build) fn exposure(command: &Command) -> Option<&'static str> {
 
 /// Returns whether the snapshot's overlay mount is no longer referenced.
 fn is_unreferenced(snapshot: &Snapshot, empty: &Path) -> bool {
-    let other = snapshot.upper.with_file_name("other");
+    let probe_upper = snapshot.upper.with_file_name("other");
     let created = match remove_tree(&snapshot.work.join(VOLATILE_MARKER)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => DirBuilder::new().mode(0o700).create(&other),
+        _ => DirBuilder::new().mode(0o700).create(&probe_upper),
     };
     if let Err(error) = created {
-        tracing::warn!(path = %other.display(), %error, "cannot determine whether the layer is still in use");
+        tracing::warn!(path = %probe_upper.display(), %error, "cannot determine whether the layer is still in use");
         return false;
     }
 
     let deadline = Instant::now() + UNMOUNT_TIMEOUT;
     let mut pause = Duration::from_millis(1);
     loop {
-        match probe_overlay(&snapshot.work, &other, empty) {
+        match probe_overlay(&snapshot.work, &probe_upper, empty) {
             Ok(()) => return true,
             Err(error)
                 if Errno::from_io_error(&error) == Some(Errno::BUSY)
@@ -136,14 +136,14 @@ fn is_unreferenced(snapshot: &Snapshot, empty: &Path) -> bool {
 /// Creates an overlay without attaching it, then drops it.
 fn probe_overlay(work: &Path, upper: &Path, lower: &Path) -> io::Result<()> {
     let system = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
-    let mut held = Vec::new();
+    let mut open_dirs = Vec::new();
     for (option, path) in [("lowerdir", lower), ("upperdir", upper), ("workdir", work)] {
         // Pass descriptors, because separator characters in a path would be parsed as option
         // syntax.
         let dir = SafeDir::from_path(path)?;
         let handle = format!("/proc/self/fd/{}", dir.as_fd().as_raw_fd());
         fsconfig_set_string(&system, option, handle)?;
-        held.push(dir);
+        open_dirs.push(dir);
     }
     fsconfig_set_string(&system, "index", "on")?;
     // Tearing down a writable overlay would sync the whole filesystem.
@@ -160,10 +160,10 @@ fn copy(from: &Path, to: &Path, stop: &CancelToken) -> Result<(), ImageError> {
 
     let (packed, extracted) = thread::scope(|scope| {
         let packing = scope.spawn(move || {
-            let bound = PackLimit::new(from, || stop.check().is_ok());
-            let bound = bound.map_err(|error| ImageError::io("read", from, error))?;
-            let output = BufWriter::with_capacity(BUFFER_SIZE, bound.wrap(writer));
-            let packed = pack_untrusted(from, &[], output, |found| bound.check_file(found));
+            let limit = PackLimit::new(from, || stop.check().is_ok());
+            let limit = limit.map_err(|error| ImageError::io("read", from, error))?;
+            let output = BufWriter::with_capacity(BUFFER_SIZE, limit.wrap(writer));
+            let packed = pack_untrusted(from, &[], output, |found| limit.check_file(found));
             packed.map(drop).map_err(ImageError::from)
         });
         let mut archive = Archive::new(BufReader::with_capacity(BUFFER_SIZE, reader));
@@ -175,6 +175,7 @@ fn copy(from: &Path, to: &Path, stop: &CancelToken) -> Result<(), ImageError> {
 
     match (packed, extracted) {
         (Ok(Ok(())), Ok(_)) => Ok(()),
+        // A disk error during extraction closes the pipe, so it explains any packing error.
         (_, Err(source)) if source.local_io_error().is_some() => {
             match source.local_io_error().is_some_and(is_full) {
                 true => Err(ImageError::DiskFull { path: to.to_owned() }),

@@ -39,9 +39,11 @@ pub(in crate::build) fn remove_mount_stubs<'a>(
             // The command replaced this path, so it is not a stub.
             Err(_) => continue,
         };
-        if resolved.found.is_none() && !remove_empty(&top, &resolved.path)? {
+        let is_stub = resolved.found.is_none();
+        if is_stub && !remove_empty(&top, &resolved.path)? {
             continue;
         }
+        // Creating the stub also created its parents or copied them up from the image.
         for dir in resolved.path.ancestors().skip(1) {
             if dir.as_os_str().is_empty() || !remove_if_unchanged(&top, dir, image)? {
                 break;
@@ -49,9 +51,11 @@ pub(in crate::build) fn remove_mount_stubs<'a>(
         }
     }
 
-    let (own, below) = (top.stat()?, root.stat()?);
+    let upper_root = top.stat()?;
+    let image_root = root.stat()?;
     let permissions = |stat: &Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
-    let root_changed = below.is_some_and(|below| permissions(&below.stat) != permissions(&own));
+    let root_changed =
+        image_root.is_some_and(|lower| permissions(&lower.stat) != permissions(&upper_root));
     Ok(root_changed || fs::read_dir(upper)?.next().is_some())
 }
 
@@ -83,17 +87,17 @@ fn remove_if_unchanged(top: &SafeDir, path: &Path, image: &Tree) -> io::Result<b
         Err(error) if is_missing(&error) => return Ok(true),
         dir => dir?,
     };
-    let own = dir.stat()?;
+    let upper_stat = dir.stat()?;
     let mut attributes = XattrReader::new();
-    let own_attributes = attributes.read(&dir)?;
+    let upper_xattrs = attributes.read(&dir)?;
     let resolved = image.root()?.resolve(path, image, false)?;
 
     let is_untouched = match resolved.found {
         Some(found) => {
             let is_same = (found.stat.st_mode, found.stat.st_uid, found.stat.st_gid)
-                == (own.st_mode, own.st_uid, own.st_gid)
+                == (upper_stat.st_mode, upper_stat.st_uid, upper_stat.st_gid)
                 && match image.source(found.layer, &resolved.path, FileType::Directory)? {
-                    Source::Dir(lower_dir) => attributes.read(&lower_dir)? == own_attributes,
+                    Source::Dir(lower_dir) => attributes.read(&lower_dir)? == upper_xattrs,
                     _ => false,
                 };
             // An opaque directory is a real change, because it hides the image's contents.
@@ -101,14 +105,16 @@ fn remove_if_unchanged(top: &SafeDir, path: &Path, image: &Tree) -> io::Result<b
         }
         // Compare with the metadata of a new mount point, allowing for an inherited group and ACL.
         None => {
-            let parents = attributes.read(top.open_dir_nofollow(split(path).0)?)?;
+            let parent_xattrs = attributes.read(top.open_dir_nofollow(split(path).0)?)?;
             let is_inherited = |name: &Vec<u8>| {
                 name.starts_with(ACL_PREFIX)
-                    && parents.contains_key(DEFAULT_ACL)
-                    && parents.get(DEFAULT_ACL) == own_attributes.get(DEFAULT_ACL)
+                    && parent_xattrs.contains_key(DEFAULT_ACL)
+                    && parent_xattrs.get(DEFAULT_ACL) == upper_xattrs.get(DEFAULT_ACL)
             };
-            matches!((own.st_uid, own.st_gid, own.st_mode & 0o7777), (0, 0, 0o755) | (0, _, 0o2755))
-                && own_attributes.keys().all(is_inherited)
+            matches!(
+                (upper_stat.st_uid, upper_stat.st_gid, upper_stat.st_mode & 0o7777),
+                (0, 0, 0o755) | (0, _, 0o2755)
+            ) && upper_xattrs.keys().all(is_inherited)
         }
     };
 

@@ -139,17 +139,17 @@ impl Solver {
         self: &Arc<Self>,
         mut requested: mpsc::UnboundedReceiver<usize>,
     ) -> Result<Arc<Stage>, BuildError> {
-        let _waiting = self.stop.drop_guard();
+        let _cancel_on_drop = self.stop.drop_guard();
         let mut work = JoinSet::new();
         for &number in &self.plan.order {
-            work.spawn(catch_future(Arc::clone(self).stage(number)));
+            work.spawn(catch_future(Arc::clone(self).build_stage(number)));
         }
 
         for (name, platform) in self.referenced_images() {
             let solver = Arc::clone(self);
             // This is only a prefetch. The step that needs the image reports any error.
             work.spawn(catch_future(async move {
-                let _ = solver.image(&name, &platform, |_| {}).await;
+                let _ = solver.load_image(&name, &platform, |_| {}).await;
                 Ok(())
             }));
         }
@@ -166,7 +166,7 @@ impl Solver {
                 biased;
                 Some(number) = requested.recv() => {
                     if started.insert(number) {
-                        work.spawn(catch_future(Arc::clone(self).stage(number)));
+                        work.spawn(catch_future(Arc::clone(self).build_stage(number)));
                     }
                     continue;
                 }
@@ -219,7 +219,7 @@ impl Solver {
         images
     }
 
-    async fn stage(self: Arc<Self>, number: usize) -> Result<(), BuildError> {
+    async fn build_stage(self: Arc<Self>, number: usize) -> Result<(), BuildError> {
         let stage = StageBuilder::begin(&self, number).await?.finish().await?;
         self.stages[number].send_replace(Some(Arc::new(stage)));
         Ok(())
@@ -258,7 +258,7 @@ impl Solver {
 
     /// Loads a base image, pulling it if necessary. Also accepts `scratch`, which a named context
     /// may refer to.
-    pub(in crate::build) async fn image(
+    pub(in crate::build) async fn load_image(
         &self,
         name: &str,
         platform: &Platform,
@@ -282,8 +282,10 @@ impl Solver {
         let store = &self.store;
         let _permit = self.fetches.acquire().await;
         let id = match self.local_image(name, platform) {
-            (Some(id), Some(own)) if platform.rank(&own).is_some() => id,
-            (_, own) => self.pull_image(name, platform, own, progress).await?,
+            (Some(id), Some(local_platform)) if platform.rank(&local_platform).is_some() => id,
+            (_, local_platform) => {
+                self.pull_image(name, platform, local_platform, progress).await?
+            }
         };
 
         ImageStore { inner: Arc::clone(store) }.authorize(&id, name, &self.credentials).await?;
@@ -297,66 +299,66 @@ impl Solver {
         // A bare digest names a local image, such as the result of another bake target.
         let digest = name.parse::<Digest>().ok();
         let must_pull = self.spec.pull && digest.is_none();
-        let known = if must_pull { None } else { store.catalog.current().find_exact(name) };
+        let local_id = if must_pull { None } else { store.catalog.current().find_exact(name) };
 
         let variant = || match &digest {
             Some(index) => store.catalog.current().variant_in_index(index, platform),
             None => store.catalog.current().variant(&name.parse().ok()?, platform),
         };
-        let known = known.map(|id| variant().unwrap_or(id));
+        let local_id = local_id.map(|id| variant().unwrap_or(id));
 
         let platform_of = |id| Some(store.catalog.current().images.get(id)?.platform.clone());
-        let own = known.as_ref().and_then(platform_of);
-        (known, own)
+        let local_platform = local_id.as_ref().and_then(platform_of);
+        (local_id, local_platform)
     }
 
-    /// Pulls an image for `platform` and returns its ID. `own` is the platform of the local image
-    /// with that name, if there is one.
+    /// Pulls an image for `platform` and returns its ID. `local_platform` is the platform of the
+    /// local image with that name, if there is one.
     async fn pull_image(
         &self,
         name: &str,
         platform: &Platform,
-        own: Option<Platform>,
+        local_platform: Option<Platform>,
         progress: impl FnMut(crate::progress::PullEvent) + Send,
     ) -> Result<Digest, ImageError> {
         let store = &self.store;
         let reference: Reference = name.parse()?;
         let images = ImageStore { inner: Arc::clone(store) };
-        let is_pulled = store.catalog.current().pulled(&reference).is_some();
+        let was_pulled = store.catalog.current().pulled(&reference).is_some();
 
         // Pull by digest so that the tag is neither moved to another platform's image nor
         // taken from a locally built image.
-        let is_other = own.is_some() || Platform::host().rank(platform).is_none();
+        let is_other_platform =
+            local_platform.is_some() || Platform::host().rank(platform).is_none();
         let is_local_build =
-            !is_pulled && store.catalog.current().by_reference(&reference).is_some();
-        let must_keep_tag = is_other || is_local_build;
+            !was_pulled && store.catalog.current().by_reference(&reference).is_some();
+        let must_keep_tag = is_other_platform || is_local_build;
 
         let credentials = self.credentials.clone();
         let credentials = self.on_demand.credentials(credentials, reference.registry()).await;
         let pull = async {
-            let reference = match must_keep_tag && reference.digest().is_none() {
-                true if is_pulled => {
-                    reference.with_digest(images.pin(&reference, &credentials).await?.digest)
-                }
-                true => {
-                    reference.with_digest(images.resolve_remote(&reference, &credentials).await?)
-                }
-                false => reference.clone(),
+            let needs_digest = must_keep_tag && reference.digest().is_none();
+            let reference = if !needs_digest {
+                reference.clone()
+            } else if was_pulled {
+                reference.with_digest(images.pin(&reference, &credentials).await?.digest)
+            } else {
+                reference.with_digest(images.resolve_remote(&reference, &credentials).await?)
             };
             images.pull(&reference, platform, &credentials, progress).await
         };
         let pulled = pull.await;
 
-        let described = |source| match own {
-            Some(own) => ImageError::OtherPlatform {
+        let add_platform_hint = |source| match local_platform {
+            Some(local_platform) => ImageError::OtherPlatform {
                 image: name.to_owned(),
-                own: own.to_string(),
+                own: local_platform.to_string(),
                 wanted: platform.to_string(),
                 source: Box::new(source),
             },
             None => source,
         };
-        Ok(pulled.map_err(described)?.id)
+        Ok(pulled.map_err(add_platform_hint)?.id)
     }
 
     /// Resolves a `--from` or mount `from=` value to its files, of which the step reads `paths`.
@@ -374,7 +376,7 @@ impl Solver {
             Origin::Scratch => Ok(FileSource::Files(StageRootfs::default())),
             Origin::Context(name) => self.context(&name, paths, location).await,
             Origin::Image(name) => {
-                let image = self.image(&name, &self.platform, |_| {}).await;
+                let image = self.load_image(&name, &self.platform, |_| {}).await;
                 let image = image.map_err(|error| {
                     BuildError::of_image(location, &error, self.plan.similar_stage(&name))
                 })?;
@@ -391,7 +393,7 @@ impl Solver {
         location: &SourceLocation,
     ) -> Result<FileSource, BuildError> {
         if let Some(image) = self.images.get(name) {
-            let image = self.image(image, &self.platform, |_| {}).await;
+            let image = self.load_image(image, &self.platform, |_| {}).await;
             let image = image.map_err(|error| BuildError::of_image(location, &error, None))?;
             return Ok(FileSource::Files(image.files));
         }
@@ -403,6 +405,7 @@ impl Solver {
         }
         // Every pending step contains this future, so keep it small.
         let synced = Box::pin(self.on_demand.context(name, paths, location.line())).await;
+        // `None` means that the context is not synced on demand.
         let Some(mut synced) = synced.transpose()? else { return Ok(FileSource::Context(context)) };
         synced.ignore = context.ignore;
         Ok(FileSource::Context(synced))
@@ -425,18 +428,22 @@ pub(in crate::build) enum FileSource {
 }
 
 /// Loads a locally stored image as a stage base.
-fn load_base(store: &Arc<Inner>, id: &Digest, known: &LayerCache) -> Result<Base, ImageError> {
+fn load_base(
+    store: &Arc<Inner>,
+    id: &Digest,
+    layer_cache: &LayerCache,
+) -> Result<Base, ImageError> {
     let bytes = store.content.read_blob(id)?;
     let broken =
         |source| ImageError::Manifest { image: id.to_string(), what: "configuration", source };
     let (_, layers) = manifest::read_config(&bytes).map_err(broken)?;
-    let whole = crate::oci::config_json::read(&bytes)
+    let json = crate::oci::config_json::read(&bytes)
         .map_err(|error| broken(crate::oci::manifest::ManifestError::Json(error.to_string())))?;
-    let files = known.files(store, &layers);
+    let files = layer_cache.files(store, &layers);
     let files = files.ok_or_else(|| ImageError::ContentMissing { content: id.clone() })?;
     store.content.mark_used(id);
 
-    let Value::Object(mut document) = whole else {
+    let Value::Object(mut document) = json else {
         return Err(ImageError::ContentMissing { content: id.clone() });
     };
     let config = match document.remove("config") {
@@ -460,8 +467,9 @@ fn align_history(history: Vec<Value>, created: Option<Value>, layers: usize) -> 
     let has_layer =
         |entry: &&Value| entry.get("empty_layer").and_then(Value::as_bool) != Some(true);
     let described = history.iter().filter(has_layer).count();
-    let mut history = if described > layers { Vec::new() } else { history };
-    let missing = layers - if described > layers { 0 } else { described };
+    // A history that describes too many layers is discarded.
+    let (mut history, missing) =
+        if described > layers { (Vec::new(), layers) } else { (history, layers - described) };
     for _ in 0..missing {
         let mut entry = Map::new();
         entry.extend(created.clone().map(|created| ("created".to_owned(), created)));

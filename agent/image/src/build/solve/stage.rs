@@ -15,6 +15,7 @@ use shoal_proto::v1::BuildWarning;
 
 use super::solver::{FileSource, HistoryEntry, Solver, Stage};
 use super::stage_rootfs::StageRootfs;
+use crate::build::MAIN_CONTEXT;
 use crate::build::cache::remote::{CacheRecord, CacheRecords};
 use crate::build::copy::chmod::Chmod;
 use crate::build::copy::chown;
@@ -37,6 +38,16 @@ use crate::store::assemble::base_config;
 /// How long a cancelled build waits for layer digests in order to cache its completed steps.
 const CACHE_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// An opened source of COPY or ADD.
+struct OpenSource {
+    from: plan::Origin,
+    ignore: Arc<Ignore>,
+    /// The context, if the source is a build context. Keeps its files alive.
+    storage: Option<OpenContext>,
+    /// The layers, if the source is an image or a stage.
+    layers: Option<StageRootfs>,
+}
+
 /// A stage that is being built.
 pub(in crate::build) struct StageBuilder<'a> {
     pub(in crate::build) solver: &'a Arc<Solver>,
@@ -46,8 +57,10 @@ pub(in crate::build) struct StageBuilder<'a> {
     pub(in crate::build) platform: Platform,
     /// Whether the stage ignores cached results.
     pub(in crate::build) no_cache: bool,
+    /// The platform fields of the image config.
     document: Map<String, Value>,
     history: Vec<HistoryEntry>,
+    /// The base's ONBUILD instructions, which run before those of the stage.
     triggers: Vec<Instruction>,
     pub(in crate::build) names: StepNamer,
 }
@@ -112,7 +125,7 @@ async fn initial_state(
         Origin::Image(name) => {
             let mut step = solver.report.step(names.next(&stage.original));
             step.start().await;
-            let image = solver.image(name, platform, step.pull_progress()).await;
+            let image = solver.load_image(name, platform, step.pull_progress()).await;
             let base = match image {
                 Ok(base) => base,
                 Err(error) => {
@@ -176,7 +189,7 @@ impl<'a> StageBuilder<'a> {
 
         let (mut state, files, document, history) =
             initial_state(solver, number, &platform, &mut names).await?;
-        // The copy of a stage was charged before it was created.
+        // Charge the base to the memory budget. `initial_state` has already charged a base stage.
         if !matches!(planned.base, Origin::Stage(_)) {
             state.count(image_bytes(&document, &history), location)?;
         }
@@ -206,20 +219,20 @@ impl<'a> StageBuilder<'a> {
     pub(in crate::build) async fn finish(mut self) -> Result<Stage, BuildError> {
         let solver = self.solver;
         let triggers = std::mem::take(&mut self.triggers);
-        let own = match solver.plan.stages[self.number].is_replaced {
+        let from_dockerfile = match solver.plan.stages[self.number].is_replaced {
             true => &[][..],
             false => &solver.file.stages[self.number].instructions[..],
         };
-        let all: Vec<&Instruction> = triggers.iter().chain(own).collect();
-        let (mut early, work) = run_blocking(|| self.start_linked_steps(&all));
+        let all: Vec<&Instruction> = triggers.iter().chain(from_dockerfile).collect();
+        let (mut linked_steps, linked_work) = run_blocking(|| self.start_linked_steps(&all));
 
         let execute = async {
             for (number, instruction) in all.iter().enumerate() {
-                self.execute(instruction, early.remove(&number)).await?;
+                self.execute(instruction, linked_steps.remove(&number)).await?;
             }
             Ok::<_, BuildError>(())
         };
-        tokio::try_join!(execute, try_join_all(work))?;
+        tokio::try_join!(execute, try_join_all(linked_work))?;
 
         let Self { state, files, document, history, platform, .. } = self;
         Ok(Stage { state, files, document, history, platform })
@@ -241,10 +254,12 @@ impl<'a> StageBuilder<'a> {
         }
     }
 
+    /// Applies one instruction to the stage and adds it to the history. `started_early` is the
+    /// pending result of a `--link` step.
     async fn execute(
         &mut self,
         instruction: &Instruction,
-        early: Option<PendingStep>,
+        started_early: Option<PendingStep>,
     ) -> Result<(), BuildError> {
         run_blocking(|| self.state.apply(instruction))?;
         // Yield so that a long run of metadata instructions cannot starve other tasks or delay
@@ -257,7 +272,7 @@ impl<'a> StageBuilder<'a> {
         }
 
         let name = self.names.next(&instruction.original);
-        let done = match early {
+        let done = match started_early {
             Some(done) => done.await.map_err(|_| BuildError::Stopped)?,
             None => self.step(instruction, name).await?,
         };
@@ -314,10 +329,11 @@ impl<'a> StageBuilder<'a> {
             paths.push(text.expand(self.state.scope())?);
         }
         let resolved = match &copy.from {
-            None => self.solver.context("", &paths, location).await?,
+            None => self.solver.context(MAIN_CONTEXT, &paths, location).await?,
             Some(from) => self.solver.resolve_from(self.number, from, &paths, location).await?,
         };
-        let (from, ignore, storage, content) = self.origin(resolved, location).await?;
+        let OpenSource { from, ignore, storage, layers } =
+            self.open_source(resolved, location).await?;
 
         let mut sources = Vec::new();
         for path in paths {
@@ -328,7 +344,7 @@ impl<'a> StageBuilder<'a> {
         }
 
         let request = self.copy_request(&copy.files, sources, copy.parents, location).await?;
-        self.copy_files(instruction, request, content, step).await
+        self.copy_files(instruction, request, layers, step).await
     }
 
     async fn add(
@@ -354,8 +370,10 @@ impl<'a> StageBuilder<'a> {
             let failed = |error: std::io::Error| text.location().error(format!("{path}: {error}"));
 
             if let Some(mut repository) = Repository::parse(&path) {
+                // Only a deployer's build has a cache scope.
+                let is_deployer = !self.solver.spec.cache_scope.is_empty();
                 // SSH would authenticate with the keys of the node's root user.
-                if !self.solver.spec.cache_scope.is_empty() && !path.starts_with("http") {
+                if is_deployer && !path.starts_with("http") {
                     let reason = "a deployer's build can clone only over HTTP or HTTPS";
                     return Err(failed(std::io::Error::other(reason)).into());
                 }
@@ -387,13 +405,16 @@ impl<'a> StageBuilder<'a> {
                 let message = "--checksum is only supported for URL and Git sources";
                 return Err(at(text.location())(message));
             }
-            let resolved = self.solver.context("", std::slice::from_ref(&path), location).await?;
-            let (from, ignore, storage, _) = self.origin(resolved, location).await?;
+            let resolved =
+                self.solver.context(MAIN_CONTEXT, std::slice::from_ref(&path), location).await?;
+            let OpenSource { from, ignore, storage, .. } =
+                self.open_source(resolved, location).await?;
             let unpacks = add.unpack.unwrap_or(true);
             sources.push(CopySource { from, ignore, path, unpacks, _storage: storage });
         }
 
-        let request = self.copy_request(&add.files, sources, false, location).await?;
+        let keeps_parents = false;
+        let request = self.copy_request(&add.files, sources, keeps_parents, location).await?;
         self.copy_files(instruction, request, None, step).await
     }
 
@@ -423,7 +444,7 @@ impl<'a> StageBuilder<'a> {
         let _permit = self.solver.fetches.acquire().await;
         let (opened, name) = fetch::download(store, url, None, checksum, ssrf_guard).await?;
 
-        // Neutralize glob characters in the file name.
+        // The path is used as a glob. Replace each special character with `?`, which matches it.
         let path = name.replace(['*', '?', '[', '\\'], "?");
         Ok(CopySource { path, unpacks, ..whole_source(opened) })
     }
@@ -438,34 +459,33 @@ impl<'a> StageBuilder<'a> {
         let user = self.state.config().get("User").and_then(Value::as_str).unwrap_or_default();
         let user = user.to_owned();
         let files = self.files.clone();
-        let now = self.seconds();
+        let now = self.default_mtime();
         let work = move |builder: CopyLayerBuilder| {
             builder.create_dir(&files, Path::new(&path), &user, now)
         };
         self.build_layer(instruction, Vec::new(), step, work).await
     }
 
-    /// Opens a COPY source. Also returns its layers if it is an image or a stage.
-    pub(in crate::build) async fn origin(
+    async fn open_source(
         &self,
         resolved: FileSource,
         location: &SourceLocation,
-    ) -> Result<(plan::Origin, Arc<Ignore>, Option<OpenContext>, Option<StageRootfs>), BuildError>
-    {
+    ) -> Result<OpenSource, BuildError> {
         match resolved {
             FileSource::Context(context) => {
                 let from = context.origin.clone();
                 let ignore = Arc::clone(&context.ignore);
-                Ok((from, ignore, Some(context), None))
+                Ok(OpenSource { from, ignore, storage: Some(context), layers: None })
             }
             FileSource::Files(files) => {
                 let tree = files.tree(&self.solver.store).map_err(at(location))?;
                 let from = plan::Origin { tree, keeps_owners: true, replaces: false };
-                Ok((from, Arc::default(), None, Some(files)))
+                Ok(OpenSource { from, ignore: Arc::default(), storage: None, layers: Some(files) })
             }
         }
     }
 
+    /// Expands the destination, options and heredocs of COPY or ADD into a request.
     async fn copy_request(
         &self,
         files: &Copied,
@@ -477,7 +497,8 @@ impl<'a> StageBuilder<'a> {
         let written = files.destination.expand(scope)?;
         // As in BuildKit, `..` is removed before symlinks are followed.
         let mut destination = shoal_dockerfile::join_path(self.state.working_dir(), &written);
-        if matches!(written.rsplit('/').next(), Some("" | "." | "..")) && destination != "/" {
+        let names_directory = matches!(written.rsplit('/').next(), Some("" | "." | ".."));
+        if names_directory && destination != "/" {
             destination.push('/');
         }
 
@@ -510,31 +531,30 @@ impl<'a> StageBuilder<'a> {
             options: CopyOptions { owner, chmod },
             exclude: Arc::new(files.exclude.clone()),
             parents,
-            now: self.seconds(),
+            now: self.default_mtime(),
         })
     }
 
-    /// Executes COPY or ADD. `content` holds the source layers when copying from an image or a
-    /// stage.
+    /// Executes COPY or ADD. `source_layers` is set when copying from an image or a stage.
     async fn copy_files(
         &self,
         instruction: &Instruction,
         request: CopyRequest,
-        content: Option<StageRootfs>,
+        source_layers: Option<StageRootfs>,
         step: &mut StepReporter,
     ) -> Result<StepOutcome, BuildError> {
         // Keep the source layers leased in case their image is removed.
-        let _held = content.clone();
+        let _source_lease = source_layers.clone();
 
         // If the source and destination digests are known, the cache can be checked without reading
         // any files.
         let mut keys = Vec::new();
         let image =
             if request.image.is_none() { StageRootfs::default() } else { self.files.clone() };
-        if let Some(content) = content.filter(StageRootfs::is_hashed)
+        if let Some(source_layers) = source_layers.filter(StageRootfs::is_hashed)
             && image.is_hashed()
         {
-            let (from, to) = (content.diff_ids().await?, image.key().await?);
+            let (from, to) = (source_layers.diff_ids().await?, image.key().await?);
             let paths: Vec<&String> = request.sources.iter().map(|source| &source.path).collect();
             let key = json!({
                 "from": from, "to": to, "paths": paths, "at": request.destination, "texts": request.heredocs,
@@ -550,6 +570,8 @@ impl<'a> StageBuilder<'a> {
         self.build_layer(instruction, keys, step, move |builder| builder.copy(&request)).await
     }
 
+    /// Creates a layer builder for a step with the cache `keys`. `operation` is the text that
+    /// identifies the step regardless of its inputs.
     pub(in crate::build) fn layer_builder(
         &self,
         keys: Vec<Digest>,
@@ -678,7 +700,9 @@ impl<'a> StageBuilder<'a> {
         }
     }
 
-    fn seconds(&self) -> i64 {
+    /// Returns the mtime for files that have none, in seconds since the Unix epoch:
+    /// `SOURCE_DATE_EPOCH` if set, otherwise the start of the build.
+    fn default_mtime(&self) -> i64 {
         let now = self.solver.spec.source_date_epoch.map_or(self.solver.now, |_| self.created());
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         i64::try_from(now).unwrap_or(0)
@@ -695,7 +719,7 @@ async fn begin_with_context(
 ) -> Result<InitialState, BuildError> {
     let globals = &solver.plan.globals;
     if let Some(image) = solver.images.get(name) {
-        let base = solver.image(image, platform, |_| {}).await;
+        let base = solver.load_image(image, platform, |_| {}).await;
         let base = base.map_err(|error| BuildError::of_image(location, &error, None))?;
         let state = StageState::new(globals, base.config);
         return Ok((state, base.files, base.document, base.history));
@@ -740,4 +764,5 @@ async fn begin_with_context(
     Ok((state, files, base_config(platform), vec![entry]))
 }
 
+/// The state, filesystem, platform fields and history that a stage starts with.
 type InitialState = (StageState, StageRootfs, Map<String, Value>, Vec<HistoryEntry>);

@@ -57,15 +57,15 @@ impl Layer {
     ) -> Arc<Self> {
         let (sender, hashed) = watch::channel(None);
         let store = Arc::clone(store);
-        let own = name.clone();
-        let settle = move || {
-            let result = store.hash_layer(&own, || !sender.is_closed());
+        let temporary_id = name.clone();
+        let hash = move || {
+            let result = store.hash_layer(&temporary_id, || !sender.is_closed());
             sender
                 .send_replace(Some(result.map(|(digest, lease)| (digest, Some(Arc::new(lease))))));
         };
         shoal_spawn::task(async move {
             let _permit = hashing.acquire().await;
-            shoal_spawn::blocking(settle).await
+            shoal_spawn::blocking(hash).await
         });
         Arc::new(Self { name, hashed, _lease: lease })
     }
@@ -95,8 +95,8 @@ impl LayerCache {
     ) -> Option<StageRootfs> {
         let mut known = self.0.lock();
         let layer = |diff_id: &Digest| match known.entry(diff_id.clone()) {
-            Entry::Occupied(own) => Some(Arc::clone(own.get())),
-            Entry::Vacant(own) => Some(Arc::clone(own.insert(Layer::existing(store, diff_id)?))),
+            Entry::Occupied(slot) => Some(Arc::clone(slot.get())),
+            Entry::Vacant(slot) => Some(Arc::clone(slot.insert(Layer::existing(store, diff_id)?))),
         };
         Some(StageRootfs {
             layers: diff_ids.iter().map(layer).collect::<Option<_>>()?,

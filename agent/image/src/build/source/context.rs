@@ -166,6 +166,7 @@ pub(in crate::build) async fn open(
     }
 }
 
+/// Opens the directory that a local client holds open. `identity` is its device and inode.
 fn open_local(
     path: &Path,
     identity: (u64, u64),
@@ -201,7 +202,7 @@ pub(in crate::build) async fn receive<T: Send + 'static>(
     work: impl FnOnce(&Inner, ChannelReader, &CancelToken) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let stop = CancelToken::default();
-    let _waiting = stop.drop_guard();
+    let _cancel_on_drop = stop.drop_guard();
     let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
     let working = store.spawn(move |store| work(store, ChannelReader::new(source), &stop));
     let read = send(reader, &feed).await;

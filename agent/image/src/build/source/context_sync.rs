@@ -77,6 +77,7 @@ impl Drop for Mirror {
     }
 }
 
+/// The client's listing of the context.
 #[derive(Default)]
 struct List {
     by_path: HashMap<ShortHash, Item>,
@@ -84,6 +85,7 @@ struct List {
 }
 
 struct Item {
+    /// The position in the listing.
     number: usize,
     is_dir: bool,
     /// The file's version, or `None` if changes cannot be detected reliably.
@@ -108,14 +110,14 @@ impl List {
 
     /// Removes entries that do not match the list from the mirror. Returns a bitmap of the listed
     /// entries that are up to date.
-    fn compare(&self, mirror: &Path) -> io::Result<Vec<u8>> {
+    fn prune_mirror(&self, mirror: &Path) -> io::Result<Vec<u8>> {
         let versions = take_versions(mirror)?;
         let root = mirror.join(FILES);
         fs::create_dir_all(&root)?;
         let top = SafeDir::from_path(&root)?;
         let mut walk = Walk::new(&top);
         let mut attributes = XattrReader::new();
-        let mut kept = vec![0; self.length.div_ceil(8)];
+        let mut up_to_date = vec![0; self.length.div_ceil(8)];
 
         while let Some(entry) = walk.next()? {
             let path = short_hash(entry.path.as_os_str().as_bytes());
@@ -134,12 +136,12 @@ impl List {
                 (FileType::RegularFile, Some(Item { number, version: Some(version), .. }))
                     if versions.get(&path) == Some(version) =>
                 {
-                    kept[number / 8] |= 1 << (number % 8);
+                    up_to_date[number / 8] |= 1 << (number % 8);
                 }
                 _ => fs::remove_file(proc_path(&entry))?,
             }
         }
-        Ok(kept)
+        Ok(up_to_date)
     }
 
     /// Saves the versions, marking the mirror as complete.
@@ -207,9 +209,9 @@ pub(in crate::build) async fn open(
     let mirror = Mirror { cache, store: Arc::clone(store), secrets };
 
     // Move the mirror into the blocking tasks, because they may outlive a cancelled build.
-    let compare =
-        store.spawn(move |_| list.compare(&mirror.cache.path).map(|kept| (list, mirror, kept)));
-    let (list, mirror, bits) = compare.await.map_err(io::Error::other)??;
+    let pruning = store
+        .spawn(move |_| list.prune_mirror(&mirror.cache.path).map(|bits| (list, mirror, bits)));
+    let (list, mirror, bits) = pruning.await.map_err(io::Error::other)??;
     report.report_cached_files(CachedFiles { context: context.to_owned(), bits }).await;
     receive(store, remote.archive, move |store, archive, stop| {
         let root = mirror.cache.path.join(FILES);
@@ -257,10 +259,10 @@ mod tests {
             ("now-a-file", "1"),
             ("link/", ""),
         ]);
-        assert_eq!(now.compare(mirror).unwrap(), [0b10]);
+        assert_eq!(now.prune_mirror(mirror).unwrap(), [0b10]);
         let names = |dir: &Path| fs::read_dir(dir).unwrap().count();
         assert_eq!((names(&root), names(&root.join("a"))), (1, 1));
         // No archive arrived, so no version is known any more.
-        assert_eq!(now.compare(mirror).unwrap(), [0]);
+        assert_eq!(now.prune_mirror(mirror).unwrap(), [0]);
     }
 }

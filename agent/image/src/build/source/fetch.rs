@@ -49,9 +49,10 @@ pub(in crate::build) async fn context(
     }
     let (found, name) = download(store, url, Some(DOCKERFILE), None, ssrf_guard).await?;
     let stop = CancelToken::default();
-    let _waiting = stop.drop_guard();
-    let own = stop.clone();
-    let opened = store.spawn(move |store| as_context(store, &own, found, Path::new(&name))).await;
+    let _cancel_on_drop = stop.drop_guard();
+    let thread_stop = stop.clone();
+    let opened =
+        store.spawn(move |store| as_context(store, &thread_stop, found, Path::new(&name))).await;
     opened.map_err(io::Error::other)?
 }
 
@@ -103,13 +104,13 @@ pub(in crate::build) async fn download(
     });
     let modified = modified.unwrap_or(UNIX_EPOCH + Duration::from_secs(1));
 
-    let own = name.clone();
+    let file_name = name.clone();
     let checksum = checksum.cloned();
     let stored = receive(store, body(response), move |store, source, _| {
         let staging = store.content.staging().map_err(io::Error::other)?;
         let dir = staging.path().join("files");
         fs::create_dir(&dir)?;
-        let file = File::create_new(dir.join(own))?;
+        let file = File::create_new(dir.join(file_name))?;
 
         let got =
             copy(source, &file, checksum.as_ref()).map_err(|error| match is_full(&error) {

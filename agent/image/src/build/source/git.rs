@@ -113,7 +113,7 @@ impl Repository {
         let (address, fragment) = text.split_once('#').unwrap_or((text, ""));
         let (remote, query) = address.split_once('?').unwrap_or((address, ""));
         let (reference, dir) = fragment.split_once(':').unwrap_or((fragment, ""));
-        let mut own = Self {
+        let mut repository = Self {
             remote: remote.to_owned(),
             reference: reference.to_owned(),
             dir: dir.to_owned(),
@@ -126,16 +126,16 @@ impl Repository {
         for part in query.split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, "true"));
             let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
-            if let Err(query_error) = own.set_query_param(name, value) {
-                own.query_error = Some(query_error);
+            if let Err(query_error) = repository.set_query_param(name, value) {
+                repository.query_error = Some(query_error);
             }
         }
 
-        if own.reference.is_empty() {
-            own.reference.clone_from(&own.commit);
+        if repository.reference.is_empty() {
+            repository.reference.clone_from(&repository.commit);
         }
         // Git would treat a ref that starts with a dash as an option.
-        (!own.reference.starts_with('-')).then_some(own)
+        (!repository.reference.starts_with('-')).then_some(repository)
     }
 
     /// Applies a query parameter. Fails if it is unknown or conflicts with an earlier value.
@@ -191,6 +191,7 @@ impl Repository {
         Ok((self.checked_direct_remote(ssrf_guard).await?, None))
     }
 
+    /// Checks the host of a `git://` or SSH remote against the SSRF policy and returns its URL.
     async fn checked_direct_remote(&self, ssrf_guard: &SsrfGuard) -> io::Result<String> {
         // Git percent-decodes the URL before extracting the host.
         if self.remote.contains('%') {
@@ -203,8 +204,9 @@ impl Repository {
         };
         let mut url = Url::parse(&url).map_err(io::Error::other)?;
         // Git also treats bracketed text anywhere in the URL as the host.
-        let own = usize::from(url.host_str().is_some_and(|host| host.starts_with('[')));
-        if self.remote.matches('[').count() > own {
+        let is_ipv6_host = url.host_str().is_some_and(|host| host.starts_with('['));
+        let allowed_brackets = usize::from(is_ipv6_host);
+        if self.remote.matches('[').count() > allowed_brackets {
             return Err(io::Error::other("a Git URL may contain [ only at the start of the host"));
         }
 
@@ -234,6 +236,7 @@ impl GitCredentials {
     const HELPER: &str = "!f() { test \"$1\" = get && printf 'username=%s\\npassword=%s\\n' \"$LOGIN_USER\" \
                           \"$LOGIN_PASSWORD\"; }; f";
 
+    /// Removes the user and password from `url` and returns them, if it has any.
     fn take(url: &mut Url) -> Option<Self> {
         let plain = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let (user, password) = (plain(url.username()), plain(url.password().unwrap_or_default()));
@@ -258,7 +261,7 @@ impl Git {
     /// Builds a Git command with a memory limit and without the host's configuration.
     fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", GIT_WRAPPER, "git"]).arg((self.memory.bytes >> 10).to_string());
+        command.args(["-c", GIT_WRAPPER, "git"]).arg((self.memory.bytes / 1024).to_string());
         if self.memory.bytes < GitMemoryLimit::default().bytes {
             command.args(LOW_MEMORY_SETTINGS.map(|setting| ["-c", setting]).as_flattened());
         }
@@ -293,6 +296,7 @@ impl Git {
         command
     }
 
+    /// Runs Git to completion. Kills it if the disk runs out of space.
     async fn run(&self, args: &[&str]) -> io::Result<()> {
         let mut command = self.command(args);
         let mut git = self.workdir.spawn(command.kill_on_drop(true))?;
@@ -309,22 +313,26 @@ impl Git {
         };
         let (status, output) = tokio::select! {
             exited = exited => exited?,
-            full = until_full(self.workdir.path()) => return Err(full),
+            error = until_full(self.workdir.path()) => return Err(error),
         };
 
-        // Git has the same exit code for all fatal errors.
+        if status.success() {
+            return Ok(());
+        }
+
+        // Git has the same exit code for all fatal errors, so check the message.
         let lacks_memory = String::from_utf8_lossy(&output).contains("fatal: Out of memory");
-        match status.success() {
-            true => Ok(()),
-            false if lacks_memory => Err(io::Error::other(format!(
+        if lacks_memory {
+            return Err(io::Error::other(format!(
                 "the repository is too large: git needs more than {}",
                 self.memory.description
-            ))),
-            false => Err(io::Error::other(match self.proxy.last_error() {
-                Some(reason) => excerpt(&reason),
-                None => excerpt(String::from_utf8_lossy(&output).trim()),
-            })),
+            )));
         }
+
+        Err(io::Error::other(match self.proxy.last_error() {
+            Some(reason) => excerpt(&reason),
+            None => excerpt(String::from_utf8_lossy(&output).trim()),
+        }))
     }
 
     /// Fetches `revision` from `remote` and checks it out.
@@ -406,10 +414,12 @@ pub(in crate::build) async fn clone(
     git.run(&["init", "-q", "."]).await?;
     git.check_out(&remote, revision).await?;
     if !commit.is_empty() {
-        let own = head(git.workdir.path())?;
-        if !own.starts_with(&commit.to_ascii_lowercase()) {
-            let own = excerpt(own.trim());
-            return Err(io::Error::other(format!("commit mismatch: expected {commit}, got {own}")));
+        let actual = head(git.workdir.path())?;
+        if !actual.starts_with(&commit.to_ascii_lowercase()) {
+            let actual = excerpt(actual.trim());
+            return Err(io::Error::other(format!(
+                "commit mismatch: expected {commit}, got {actual}"
+            )));
         }
     }
 
@@ -425,11 +435,11 @@ pub(in crate::build) async fn clone(
         remove_tree(&workdir.path().join(".git"))?;
     }
 
-    let top = SafeDir::from_path(workdir.path())?;
+    let checkout = SafeDir::from_path(workdir.path())?;
     let dir = match dir.trim_matches('/') {
-        "" => top,
+        "" => checkout,
         // Do not follow symlinks, which could escape the checkout.
-        dir => top.open_dir_nofollow(Path::new(dir))?,
+        dir => checkout.open_dir_nofollow(Path::new(dir))?,
     };
     Ok(OpenContext::new(dir, Some(Arc::new(workdir))))
 }

@@ -30,6 +30,10 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const VERSION: u8 = 5;
 /// The only supported SOCKS command.
 const CONNECT: u8 = 1;
+/// Address types (RFC 1928, section 5).
+const ADDRESS_IPV4: u8 = 1;
+const ADDRESS_DOMAIN: u8 = 3;
+const ADDRESS_IPV6: u8 = 4;
 /// Reply codes (RFC 1928, section 6).
 const SUCCEEDED: u8 = 0;
 const FAILED: u8 = 1;
@@ -173,6 +177,7 @@ async fn serve(listener: TcpListener, state: Arc<ProxyState>) {
 }
 
 impl ProxyState {
+    /// Connects an authenticated client to the destination that it requests, and forwards data.
     async fn relay(&self, mut client: TcpStream) -> io::Result<()> {
         let (host, port) =
             tokio::time::timeout(CONNECT_TIMEOUT, read_request(&mut client)).await??;
@@ -193,25 +198,27 @@ impl ProxyState {
     /// Authenticates a client (RFC 1928, section 3; RFC 1929).
     async fn authenticate(&self, client: &mut TcpStream) -> io::Result<()> {
         let _version = client.read_u8().await?;
-        if !field(client).await?.contains(&METHOD_PASSWORD) {
+        if !read_field(client).await?.contains(&METHOD_PASSWORD) {
             client.write_all(&[VERSION, NO_ACCEPTABLE_METHOD]).await?;
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         client.write_all(&[VERSION, METHOD_PASSWORD]).await?;
         let _version = client.read_u8().await?;
-        let credentials = [field(client).await?, field(client).await?];
+        let credentials = [read_field(client).await?, read_field(client).await?];
         let is_git = self.credentials.each_ref().map(String::as_bytes)
             == credentials.each_ref().map(Vec::as_slice);
         client.write_all(&[AUTH_VERSION, if is_git { SUCCEEDED } else { FAILED }]).await?;
         if is_git { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
     }
 
+    /// Connects to a destination that the SSRF policy allows, through the operator's proxy if any.
     async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, ConnectError> {
         self.ssrf_guard.check(host)?;
         let target = match host.contains(':') {
             true => format!("[{host}]:{port}"),
             false => format!("{host}:{port}"),
         };
+        // SOCKS carries no scheme, but the choice of an upstream proxy depends on it.
         let scheme = if port == 80 { "http" } else { "https" };
         let url = Uri::builder().scheme(scheme).authority(target.as_str()).path_and_query("/");
         let url = url.build().map_err(|_| ConnectError::InvalidHost { host: host.to_owned() })?;
@@ -232,7 +239,7 @@ impl ProxyState {
 }
 
 /// Reads a field with a one-byte length prefix.
-async fn field(client: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn read_field(client: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; usize::from(client.read_u8().await?)];
     client.read_exact(&mut bytes).await?;
     Ok(bytes)
@@ -247,13 +254,13 @@ async fn read_request(client: &mut TcpStream) -> io::Result<(String, u16)> {
     };
 
     let host = match kind {
-        1 => {
+        ADDRESS_IPV4 => {
             let mut address = [0; 4];
             client.read_exact(&mut address).await?;
             Ipv4Addr::from(address).to_string()
         }
-        3 => String::from_utf8(field(client).await?).map_err(io::Error::other)?,
-        4 => {
+        ADDRESS_DOMAIN => String::from_utf8(read_field(client).await?).map_err(io::Error::other)?,
+        ADDRESS_IPV6 => {
             let mut address = [0; 16];
             client.read_exact(&mut address).await?;
             Ipv6Addr::from(address).to_string()
@@ -265,7 +272,7 @@ async fn read_request(client: &mut TcpStream) -> io::Result<(String, u16)> {
 
 /// Builds a reply with an all-zero bound address.
 fn encode_reply(code: u8) -> [u8; 10] {
-    [VERSION, code, 0, 1, 0, 0, 0, 0, 0, 0]
+    [VERSION, code, 0, ADDRESS_IPV4, 0, 0, 0, 0, 0, 0]
 }
 
 /// Opens a CONNECT tunnel through the upstream proxy (RFC 9110, section 9.3.6).

@@ -86,6 +86,7 @@ impl GitWorkdir {
             let _entered = runtime.enter();
             command.uid(NOBODY_UID).gid(GIT_GID).spawn()
         };
+        // Use a separate thread, because unshare(2) changes the namespace of the calling thread.
         thread::scope(|scope| {
             let done = thread::Builder::new().spawn_scoped(scope, spawn_isolated)?.join();
             done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -86,12 +86,17 @@ impl OnDemand {
         })
     }
 
+    /// Returns the secret `id`, requesting it from the client if it is not known yet.
     pub(in crate::build) async fn secret(
         &self,
         id: &str,
     ) -> Result<Option<BuildSecret>, BuildError> {
         let known = self.secrets.lock().iter().find(|secret| secret.id == id).cloned();
-        let (None, Some(client)) = (&known, &self.client) else { return Ok(known) };
+        if known.is_some() {
+            return Ok(known);
+        }
+
+        let Some(client) = &self.client else { return Ok(None) };
         let secret = client.secret(id.to_owned()).await?;
         self.secrets.lock().extend(secret.clone());
         Ok(secret)
@@ -112,9 +117,9 @@ impl OnDemand {
         registry: &str,
     ) -> RegistryCredentials {
         if let Some(client) = &self.client
-            && let Ok(Some(own)) = client.credentials(registry.to_owned()).await
+            && let Ok(Some(provided)) = client.credentials(registry.to_owned()).await
         {
-            known.insert(registry, own);
+            known.insert(registry, provided);
         }
         known
     }
@@ -157,6 +162,7 @@ impl OnDemand {
         };
         let key = (name.to_owned(), paths.clone());
         let transfer = Arc::clone(self.transfers.lock().entry(key).or_default());
+        // An empty selection requests the whole context.
         let paths = if paths.contains("") { Vec::new() } else { Vec::from_iter(paths) };
         let selection = ContextSelection { name: name.to_owned(), paths };
         Some(transfer.get_or_init(|| self.sync(client, selection, mirror)).await.clone())

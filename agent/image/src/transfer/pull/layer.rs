@@ -54,6 +54,7 @@ pub(super) async fn fetch(
             // The failed transfer belonged to another pull, possibly from another repository. Retry
             // with this pull's sources.
             _ if !started => {}
+            // The data was corrupt. Retry if a source that may have sent it can be excluded.
             Some(Err(IngestError::Content(_)))
                 if chain.distrust(&blob.digest, &mut corrupt_attempts) => {}
             Some(Err(IngestError::Other(
@@ -117,9 +118,9 @@ async fn transfer(
     diff_id: Digest,
     counter: Arc<Counter>,
 ) -> Result<(), IngestError> {
-    let first = queue.lock().await;
+    let queue_guard = queue.lock().await;
     let _permit = store.downloads.acquire().await;
-    drop(first);
+    drop(queue_guard);
     counter.set(LayerState::Downloading);
 
     let search = chain.search(&blob.digest);
@@ -198,7 +199,7 @@ fn unpack(
     expected: Expected,
     lease: Lease,
 ) -> impl Future<Output = Result<Result<(), IngestError>, JoinError>> + use<> {
-    let waiting = expected.stop.drop_guard();
+    let cancel_on_drop = expected.stop.drop_guard();
     let work = store.spawn(move |store| {
         let received = receive(&store.content, source, expected)?;
         let _leases = [lease, Lease::new(store, vec![received.layer.blob.clone()])];
@@ -207,7 +208,7 @@ fn unpack(
         Ok(())
     });
     async move {
-        let _waiting = waiting;
+        let _cancel_on_drop = cancel_on_drop;
         work.await
     }
 }
