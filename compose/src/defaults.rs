@@ -16,7 +16,8 @@ const WITH_VARIABLES: [&str; 3] = ["services", "secrets", "configs"];
 /// Resolves values that depend on the project's scope. Variables without a value come from its
 /// environment, and the build context defaults to its directory.
 pub(crate) fn apply_scope(project: &mut Node, scope: &Scope, log: &mut Log) {
-    if scope.env_index > 0 {
+    let is_included_project = scope.env_index > 0;
+    if is_included_project {
         for kind in WITH_VARIABLES {
             let all = project.as_map_mut().and_then(|entries| entries.get_mut(kind));
             for node in all.into_iter().flat_map(Node::children_mut) {
@@ -27,12 +28,14 @@ pub(crate) fn apply_scope(project: &mut Node, scope: &Scope, log: &mut Log) {
             }
         }
     }
+
     let services = project.as_map_mut().and_then(|entries| entries.get_mut("services"));
     for service in services.into_iter().flat_map(Node::children_mut) {
         let Some(entries) = service.as_map_mut() else { continue };
         if let Some(variables) = entries.get_mut("environment").and_then(Node::as_map_mut) {
             pass_through(variables, scope, log);
         }
+
         let Some(build) = entries.get_mut("build") else { continue };
         build.set_default("context", || Value::text(&scope.dir));
         let arguments = build.as_map_mut().and_then(|build| build.get_mut("args"));
@@ -43,6 +46,7 @@ pub(crate) fn apply_scope(project: &mut Node, scope: &Scope, log: &mut Log) {
     }
 }
 
+/// Gives each variable without a value its value from the environment.
 fn pass_through(variables: &mut Map, scope: &Scope, log: &mut Log) {
     for (key, node) in variables {
         if let (Value::Null, Some(value)) = (&node.value, scope.environment.get(&key.name))
@@ -53,11 +57,13 @@ fn pass_through(variables: &mut Map, scope: &Scope, log: &mut Log) {
     }
 }
 
+/// Sets the project name, the defaults of each service, the default network and the resource names.
 pub(crate) fn apply_defaults(project: &mut Node, name: &str) {
     let Some(entries) = project.as_map_mut() else { return };
     let location = entries.values().next().map(|node| node.location).unwrap_or_default();
     let key = Key { location, name: "name".to_owned() };
     entries.insert(key, Node::text(location, name));
+
     let mut is_default_used = false;
     for service in entries.get_mut("services").into_iter().flat_map(Node::children_mut) {
         apply_service_defaults(service);
@@ -67,6 +73,7 @@ pub(crate) fn apply_defaults(project: &mut Node, name: &str) {
         let key = Key { location, name: "default".to_owned() };
         networks.entry(key).or_insert_with(|| Node::new(location, Value::Null));
     }
+
     let Some(entries) = project.as_map_mut() else { return };
     for kind in PREFIXED_SECTIONS {
         for (key, resource) in
@@ -105,6 +112,7 @@ fn apply_service_defaults(service: &mut Node) {
         replace(service, "pull_policy", Value::text("missing"));
     }
     add_implicit_dependencies(service);
+
     let Some(entries) = service.as_map_mut() else { return };
     for dependency in entries.get_mut("depends_on").into_iter().flat_map(Node::children_mut) {
         if dependency.value == Value::Null {
@@ -113,9 +121,11 @@ fn apply_service_defaults(service: &mut Node) {
         dependency.set_default("condition", || Value::text("service_started"));
         dependency.set_default("required", || Value::Bool(true));
     }
+
     if let Some(build) = entries.get_mut("build") {
         apply_build_defaults(build);
     }
+
     for secret in entries.get_mut("secrets").into_iter().flat_map(Node::children_mut) {
         if secret.get("x-shoal-env").is_some() {
             continue;
@@ -123,11 +133,13 @@ fn apply_service_defaults(service: &mut Node) {
         let target = format!("/run/secrets/{}", secret.text_of("source").unwrap_or_default());
         secret.set_default("target", || Value::Text(target));
     }
+
     for hook in entries.get_mut("pre_start").into_iter().flat_map(Node::children_mut) {
         if let Some(image) = &image {
             hook.set_default("image", || Value::text(image));
         }
     }
+
     if let Some(Value::List(ports)) = entries.get_mut("ports").map(|ports| &mut ports.value) {
         for port in &mut *ports {
             port.set_default("mode", || Value::text("ingress"));
@@ -159,6 +171,7 @@ fn apply_build_defaults(build: &mut Node) {
 
 /// Adds the `depends_on` entries implied by `links`, shared namespaces and `volumes_from`.
 fn add_implicit_dependencies(service: &mut Node) {
+    // Each dependency's name, and whether its entry gets `restart: true`.
     let mut others: Vec<(String, bool)> = Vec::new();
     let texts = |name| service.get(name).map(Node::as_list).unwrap_or_default().iter();
     for link in texts("links").filter_map(Node::as_text) {
@@ -174,6 +187,7 @@ fn add_implicit_dependencies(service: &mut Node) {
             others.push((volumes.split(':').next().unwrap_or(volumes).to_owned(), false));
         }
     }
+
     if others.is_empty() {
         return;
     }

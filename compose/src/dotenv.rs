@@ -89,8 +89,8 @@ pub fn parse(
     parse_counted(text, variables, lookup, &Cell::new(0))
 }
 
-/// Adds the size of a variable's value to `copied`.
-fn count(copied: &Cell<usize>, value: Option<String>) -> Option<String> {
+/// Adds the size of a variable's value to `copied`, and returns the value.
+fn count_copy(copied: &Cell<usize>, value: Option<String>) -> Option<String> {
     value.inspect(|value| copied.set(copied.get() + value.len()))
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn parse_counted(
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut rest = text;
     let mut total = 0;
-    let mut references = Vec::new();
+    let mut unset_references = Vec::new();
 
     loop {
         rest = rest.trim_start();
@@ -114,44 +114,47 @@ pub(crate) fn parse_counted(
             continue;
         }
         if rest.is_empty() {
-            return Ok(unset_warning(&references));
+            return Ok(unset_warning(&unset_references));
         }
 
-        let at = |source| DotenvError { line: before.matches('\n').count() + 1, source };
+        let line_error = |source| DotenvError { line: before.matches('\n').count() + 1, source };
         if copied.get() > MAX_TOTAL_BYTES {
-            return Err(at(EntryError::TooLarge));
+            return Err(line_error(EntryError::TooLarge));
         }
 
-        let (name, value) = parse_name(rest).map_err(at)?;
+        let (name, value) = parse_name(rest).map_err(line_error)?;
         let Some(value) = value else {
-            variables.extend(count(copied, lookup(name)).map(|value| (name.to_owned(), value)));
+            // A bare name takes its value from `lookup`, and is skipped if it has none.
+            variables
+                .extend(count_copy(copied, lookup(name)).map(|value| (name.to_owned(), value)));
             rest = rest.split_once('\n').map_or("", |(_, after)| after);
             continue;
         };
 
-        let named = |source| at(EntryError::Interpolation { name: name.to_owned(), source });
-        let (value, after) =
-            parse_value(value).ok_or_else(|| at(EntryError::UnterminatedQuote(name.to_owned())))?;
+        let interpolation_error =
+            |source| line_error(EntryError::Interpolation { name: name.to_owned(), source });
+        let (value, after) = parse_value(value)
+            .ok_or_else(|| line_error(EntryError::UnterminatedQuote(name.to_owned())))?;
         rest = after;
         let value = match value {
             ParsedValue::Literal(value) => value,
             ParsedValue::Template(value) => {
                 let known = |name: &str| {
-                    count(copied, lookup(name).or_else(|| variables.get(name).cloned()))
+                    count_copy(copied, lookup(name).or_else(|| variables.get(name).cloned()))
                 };
                 let mut unset = Vec::new();
-                let value = substitute(&value, &known, &mut unset).map_err(named)?;
+                let value = substitute(&value, &known, &mut unset).map_err(interpolation_error)?;
                 unset.sort();
                 unset.dedup();
-                unset.truncate(MAX_UNSET_REFERENCES - references.len());
-                references.extend(unset.into_iter().map(|unset| (before, name, unset)));
+                unset.truncate(MAX_UNSET_REFERENCES - unset_references.len());
+                unset_references.extend(unset.into_iter().map(|unset| (before, name, unset)));
                 value
             }
         };
 
         total += value.len();
         if total > MAX_TOTAL_BYTES {
-            return Err(at(EntryError::TooLarge));
+            return Err(line_error(EntryError::TooLarge));
         }
         // Docker Compose skips assignments with an empty name.
         if !name.is_empty() {
@@ -162,16 +165,16 @@ pub(crate) fn parse_counted(
 
 /// Builds the warning for references to unset variables. Each is given as the text before the
 /// assignment, the assigned name and the unset name.
-fn unset_warning(references: &[(&str, &str, String)]) -> Option<UnsetVariable> {
-    let (before, ..) = references.first()?;
-    let next = |count: usize| u32::try_from(count + 1).unwrap_or(u32::MAX);
+fn unset_warning(unset_references: &[(&str, &str, String)]) -> Option<UnsetVariable> {
+    let (before, ..) = unset_references.first()?;
+    let one_based = |count: usize| u32::try_from(count + 1).unwrap_or(u32::MAX);
     let same_line = before.rsplit('\n').next().unwrap_or_default();
-    let assigned = group::list(references.iter().map(|(_, name, _)| *name));
-    let unset: Vec<&str> = references.iter().map(|(.., unset)| unset.as_str()).collect();
+    let assigned = group::list(unset_references.iter().map(|(_, name, _)| *name));
+    let unset: Vec<&str> = unset_references.iter().map(|(.., unset)| unset.as_str()).collect();
     let message = format!("{assigned}: {}", group::unset_variables(&unset));
     Some(UnsetVariable {
-        line: next(before.matches('\n').count()),
-        column: next(same_line.chars().count()),
+        line: one_based(before.matches('\n').count()),
+        column: one_based(same_line.chars().count()),
         message: format!("{message} (use $$ for a literal dollar sign)"),
     })
 }
@@ -197,7 +200,7 @@ pub(crate) fn parse_raw(
 
         let (name, value) = match line.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
-            None => (line, count(copied, lookup(line))),
+            None => (line, count_copy(copied, lookup(line))),
         };
         if copied.get() > MAX_TOTAL_BYTES {
             return Err(DotenvError { line: index + 1, source: EntryError::TooLarge });
@@ -257,6 +260,7 @@ fn parse_value(text: &str) -> Option<(ParsedValue, &str)> {
                 ('"', 't') => inner.push('\t'),
                 ('"', 'v') => inner.push('\u{b}'),
                 ('"', '\\') => inner.push('\\'),
+                // Interpolation turns `$$` into a literal dollar sign.
                 ('"', '$') => inner.push_str("$$"),
                 (_, c) => inner.extend(['\\', c]),
             },

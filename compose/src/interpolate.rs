@@ -54,17 +54,19 @@ pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
     match &mut node.value {
         Value::Text(text) if text.contains('$') => {
             // Skip the work if the project already exceeds the size limit.
-            if log.charge(node.location, 0).is_none() {
+            let is_over_limit = log.charge(node.location, 0).is_none();
+            if is_over_limit {
                 return;
             }
+
             let mut unset = Vec::new();
             let mut template = Template::new(lookup, &mut unset);
             let replaced = template.replace(text);
             let weight = weight_of(template.expanded_bytes);
             match replaced {
                 Ok(replaced) => {
-                    *text =
-                        log.charge(node.location, weight).map_or_else(String::new, |()| replaced);
+                    let fits = log.charge(node.location, weight).is_some();
+                    *text = if fits { replaced } else { String::new() };
                 }
                 Err(rule) => {
                     log.error(node.location, rule.to_string());
@@ -136,6 +138,7 @@ impl<'a> Template<'a> {
         Ok(out)
     }
 
+    /// Returns a variable's value. An unset variable is recorded and expands to an empty string.
     fn value(&mut self, name: &str) -> Result<String, InterpolationError> {
         Ok(self.look_up(name)?.unwrap_or_else(|| {
             self.unset.push(name.to_owned());
@@ -161,15 +164,18 @@ impl<'a> Template<'a> {
         if operator.is_empty() {
             return self.value(name);
         }
-        let (empty_counts, operator) = match operator.strip_prefix(':') {
+
+        let (empty_is_set, operator) = match operator.strip_prefix(':') {
             Some(operator) => (false, operator),
             None => (true, operator),
         };
-        let value = self.look_up(name)?.filter(|value| empty_counts || !value.is_empty());
+        let value = self.look_up(name)?.filter(|value| empty_is_set || !value.is_empty());
+
         let mut chars = operator.chars();
         let kind = chars.next();
         let word = chars.as_str();
-        let mut word = || {
+        // The word is expanded only if it is used.
+        let mut expand_word = || {
             self.depth += 1;
             let word = self.replace(word);
             self.depth -= 1;
@@ -177,20 +183,21 @@ impl<'a> Template<'a> {
         };
         match (kind, value) {
             (Some('-' | '?'), Some(value)) => Ok(value),
-            (Some('-'), None) | (Some('+'), Some(_)) => word(),
+            (Some('-'), None) | (Some('+'), Some(_)) => expand_word(),
             (Some('+'), None) => Ok(String::new()),
             (Some('?'), None) => {
-                Err(InterpolationError::Required { name: name.to_owned(), message: word()? })
+                Err(InterpolationError::Required { name: name.to_owned(), message: expand_word()? })
             }
             _ => Err(InterpolationError::Operator(text.to_owned())),
         }
     }
 }
 
+/// Returns the length of the variable name at the start of `text`, or 0 if there is none.
 pub(crate) fn name_length(text: &str) -> usize {
-    let first = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    let has_valid_start = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
-    if first { end } else { 0 }
+    if has_valid_start { end } else { 0 }
 }
 
 /// Returns the offset of the `}` that closes the brace opened just before `text`, skipping nested

@@ -125,15 +125,18 @@ pub fn load_stack(
     options: &LoadOptions<'_>,
     read: ReadFile<'_>,
 ) -> Result<Stack, Errors> {
+    // Keep a copy of every file that is read, for `Stack::texts`.
     let texts = RefCell::new(BTreeMap::new());
     let read = |path: &str| {
         read(path).inspect(|text| drop(texts.borrow_mut().insert(path.to_owned(), text.clone())))
     };
     let mut project = resolve(files, options, &read)?;
+
     let mut log = std::mem::take(&mut project.log);
     if log.is_too_large() {
         return Err(log.finish().err().unwrap_or_default());
     }
+
     let stack::ConvertedStack { spec, files, paths, builds } = stack::read(&project, &mut log);
     let warnings = log.finish()?;
     // Keep the source files so that later diagnostics can show source lines.
@@ -184,6 +187,7 @@ fn resolve(
     read: ReadFile<'_>,
 ) -> Result<Project, Errors> {
     let mut loader = Loader::new(read);
+    // Parse every file before checking for failures, so that all syntax errors are reported.
     let parsed: Vec<_> = files.into_iter().map(|file| loader.parse(file)).collect();
     let documents: Option<Vec<_>> = parsed.into_iter().collect();
     let documents = documents.map(|all| all.into_iter().flatten().collect::<Vec<_>>());

@@ -47,13 +47,13 @@ impl<'a> Section<'a> {
 
     /// Returns the source location of the value of `key`, unless it is missing or null.
     pub(crate) fn location_of(&self, key: &str) -> Option<SourceLocation> {
-        let (_, node) = self.entries.iter().find(|(own, _)| own.name == key)?;
+        let (_, node) = self.entries.iter().find(|(entry_key, _)| entry_key.name == key)?;
         (node.value != Value::Null).then_some(node.location)
     }
 
     /// Consumes `key` and returns its value, or `None` if it is missing, null or invalid.
     pub(crate) fn take(&mut self, key: &str) -> Option<&'a Node> {
-        let index = self.entries.iter().position(|(own, _)| own.name == key)?;
+        let index = self.entries.iter().position(|(entry_key, _)| entry_key.name == key)?;
         let (_, node) = self.entries.remove(index);
         (!matches!(node.value, Value::Null | Value::Invalid)).then_some(node)
     }
@@ -82,14 +82,15 @@ impl<'a> Section<'a> {
         rule: &str,
         log: &mut Log,
     ) {
-        if self.entries().any(|(own, node)| own == key && node.as_text().is_some_and(&is_ignored)) {
+        if self.entries().any(|(name, node)| name == key && node.as_text().is_some_and(&is_ignored))
+        {
             self.warn_no_effect(key, rule, log);
         }
     }
 
     /// Discards keys that are irrelevant to the cluster or were handled earlier.
     pub(crate) fn ignore(&mut self, keys: &[&str]) {
-        self.entries.retain(|(own, _)| !keys.contains(&own.name.as_str()));
+        self.entries.retain(|(entry_key, _)| !keys.contains(&entry_key.name.as_str()));
     }
 
     /// Consumes `key` and returns its value as a nested section.
@@ -142,10 +143,12 @@ impl<'a> Section<'a> {
     ) -> Option<T> {
         let path = self.key_path(key);
         let node = self.take(key)?;
+        let text = node.as_text()?;
         // A failed interpolation has already been reported.
-        let text = node
-            .as_text()
-            .filter(|text| !(text.contains('$') && log.has_error_at(node.location)))?;
+        if text.contains('$') && log.has_error_at(node.location) {
+            return None;
+        }
+
         parse(text)
             .map_err(|error| log.error(node.location, format!("{path}: {}", error.to_string())))
             .ok()

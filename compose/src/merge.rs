@@ -9,6 +9,7 @@ use crate::syntax_tree::{Map, Node, Origin, Tag, Value};
 /// Merges `over` into `base`. Nodes tagged `!reset` are kept for further merges until
 /// [`strip_resets`] removes them.
 pub(crate) fn merge(kind: &'static Kind, base: Node, over: Node) -> Node {
+    // `!reset` and `!override` discard the base, and a base that was reset has nothing to merge.
     if over.tag != Tag::Merged || base.tag == Tag::Reset {
         return over;
     }
@@ -23,6 +24,7 @@ pub(crate) fn merge(kind: &'static Kind, base: Node, over: Node) -> Node {
         _ if over.value == Value::Null => return base,
         _ => {}
     }
+
     let origin = if over.origin == Origin::Any { base.origin } else { over.origin };
     let value = match (kind, base.value, over.value) {
         (Kind::TaggedRecord(name, _), Value::Map(base), Value::Map(over))
@@ -44,9 +46,10 @@ fn differ(base: Option<&Node>, over: Option<&Node>) -> bool {
 fn merge_maps(kind: &'static Kind, mut base: Map, over: Map) -> Map {
     for (key, node) in over {
         let merged = match base.get_mut(&key) {
-            Some(own) => {
-                let own = std::mem::replace(own, Node::new(node.location, Value::Null));
-                merge(kind.child(&key.name).unwrap_or(&Kind::Any), own, node)
+            Some(earlier) => {
+                // Leave a placeholder, so that the key keeps its position.
+                let earlier = std::mem::replace(earlier, Node::new(node.location, Value::Null));
+                merge(kind.child(&key.name).unwrap_or(&Kind::Any), earlier, node)
             }
             None => node,
         };
@@ -84,7 +87,7 @@ fn merge_keyed_items(
     let key = |node: &Node| node.text_of(name).map(str::to_owned);
     let mut base: BTreeMap<_, _> = base.into_iter().map(|node| (key(&node), node)).collect();
     let merged = over.into_iter().map(|node| match base.remove(&key(&node)) {
-        Some(own) => merge(item, own, node),
+        Some(earlier) => merge(item, earlier, node),
         None => node,
     });
     merged.collect()
@@ -103,6 +106,7 @@ pub(crate) fn dedup_by_key(merge_key: MergeKey, items: Vec<Node>) -> Vec<Node> {
         MergeKey::Text => node.as_text().map(str::to_owned),
         MergeKey::By(key) => Some(key(node)),
     };
+
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let mut kept: Vec<Node> = Vec::with_capacity(items.len());
     for node in items {
@@ -113,7 +117,7 @@ pub(crate) fn dedup_by_key(merge_key: MergeKey, items: Vec<Node>) -> Vec<Node> {
         let index = *seen.entry(key).or_insert(kept.len());
         match kept.get_mut(index) {
             None => kept.push(node),
-            Some(own) => *own = node,
+            Some(earlier) => *earlier = node,
         }
     }
     kept

@@ -69,6 +69,7 @@ impl Reader<'_> {
             return;
         }
 
+        // Expand shorthand forms, and return early if there is nothing to coerce.
         match kind {
             _ if node.value == Value::Invalid => return,
             Kind::Any => return,
@@ -95,6 +96,7 @@ impl Reader<'_> {
             _ => {}
         }
 
+        // The node stays invalid unless the coercion succeeds.
         let value = std::mem::replace(&mut node.value, Value::Invalid);
         let read = match (kind, value) {
             (Kind::List(item, same), value) => self
@@ -199,26 +201,28 @@ impl Reader<'_> {
             return format!("{name:?} works only in Coolify; {remedy}");
         }
 
+        // The key may be valid elsewhere: a known extension, or a key of a nested mapping.
         let extension = EXTENSIONS.iter().find(|(extension, _)| *extension == name);
-        let below = attributes.iter().find(|attribute| attribute.kind.has(name));
-        let home = extension.map(|(_, home)| *home).or(below.map(|attribute| attribute.name));
+        let parent = attributes.iter().find(|attribute| attribute.kind.has(name));
+        let valid_in =
+            extension.map(|(_, valid_in)| *valid_in).or(parent.map(|attribute| attribute.name));
 
         let known = attributes.iter().map(|attribute| attribute.name);
-        let synonym = SYNONYMS
-            .iter()
-            .find(|(other, own)| *other == name && spec::attribute(attributes, own).is_some());
-        let suggestion = synonym.map(|(_, own)| *own).or(nearest(name, known));
+        let synonym = SYNONYMS.iter().find(|(foreign, native)| {
+            *foreign == name && spec::attribute(attributes, native).is_some()
+        });
+        let suggestion = synonym.map(|(_, native)| *native).or(nearest(name, known));
 
         // Version 1 of the file format had services at the top level.
         let is_service = self.path.is_empty()
             && ["image", "build"].into_iter().any(|key| value.get(key).is_some());
-        match (home, suggestion) {
+        match (valid_in, suggestion) {
             // For example, `network` is valid under `build`, but in a service it is probably a
             // typo.
-            (Some(home), Some(near)) if edit_distance(near, name) == 1 => {
-                format!("{name:?} is not allowed here, only in {home}; did you mean {near:?}?")
+            (Some(valid_in), Some(near)) if edit_distance(near, name) == 1 => {
+                format!("{name:?} is not allowed here, only in {valid_in}; did you mean {near:?}?")
             }
-            (Some(home), _) => format!("{name:?} is not allowed here, only in {home}"),
+            (Some(valid_in), _) => format!("{name:?} is not allowed here, only in {valid_in}"),
             (None, Some(near)) => format!("unknown key {name:?}; did you mean {near:?}?"),
             (None, None) if is_service => {
                 format!("unknown key {name:?}; services must be defined under services:")
@@ -227,6 +231,7 @@ impl Reader<'_> {
         }
     }
 
+    /// Coerces a scalar to `kind`, and returns it in canonical form.
     fn scalar(
         &mut self,
         kind: &Kind,
@@ -274,12 +279,13 @@ impl Reader<'_> {
                 true => Ok(Value::Text(text)),
                 false => self.absolute(&text).map(Value::Text),
             },
-            Kind::Command => self.words(place, &text),
+            Kind::Command => self.split_command(place, &text),
             _ => Ok(Value::Text(text)),
         }
     }
 
-    fn words(&mut self, place: SourceLocation, text: &str) -> Result<Value, ValueError> {
+    /// Splits a command string into a list of arguments.
+    fn split_command(&mut self, place: SourceLocation, text: &str) -> Result<Value, ValueError> {
         let SplitCommand { words, rest } = shellwords::split(text)?;
         if !rest.is_empty() {
             let rule =

@@ -41,9 +41,9 @@ pub(crate) fn json(kind: &'static Kind, node: &Node) -> Json {
         (_, Value::Bool(flag)) => Json::Bool(*flag),
         (_, Value::Text(text)) => Json::String(text.clone()),
         (_, Value::Number(text)) => number_json(text),
-        (Kind::List(item, same), Value::List(items)) => {
+        (Kind::List(item, merge_key), Value::List(items)) => {
             let mut items: Vec<Json> = items.iter().map(|node| json(item, node)).collect();
-            if let MergeKey::Text = same {
+            if let MergeKey::Text = merge_key {
                 items.sort_by(|left, right| left.as_str().cmp(&right.as_str()));
             }
             Json::Array(items)
@@ -52,14 +52,15 @@ pub(crate) fn json(kind: &'static Kind, node: &Node) -> Json {
         (Kind::Record(attributes) | Kind::TaggedRecord(_, attributes), Value::Map(entries)) => {
             let nothing = Node::new(node.location, Value::Null);
             let shown = attributes.iter().filter_map(|attribute| {
-                let own = entries.get(attribute.name).unwrap_or(&nothing);
-                let shown = attribute_json(&attribute.kind, attribute.show, own)?;
+                let value = entries.get(attribute.name).unwrap_or(&nothing);
+                let shown = attribute_json(&attribute.kind, attribute.show, value)?;
                 Some((attribute.name.to_owned(), shown))
             });
             // Shoal's extensions affect behavior, so they are kept at every level.
-            let own = entries.iter().filter(|(key, _)| key.name.starts_with("x-shoal-"));
-            let own = own.map(|(key, node)| (key.name.clone(), json(&Kind::Any, node)));
-            Json::Object(shown.chain(own).collect())
+            let extensions = entries.iter().filter(|(key, _)| key.name.starts_with("x-shoal-"));
+            let extensions =
+                extensions.map(|(key, node)| (key.name.clone(), json(&Kind::Any, node)));
+            Json::Object(shown.chain(extensions).collect())
         }
         (kind, Value::Map(entries)) => {
             let below = |name| kind.child(name).unwrap_or(&Kind::Any);
@@ -73,6 +74,7 @@ pub(crate) fn json(kind: &'static Kind, node: &Node) -> Json {
 fn attribute_json(kind: &'static Kind, show: PrintRule, node: &Node) -> Option<Json> {
     let is_set = node.value != Value::Null;
     match show {
+        // An unset command prints as null, and any other unset attribute as a mapping.
         PrintRule::Always if !is_set && !matches!(kind, Kind::Command) => {
             Some(json(kind, &Node::new(node.location, Value::Map(Map::new()))))
         }

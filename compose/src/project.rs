@@ -54,15 +54,18 @@ impl Project {
         files: ReadFile<'_>,
     ) -> Self {
         defaults::apply_defaults(&mut root, &name);
+
         let mut inactive = Map::new();
         let services = root.as_map_mut().and_then(|entries| entries.get_mut("services"));
         if let Some(services) = services.and_then(Node::as_map_mut) {
             let all = std::mem::take(services);
             let (active, others) =
                 all.into_iter().partition(|(_, service)| is_active(service, profiles));
-            (*services, inactive) = (active, others);
+            *services = active;
+            inactive = others;
         }
         validate::check(&root, &inactive, &mut log);
+
         let seccomp = BTreeMap::new();
         let mut project =
             Self { name, dir: dir.to_owned(), root, inactive, environments, seccomp, log };
@@ -92,8 +95,8 @@ impl Project {
     /// Returns the profiles that a service declares, whether or not they are active.
     #[must_use]
     pub fn profiles_of(&self, service: &str) -> Vec<String> {
-        let own = self.services().chain(&self.inactive).filter(|(key, _)| key.name == service);
-        let lists = own.filter_map(|(_, node)| node.get("profiles"));
+        let matching = self.services().chain(&self.inactive).filter(|(key, _)| key.name == service);
+        let lists = matching.filter_map(|(_, node)| node.get("profiles"));
         lists.flat_map(Node::as_list).filter_map(Node::as_text).map(str::to_owned).collect()
     }
 
@@ -164,12 +167,12 @@ impl Project {
 /// Returns whether a service is enabled. A service without profiles always is, and the profile `""`
 /// matches when no profile is selected.
 fn is_active(service: &Node, profiles: &[String]) -> bool {
-    let own = service.get("profiles").map(Node::as_list).unwrap_or_default();
-    let is_selected = |own: &Node| match own.as_text() {
+    let declared = service.get("profiles").map(Node::as_list).unwrap_or_default();
+    let is_selected = |profile: &Node| match profile.as_text() {
         Some("") if profiles.is_empty() => true,
-        own => profiles.iter().any(|profile| profile == "*" || own == Some(profile)),
+        name => profiles.iter().any(|selected| selected == "*" || name == Some(selected)),
     };
-    own.is_empty() || own.iter().any(is_selected)
+    declared.is_empty() || declared.iter().any(is_selected)
 }
 
 /// Reader for a service's `env_file` and `label_file` entries.
@@ -184,47 +187,50 @@ impl ServiceFileReader<'_> {
     fn load_env_files(&mut self, service: &mut Node) {
         let Some(entries) = service.as_map_mut() else { return };
         let Some(files) = entries.swap_remove("env_file") else { return };
-        let own: Variables = entries
+        let inline: Variables = entries
             .get("environment")
             .and_then(Node::as_map)
             .into_iter()
             .flatten()
             .filter_map(|(key, value)| Some((key.name.clone(), value.as_text()?.to_owned())))
             .collect();
-        let mut read = Variables::new();
+
+        let mut from_files = Variables::new();
         let environment = self.environment;
-        let outside = |name: &str| environment.get(name).or_else(|| own.get(name)).cloned();
+        let lookup = |name: &str| environment.get(name).or_else(|| inline.get(name)).cloned();
+
         for file in files.as_list() {
             let format = file.text_of("format").unwrap_or_default();
             if let Some(node) = file.get("format").filter(|_| !["", "raw"].contains(&format)) {
                 let rule = format!("invalid format {format:?}: use raw, or omit the format");
                 self.log.error(node.location, format!("services.{}.env_file: {rule}", self.name));
             }
+
             let path = file.text_of("path");
             let Some(text) = self.read_file("env_file", file, path) else { continue };
             let copied = Cell::new(0);
             let result = match format {
-                "raw" => dotenv::parse_raw(&text, &mut read, &outside, &copied).map(|()| None),
-                _ => dotenv::parse_counted(&text, &mut read, &outside, &copied),
+                "raw" => dotenv::parse_raw(&text, &mut from_files, &lookup, &copied).map(|()| None),
+                _ => dotenv::parse_counted(&text, &mut from_files, &lookup, &copied),
             };
             self.log.charge(file.location, weight_of(copied.get()));
             self.report("env_file", file, path, result);
         }
-        insert_missing(service, "environment", read, self.log);
+        insert_missing(service, "environment", from_files, self.log);
     }
 
     fn load_label_files(&mut self, service: &mut Node) {
         let Some(entries) = service.as_map_mut() else { return };
         let Some(files) = entries.swap_remove("label_file") else { return };
-        let mut read = Variables::new();
+        let mut from_files = Variables::new();
         for file in files.as_list() {
             let Some(text) = self.read_file("label_file", file, file.as_text()) else { continue };
             let copied = Cell::new(0);
-            let result = dotenv::parse_counted(&text, &mut read, &|_| None, &copied);
+            let result = dotenv::parse_counted(&text, &mut from_files, &|_| None, &copied);
             self.log.charge(file.location, weight_of(copied.get()));
             self.report("label_file", file, file.as_text(), result);
         }
-        insert_missing(service, "labels", read, self.log);
+        insert_missing(service, "labels", from_files, self.log);
     }
 
     /// Reads a referenced file. On failure, returns `None` and reports an error unless the file is
@@ -265,14 +271,15 @@ impl ServiceFileReader<'_> {
 
 /// Adds values read from files to the service's mapping `name`, without overriding existing
 /// entries.
-fn insert_missing(service: &mut Node, name: &str, read: Variables, log: &mut Log) {
+fn insert_missing(service: &mut Node, name: &str, from_files: Variables, log: &mut Log) {
     let location = service.location;
     let weight = |(name, value): (&String, &String)| 1 + weight_of(name.len() + value.len());
-    if read.is_empty() || log.charge(location, read.iter().map(weight).sum()).is_none() {
+    if from_files.is_empty() || log.charge(location, from_files.iter().map(weight).sum()).is_none()
+    {
         return;
     }
     let Some(entries) = service.get_or_insert_map(name) else { return };
-    for (name, value) in read {
+    for (name, value) in from_files {
         entries.entry(Key { location, name }).or_insert_with(|| Node::text(location, value));
     }
 }

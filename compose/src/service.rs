@@ -85,7 +85,8 @@ pub(crate) fn read(
     spec.depends_on = depends_on::read(names, &mut section, log);
     depends_on::add_shared(&container, &mut spec.depends_on);
 
-    let swap = section.location_of("memswap_limit");
+    // `limits::read` consumes the key, but the check needs the limits from `deploy` too.
+    let swap_location = section.location_of("memswap_limit");
     container.limits = Some(limits::read(&mut section, log));
     task.container = Some(container);
     restart(&mut section, &mut task, log);
@@ -103,7 +104,7 @@ pub(crate) fn read(
     if let Some(platform) = section.parsed("platform", log, placement::platform) {
         task.placement.get_or_insert_default().platforms.push(platform);
     }
-    if let Some(place) = swap {
+    if let Some(place) = swap_location {
         limits::check_swap(place, &section.key_path("memswap_limit"), &task, log);
     }
 

@@ -95,7 +95,7 @@ pub(crate) struct Attribute {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
     pub(crate) show: PrintRule,
-    /// `Some` if the attribute is required, with an optional hint about the expected value.
+    /// `Some` if the attribute is required, with a possibly empty hint about the expected value.
     pub(crate) required: Option<&'static str>,
 }
 

@@ -88,27 +88,32 @@ impl Stack {
     /// key is present.
     #[must_use]
     pub fn diagnostic(&self, place: &str, rule: &str) -> Option<Diagnostic> {
-        let mut node = Some(&self.project.root);
+        let mut node = &self.project.root;
         let mut path = String::new();
-        let mut found = None;
+        let mut deepest = None;
         for name in place.split('/') {
-            if let Some(item) = name.parse().ok().and_then(|at: usize| node?.as_list().get(at)) {
-                node = Some(item);
-                found = Some(item.location);
+            let index = name.parse::<usize>().ok();
+            if let Some(item) = index.and_then(|index| node.as_list().get(index)) {
+                node = item;
+                deepest = Some(item.location);
                 continue;
             }
 
-            let Some((key, below)) = node.and_then(Node::as_map).and_then(|all| {
-                all.get_key_value(name).filter(|(key, _)| key.location != SourceLocation::default())
-            }) else {
+            let entry = node.as_map().and_then(|entries| entries.get_key_value(name));
+            let Some((key, child)) = entry else { break };
+            let is_in_a_file = key.location != SourceLocation::default();
+            if !is_in_a_file {
                 break;
-            };
-            path += if path.is_empty() { "" } else { "." };
+            }
+
+            if !path.is_empty() {
+                path.push('.');
+            }
             path += name;
-            node = Some(below);
-            found = Some(key.location);
+            node = child;
+            deepest = Some(key.location);
         }
-        found.map(|place| self.project.log.diagnostic(place, format!("{path}: {rule}")))
+        deepest.map(|location| self.project.log.diagnostic(location, format!("{path}: {rule}")))
     }
 }
 
@@ -191,7 +196,7 @@ impl ProjectIndex<'_> {
         })
     }
 
-    /// Returns the cluster-wide name of a secret or config.
+    /// Returns the cluster-wide name of the secret or config with the compose file key `key`.
     pub(crate) fn payload(&self, kind: PayloadKind, key: &str) -> Option<&str> {
         let names = match kind {
             PayloadKind::Secret => &self.secrets,
@@ -313,6 +318,7 @@ fn read_services(names: &ProjectIndex<'_>, log: &mut Log) -> Vec<StackService> {
 
 fn check_has_services(project: &Project, log: &mut Log) {
     let all = project.root.get("services").unwrap_or(&project.root);
+    // An invalid `services` value has already been reported.
     if project.services().next().is_none() && all.value != Value::Invalid {
         let rule = match project.inactive.is_empty() {
             true => "none defined; a stack needs at least one service",
@@ -388,12 +394,12 @@ fn check_names(project: &Project, log: &mut Log) {
         for (key, node) in top_level(project, kind) {
             let Some(name) = node.text_of("name") else { continue };
             let is_external = node.is_true("external");
-            match seen.insert(name, (&key.name, is_external)) {
-                Some((other, other_is)) if !(is_external && other_is) => {
-                    let rule = format!("{name:?} is already used by {kind}.{other}");
-                    log.error(key.location, format!("{kind}.{}.name: {rule}", key.name));
-                }
-                _ => {}
+            let previous = seen.insert(name, (&key.name, is_external));
+            let Some((other, other_is_external)) = previous else { continue };
+            let are_both_external = is_external && other_is_external;
+            if !are_both_external {
+                let rule = format!("{name:?} is already used by {kind}.{other}");
+                log.error(key.location, format!("{kind}.{}.name: {rule}", key.name));
             }
         }
     }
@@ -420,10 +426,12 @@ fn check_ports(project: &Project, services: &[StackService], log: &mut Log) {
         Some(project.root.get("services")?.get(name)?.get("ports")?.location)
     };
 
+    // The earlier ports and their services, by published port number and protocol.
     let mut seen: BTreeMap<(u32, i32), Vec<(&str, &PortSpec)>> = BTreeMap::new();
     for service in services {
         let ports = service.spec.iter().flat_map(|spec| &spec.ports);
         for port in ports.filter(|port| port.published_port != 0) {
+            // One service may publish a port several times, on different host addresses.
             let clashes = |(owner, other): &&(&str, &PortSpec)| match *owner == service.name {
                 true => other.host_ip == port.host_ip,
                 false => other.conflicts_with(port),

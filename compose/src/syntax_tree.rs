@@ -132,29 +132,29 @@ impl Node {
     /// Returns the size of this subtree in nodes. A long string counts as several nodes.
     pub(crate) fn weight(&self) -> usize {
         let entry = |(key, node): (&Key, &Self)| weight_of(key.name.len()) + node.weight();
-        let own: usize = match &self.value {
+        let contents: usize = match &self.value {
             Value::List(items) => items.iter().map(Self::weight).sum(),
             Value::Map(entries) => entries.iter().map(entry).sum(),
             Value::Text(text) | Value::Number(text) => weight_of(text.len()),
             _ => 0,
         };
-        1 + own
+        1 + contents
     }
 
     /// Compares two nodes by value, ignoring source locations.
     pub(crate) fn value_eq(&self, other: &Self) -> bool {
         match (&self.value, &other.value) {
-            (Value::List(own), Value::List(others)) => {
-                own.len() == others.len()
-                    && own.iter().zip(others).all(|(item, other)| item.value_eq(other))
+            (Value::List(items), Value::List(others)) => {
+                items.len() == others.len()
+                    && items.iter().zip(others).all(|(item, other)| item.value_eq(other))
             }
-            (Value::Map(own), Value::Map(others)) => {
+            (Value::Map(entries), Value::Map(others)) => {
                 let has_equal = |(key, node): (&Key, &Self)| {
                     others.get(key).is_some_and(|other| node.value_eq(other))
                 };
-                own.len() == others.len() && own.iter().all(has_equal)
+                entries.len() == others.len() && entries.iter().all(has_equal)
             }
-            (own, other) => own == other,
+            (value, other) => value == other,
         }
     }
 

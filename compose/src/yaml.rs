@@ -16,6 +16,8 @@ use crate::syntax_tree::{Key, Map, Node, SourceLocation, Tag, Value};
 const MAX_DEPTH: usize = 100;
 /// Maximum number of documents per file. Each one is merged with all earlier documents.
 const MAX_DOCUMENTS: usize = 100;
+/// The parser's anchor ID for a node without an anchor.
+const NO_ANCHOR: usize = 0;
 
 /// Returns the non-empty documents of a file. On a parse error, logs it and returns `None`.
 pub(crate) fn parse(file: u32, text: &str, log: &mut Log) -> Option<Vec<Node>> {
@@ -41,7 +43,9 @@ pub(crate) fn parse(file: u32, text: &str, log: &mut Log) -> Option<Vec<Node>> {
                 }
                 let root = builder.build(event, span, 0)?;
                 let is_empty = root.as_map().map_or(root.value == Value::Null, Map::is_empty);
-                documents.extend(Some(root).filter(|_| !is_empty));
+                if !is_empty {
+                    documents.push(root);
+                }
             }
             _ => {}
         }
@@ -97,15 +101,18 @@ impl<'i> Builder<'i, '_> {
         self.log.charge(location, weight)
     }
 
+    /// Builds the node that starts with `event`. On a fatal error, logs it and returns `None`.
     fn build(&mut self, event: Event<'i>, span: Span, depth: usize) -> Option<Node> {
         let location = self.location(span.start.line(), span.start.col());
         self.check_limits(location, depth, 1)?;
 
         let (value, anchor, tag) = match event {
             Event::Scalar(text, style, anchor, tag) => {
-                let is_text = style != ScalarStyle::Plain || is_core(tag.as_ref(), "str");
-                let is_text = is_text || unknown_tag(tag.as_deref()).is_some();
-                let value = match is_text && !is_core(tag.as_ref(), "int") {
+                let is_quoted_or_block = style != ScalarStyle::Plain;
+                let has_text_tag =
+                    is_core(tag.as_ref(), "str") || unknown_tag(tag.as_deref()).is_some();
+                let is_text = (is_quoted_or_block || has_text_tag) && !is_core(tag.as_ref(), "int");
+                let value = match is_text {
                     true => Value::Text(text.into_owned()),
                     false => scalar(&text),
                 };
@@ -124,11 +131,11 @@ impl<'i> Builder<'i, '_> {
             }
             Event::SequenceStart(_, anchor, tag) => (self.sequence(depth)?, anchor, tag),
             Event::MappingStart(_, anchor, tag) => (self.mapping(depth)?, anchor, tag),
-            _ => (Value::Null, 0, None),
+            _ => (Value::Null, NO_ANCHOR, None),
         };
 
         let node = Node { tag: self.tag(location, tag.as_deref()), ..Node::new(location, value) };
-        if anchor != 0 {
+        if anchor != NO_ANCHOR {
             let height = height(&node);
             let weight = node.weight();
             // Charge for the stored copy too, because anchors can be nested.
@@ -184,11 +191,11 @@ impl<'i> Builder<'i, '_> {
                 }
             };
 
-            let first = match name.as_str() {
+            let earlier_definition = match name.as_str() {
                 "<<" => merged.first().map(|(location, _): &(SourceLocation, Node)| *location),
                 name => entries.get_key_value(name).map(|(first, _)| first.location),
             };
-            if let Some(SourceLocation { line, .. }) = first {
+            if let Some(SourceLocation { line, .. }) = earlier_definition {
                 let rule = format!("is already defined on line {line}");
                 self.log.error(key.location, format!("the key {name:?} {rule}"));
             } else if name == "<<" {

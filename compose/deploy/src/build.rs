@@ -88,15 +88,15 @@ pub fn select_builds<'a>(
         selected.extend(stack.builds.iter().map(|build| build.name.as_str()));
     }
 
-    let mut next: Vec<&str> = selected.iter().copied().collect();
-    while let Some(name) = next.pop() {
+    let mut pending: Vec<&str> = selected.iter().copied().collect();
+    while let Some(name) = pending.pop() {
         let build = stack.builds.iter().find(|build| build.name == name);
         let mut others = build.map(ServiceBuild::bases).unwrap_or_default();
         if with_dependencies {
             let spec = known(name).and_then(|service| service.spec.as_ref());
             others.extend(dependencies_of(stack, spec));
         }
-        next.extend(others.into_iter().filter(|other| selected.insert(other)));
+        pending.extend(others.into_iter().filter(|other| selected.insert(other)));
     }
 
     Ok(stack.builds.iter().filter(|build| selected.contains(build.name.as_str())).collect())
@@ -162,7 +162,7 @@ async fn image_exists(
 /// Drops the platforms that no node runs from a multi-platform build, unless none would remain.
 fn retain_used_platforms(platforms: &mut Vec<Platform>, used: &[Platform]) {
     let is_used = |selected: &Platform| {
-        used.iter().any(|own| own.architecture == selected.architecture && own.can_run(selected))
+        used.iter().any(|node| node.architecture == selected.architecture && node.can_run(selected))
     };
     if platforms.len() > 1 && platforms.iter().any(is_used) {
         platforms.retain(is_used);

@@ -50,14 +50,15 @@ pub struct PinTarget<'a> {
 }
 
 impl PinTarget<'_> {
-    fn image(&self) -> Option<String> {
+    /// Returns the requested image name, with the default tag if it has none.
+    fn requested_image(&self) -> Option<String> {
         let container = self.spec.task.as_ref()?.container.as_ref()?;
         Some(image_name::with_default_tag(&container.image))
     }
 
     /// Returns the deployed image if it has the same name and tag as the requested one.
     fn current_pin(&self) -> Option<&String> {
-        let name = self.image()?;
+        let name = self.requested_image()?;
         let current = &self.current.as_ref()?.name;
         (*current == name || image_name::without_digest(current) == name).then_some(current)
     }
@@ -67,30 +68,33 @@ impl PinTarget<'_> {
         let is_local = self.current.as_ref()?.origin == ImageOrigin::Local;
         let must_pull = self.spec.task.as_ref()?.pull() == PullPolicy::Always;
         let (tag, digest) = self.current_pin()?.split_once('@')?;
-        (is_local && !must_pull && self.image()? == tag).then_some(digest)
+        (is_local && !must_pull && self.requested_image()? == tag).then_some(digest)
     }
 
+    /// Returns the image name to look up, or `None` if the policy or a local image rules out a
+    /// lookup.
     fn name_to_resolve(&self, resolve: ResolvePolicy) -> Option<String> {
         let task = self.spec.task.as_ref()?;
         let is_local =
             task.pull() == PullPolicy::Never || task.image_origin() == ImageOrigin::Local;
-        let queries = match resolve {
+        let needs_lookup = match resolve {
             ResolvePolicy::Always => true,
             ResolvePolicy::Changed => self.current_pin().is_none(),
             ResolvePolicy::Never => false,
         };
-        self.image().filter(|_| queries && !is_local)
+        self.requested_image().filter(|_| needs_lookup && !is_local)
     }
 
+    /// Pins the spec to the digest in `found`, or else to the deployed digest of the same tag.
     fn apply(&mut self, found: &BTreeMap<String, ResolveImageResponse>, events: EventSink<'_>) {
-        let Some(name) = self.image() else { return };
+        let Some(name) = self.requested_image() else { return };
         let found = found.get(&name);
         let image = match found {
             // A name with an explicit digest is resolved only to learn its origin.
             _ if name.contains('@') => Some(name),
             // The cached digest may be older than the one that another node deployed.
             Some(found) if found.cached && self.current_pin().is_some() => {
-                if self.current_pin().is_some_and(|kept| !kept.ends_with(&found.digest)) {
+                if self.current_pin().is_some_and(|pinned| !pinned.ends_with(&found.digest)) {
                     events(Event::DigestKept { service: self.spec.name.clone(), image: name });
                 }
                 self.current_pin().cloned()
@@ -101,8 +105,10 @@ impl PinTarget<'_> {
 
         let (Some(task), Some(image)) = (&mut self.spec.task, image) else { return };
         // An unchanged image keeps its origin, because any change to the spec replaces the tasks.
-        let kept = self.current.as_ref().filter(|current| current.name == image);
-        if let Some(origin) = kept.map(|kept| kept.origin).or(found.map(|found| found.origin())) {
+        let unchanged = self.current.as_ref().filter(|current| current.name == image);
+        if let Some(origin) =
+            unchanged.map(|current| current.origin).or(found.map(|found| found.origin()))
+        {
             task.set_image_origin(origin);
         }
         task.container.get_or_insert_default().image = image;
@@ -145,6 +151,7 @@ pub(crate) async fn resolve_digests(
     }
 
     let mut found = resolve_all(client, names, credentials, events).await;
+    // With stored credentials, every node can pull a private image from its registry.
     for response in found.values_mut() {
         if sends_credentials && response.origin() == ImageOrigin::Private {
             response.set_origin(ImageOrigin::Registry);
@@ -153,7 +160,7 @@ pub(crate) async fn resolve_digests(
 
     let mut private = Vec::new();
     for mut service in services {
-        let origin = service.image().and_then(|name| Some(found.get(&name)?.origin()));
+        let origin = service.requested_image().and_then(|name| Some(found.get(&name)?.origin()));
         service.apply(&found, events);
         if origin == Some(ImageOrigin::Private) {
             private.extend(service.spec.task.clone());
@@ -232,8 +239,8 @@ mod tests {
         let current =
             current.map(|name| DeployedImage { name: name.to_owned(), origin: ImageOrigin::Local });
         let mut service = PinTarget { spec: &mut spec, current };
-        let queries = service.name_to_resolve(resolve).is_some();
-        let responses = found.filter(|_| queries).map(|digest| {
+        let needs_lookup = service.name_to_resolve(resolve).is_some();
+        let responses = found.filter(|_| needs_lookup).map(|digest| {
             let response = ResolveImageResponse {
                 digest: digest.to_owned(),
                 cached: digest == "remembered",
@@ -245,13 +252,13 @@ mod tests {
         let task = spec.task.unwrap();
         let (origin, image) = (task.image_origin(), task.container.unwrap().image);
         assert_eq!(origin == ImageOrigin::Local, image.ends_with("@old"), "origin of {image}");
-        (queries, image)
+        (needs_lookup, image)
     }
 
     #[test]
     fn digest_is_resolved_or_kept_per_policy() {
         use ResolvePolicy::{Always, Changed, Never};
-        for (current, resolve, found, queries, image) in [
+        for (current, resolve, found, needs_lookup, image) in [
             (None, Always, Some("new"), true, "web:1@new"),
             (Some("web:1@old"), Always, Some("new"), true, "web:1@new"),
             (Some("web:1@old"), Always, Some("remembered"), true, "web:1@old"),
@@ -263,7 +270,11 @@ mod tests {
             (Some("web:0@old"), Never, Some("new"), false, "web:1"),
         ] {
             let case = format!("{current:?}, {resolve:?}, {found:?}");
-            assert_eq!(pin_result(current, resolve, found), (queries, image.to_owned()), "{case}");
+            assert_eq!(
+                pin_result(current, resolve, found),
+                (needs_lookup, image.to_owned()),
+                "{case}"
+            );
         }
     }
 }

@@ -103,12 +103,13 @@ struct LocalNode {
 
 /// The cluster state that decides how project paths are delivered.
 pub(crate) struct Cluster<'a> {
-    /// `None` if the project is not on the agent's host.
-    home: Option<LocalNode>,
+    /// The node that has the project files. `None` if the project is not on the agent's host.
+    project_node: Option<LocalNode>,
     is_single_node: bool,
     /// The stack's current services, by full name.
     deployed: &'a BTreeMap<String, ServiceSpec>,
-    records: Vec<ClusterVolume>,
+    /// The volumes and host paths that the managers track. A host path's name is its absolute path.
+    volumes: Vec<ClusterVolume>,
     /// How the previous deploy delivered its paths.
     previous: &'a [SourceMount],
     /// Whether to leave the data in a node's checkout behind.
@@ -120,13 +121,18 @@ impl<'a> Cluster<'a> {
         let id = state.info.node_id.clone();
         let name = state.info.node_name.clone();
         Self {
-            home: is_local.then_some(LocalNode { id, name }),
+            project_node: is_local.then_some(LocalNode { id, name }),
             is_single_node: state.info.nodes == 1,
             deployed: &state.services,
-            records: state.stack.volumes.clone(),
+            volumes: state.stack.volumes.clone(),
             previous: state.stack.source.as_ref().map_or(&[], |source| &source.mounts),
             relocates,
         }
+    }
+
+    /// Returns whether the node `node_id` has the project files.
+    fn is_project_node(&self, node_id: &str) -> bool {
+        self.project_node.as_ref().is_some_and(|node| node.id == node_id)
     }
 
     /// Returns whether the current tasks of `service` have writable copies at `target`.
@@ -152,13 +158,13 @@ pub(crate) struct ResolvedMounts {
 }
 
 impl ResolvedMounts {
-    /// Removes the records of the project paths that were deleted.
+    /// Makes the managers stop tracking the project paths that were deleted.
     pub(crate) async fn forget_deleted(&self, client: &mut Client, events: EventSink<'_>) {
-        for record in &self.deleted {
-            let request = ClusterVolumeRequest { volume: record.id.clone() };
-            // If the record remains, the tasks report the missing path and its remedy.
+        for volume in &self.deleted {
+            let request = ClusterVolumeRequest { volume: volume.id.clone() };
+            // If the removal fails, the tasks report the missing path and its remedy.
             if client.control.remove_cluster_volume(request).await.is_ok() {
-                events(Event::PathDeleted { path: record.name.clone() });
+                events(Event::PathDeleted { path: volume.name.clone() });
             }
         }
     }
@@ -179,18 +185,18 @@ pub(crate) fn resolve(
     Ok(mounts)
 }
 
-/// Returns the records of the project paths that were deleted while no service mounted them. As in
+/// Returns the tracked project paths that were deleted while no service mounted them. As in
 /// Compose, removing a stack, deleting its data and deploying it again asks for an empty start.
 fn deleted_paths<'a>(
     source: &impl ProjectSource,
     stack: &Stack,
     cluster: &'a Cluster<'_>,
 ) -> Vec<&'a ClusterVolume> {
-    let deleted = cluster.records.iter().filter(|record| {
-        cluster.home.as_ref().is_some_and(|home| home.id == record.node_id)
-            && record.users.iter().all(|user| user.former)
-            && stack.paths.iter().any(|path| path.path == record.name)
-            && source.is_dir(&record.name).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    let deleted = cluster.volumes.iter().filter(|volume| {
+        cluster.is_project_node(&volume.node_id)
+            && volume.users.iter().all(|user| user.former)
+            && stack.paths.iter().any(|path| path.path == volume.name)
+            && source.is_dir(&volume.name).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     });
     deleted.collect()
 }
@@ -211,7 +217,7 @@ fn deliver(
         .map_err(|errors| DeployError::InvalidProject { errors })?;
     let notices = summary::summarize(&stack.spec, &plan, cluster);
 
-    let mut recorder = Recorder {
+    let mut builder = MountBuilder {
         source,
         cluster,
         per_node,
@@ -221,12 +227,12 @@ fn deliver(
     };
     let mut delivered = Vec::new();
     for (path, delivery) in plan {
-        let (record, files) = recorder.record(stack, &path, delivery);
-        rewrite::apply(&mut stack.spec, &path, &record, files);
-        delivered.push(record);
+        let (mount, files) = builder.build(stack, &path, delivery);
+        rewrite::apply(&mut stack.spec, &path, &mount, files);
+        delivered.push(mount);
     }
 
-    let Recorder { notices, merges, mut errors, .. } = recorder;
+    let MountBuilder { notices, merges, mut errors, .. } = builder;
     backup::move_policies(stack, &delivered, &mut errors);
     if !errors.as_slice().is_empty() {
         return Err(DeployError::InvalidProject { errors });
@@ -235,8 +241,8 @@ fn deliver(
     Ok(ResolvedMounts { notices, delivered, seeds, merges, deleted: Vec::new() })
 }
 
-/// Converts planned deliveries to records, and collects what the deploy must check or report.
-struct Recorder<'a, S> {
+/// Converts planned deliveries to [`SourceMount`]s, and collects what to check or report.
+struct MountBuilder<'a, S> {
     source: &'a S,
     cluster: &'a Cluster<'a>,
     /// The paths that start empty on each node, and receive no files.
@@ -246,9 +252,10 @@ struct Recorder<'a, S> {
     errors: Errors,
 }
 
-impl<S: ProjectSource> Recorder<'_, S> {
-    /// Returns the record of `path`, and the encoded files that the stack carries for it, if any.
-    fn record(
+impl<S: ProjectSource> MountBuilder<'_, S> {
+    /// Describes how `path` is delivered. Also returns the encoded files that the stack carries for
+    /// it, if any.
+    fn build(
         &mut self,
         stack: &Stack,
         path: &ProjectPath,
@@ -256,48 +263,51 @@ impl<S: ProjectSource> Recorder<'_, S> {
     ) -> (SourceMount, Option<Vec<u8>>) {
         let source = self.source;
         let cluster = self.cluster;
-        let mut record = new_record(source, stack, path);
-        let old = cluster.previous.iter().find(|old| old.path == record.path);
+        let mut mount = new_source_mount(source, stack, path);
+        let old = cluster.previous.iter().find(|old| old.path == mount.path);
 
         let mut files = None;
-        match (delivery, &cluster.home) {
+        match (delivery, &cluster.project_node) {
             (Delivery::Copy(tree), _) => {
-                record.digest = tree_digest(&tree);
+                mount.digest = tree_digest(&tree);
                 files = Some(tree.encode_to_vec());
             }
-            (Delivery::Direct(_), Some(home)) => {
-                record.digest = job_input_digest(source, stack, path).unwrap_or_default();
-                record.host_path.clone_from(&path.path);
-                record.node_id.clone_from(&home.id);
+            (Delivery::Direct { .. }, Some(project_node)) => {
+                mount.digest = job_input_digest(source, stack, path).unwrap_or_default();
+                mount.host_path.clone_from(&path.path);
+                mount.node_id.clone_from(&project_node.id);
             }
-            (Delivery::Direct(Some(reason)), None) => {
+            // The path can be neither copied nor mounted from a node.
+            (Delivery::Direct { copy_obstacle: Some(reason) }, None) => {
                 self.errors.push(undeliverable(path, &reason))
             }
-            (Delivery::EachNode | Delivery::Direct(None), _) => {
-                record.host_path.clone_from(&path.path)
+            (Delivery::EachNode | Delivery::Direct { copy_obstacle: None }, _) => {
+                mount.host_path.clone_from(&path.path)
             }
             (Delivery::Stored(Location::Host { path: host_path, node_id }), _) => {
-                record.host_path = host_path;
-                record.node_id = node_id;
+                mount.host_path = host_path;
+                mount.node_id = node_id;
                 self.merges.add_host_path(source, stack, path, old);
             }
             (Delivery::Stored(Location::Volume { name, subpath }), _) => {
-                record.volume = name;
-                record.subpath = subpath;
-                if !self.per_node.iter().any(|outer| below(outer, &path.path).is_some()) {
-                    files = self.merges.add(
+                mount.volume = name;
+                mount.subpath = subpath;
+                let is_per_node =
+                    self.per_node.iter().any(|outer| below(outer, &path.path).is_some());
+                if !is_per_node {
+                    files = self.merges.add_volume_path(
                         source,
                         stack,
                         cluster,
                         path,
-                        &mut record,
+                        &mut mount,
                         &mut self.notices,
                     );
                 }
             }
             (Delivery::Stored(Location::Snapshot { name, subpath }), _) => {
-                record.volume = name;
-                record.subpath = subpath;
+                mount.volume = name;
+                mount.subpath = subpath;
             }
             (Delivery::Inherited(deployed), _) => {
                 let is_omitted = source.inherited(&path.path).is_some();
@@ -305,16 +315,16 @@ impl<S: ProjectSource> Recorder<'_, S> {
                 if is_omitted && was_stored {
                     self.notices.push(Event::PathOmitted { path: path.path.clone() });
                 }
-                let SourceMount { service, target, read_only, .. } = record;
-                record = SourceMount { service, target, read_only, ..*deployed };
+                let SourceMount { service, target, read_only, .. } = mount;
+                mount = SourceMount { service, target, read_only, ..*deployed };
             }
         }
-        (record, files)
+        (mount, files)
     }
 }
 
 /// Describes the mount of `path`, without the fields that depend on its delivery.
-fn new_record(source: &impl ProjectSource, stack: &Stack, path: &ProjectPath) -> SourceMount {
+fn new_source_mount(source: &impl ProjectSource, stack: &Stack, path: &ProjectPath) -> SourceMount {
     SourceMount {
         service: service_of(&stack.spec, path)
             .map(|service| service.name.clone())

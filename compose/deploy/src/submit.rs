@@ -100,7 +100,7 @@ pub async fn deploy(
     options: DeployOptions,
     events: EventSink<'_>,
 ) -> Result<DeployStackResponse, DeployError> {
-    let Prepared { request, mounts, private } =
+    let Prepared { request, mounts, private_tasks } =
         prepare(client, source, stack, state, &options, events).await?;
 
     // Put the data and the images in place before any task needs them.
@@ -108,7 +108,7 @@ pub async fn deploy(
     mounts.merges.record_choices(client).await?;
     mounts.forget_deleted(client, events).await;
     let _ = tokio::time::timeout(CLEANUP_TIMEOUT, delete_expired(client, &stack.spec, state)).await;
-    pull_private(client, &private, &|image: &str| source.credentials(image), events).await;
+    pull_private(client, &private_tasks, &|image: &str| source.credentials(image), events).await;
 
     let deployed = submit(client, stack, state, request).await?;
     report_mounts(mounts.notices, &deployed, events);
@@ -130,7 +130,8 @@ async fn seed_volumes(
     }
 
     // A volume pins its services, so it must be created where the scheduler would put them.
-    let nodes = simulate(client, stack, request.clone(), false).await?.volume_nodes;
+    let reveal = false;
+    let nodes = simulate(client, stack, request.clone(), reveal).await?.volume_nodes;
     for seed in &mounts.seeds {
         let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
         seed.import(client, source, stack, node, events).await?;
@@ -162,18 +163,22 @@ fn report_mounts(notices: Vec<Event>, deployed: &DeployStackResponse, events: Ev
     // The leader gives a clone other mounts than its files name, and lists them in its notes.
     let spec = deployed.stack.as_ref().and_then(|stack| stack.spec.as_ref());
     let is_clone = spec.is_some_and(|spec| spec.clone_origin.is_some());
-    let applies = |notice: &Event| !is_clone || !matches!(notice, Event::Mounts { .. });
-    notices.into_iter().filter(applies).for_each(events);
+    for notice in notices {
+        let is_superseded = is_clone && matches!(notice, Event::Mounts { .. });
+        if !is_superseded {
+            events(notice);
+        }
+    }
 }
 
 /// Deletes the old versions of large read-only paths, unless `spec` returns to them. The next deploy
 /// repeats a deletion that fails.
 async fn delete_expired(client: &Client, spec: &StackSpec, state: &DeployState) {
-    for record in &state.stack.volumes {
-        let is_needed = spec.volumes.iter().any(|volume| volume.name == record.name);
-        if !is_needed && state.stack.expired_volumes.contains(&record.name) {
-            let request = VolumeRequest { name: record.name.clone() };
-            drop(client.for_node(&record.node_id).volumes.remove_volume(request).await);
+    for tracked in &state.stack.volumes {
+        let is_needed = spec.volumes.iter().any(|volume| volume.name == tracked.name);
+        if !is_needed && state.stack.expired_volumes.contains(&tracked.name) {
+            let request = VolumeRequest { name: tracked.name.clone() };
+            drop(client.for_node(&tracked.node_id).volumes.remove_volume(request).await);
         }
     }
 }
@@ -214,7 +219,7 @@ struct Prepared {
     request: DeployStackRequest,
     mounts: ResolvedMounts,
     /// Tasks whose images only the user can pull.
-    private: Vec<TaskSpec>,
+    private_tasks: Vec<TaskSpec>,
 }
 
 /// Builds the request without changing the cluster.
@@ -232,7 +237,7 @@ async fn prepare(
 
     // Pin the images while the nodes check the mounts of the current tasks.
     let targets = pin_targets(&mut stack.spec, state);
-    let (private, changes) = tokio::join!(
+    let (private_tasks, changes) = tokio::join!(
         resolve_digests(
             client,
             targets,
@@ -245,6 +250,7 @@ async fn prepare(
     );
 
     // Decide how each mounted project path reaches its tasks.
+    // Equal boot IDs show that the project is on the agent's host.
     let is_local = !client.is_remote && source.boot_id().as_ref() == Some(&state.info.boot_id);
     let cluster = project_mounts::Cluster::new(state, is_local, options.relocate_paths);
     let mut mounts = project_mounts::resolve(source, stack, &cluster, &changes)?;
@@ -258,7 +264,7 @@ async fn prepare(
     stored_source::mounted::store(source, stack, &mut stored);
 
     let request = new_request(source, &stack.spec, stored, state, options, events);
-    Ok(Prepared { request, mounts, private })
+    Ok(Prepared { request, mounts, private_tasks })
 }
 
 fn new_request(

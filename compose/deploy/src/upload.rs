@@ -57,11 +57,15 @@ impl Projects for ProjectService {
         Ok(Response::new(match loader.load(&client, stack).await {
             Ok(Loaded { stack, .. }) => ValidateProjectResponse {
                 valid: true,
-                diagnostics: convert(&loader, DiagnosticSeverity::Warning, &stack.warnings),
+                diagnostics: convert_diagnostics(
+                    &loader,
+                    DiagnosticSeverity::Warning,
+                    &stack.warnings,
+                ),
                 stack: stack.spec.name,
             },
             Err(error) => ValidateProjectResponse {
-                diagnostics: errors(&loader, error)?,
+                diagnostics: error_diagnostics(&loader, error)?,
                 ..Default::default()
             },
         }))
@@ -93,10 +97,13 @@ impl Projects for ProjectService {
         Ok(Response::new(match planned {
             Ok((mut plan, warnings)) => {
                 notes.report(&loader, &mut plan.warnings, &mut plan.notes);
-                let diagnostics = convert(&loader, DiagnosticSeverity::Warning, &warnings);
+                let diagnostics =
+                    convert_diagnostics(&loader, DiagnosticSeverity::Warning, &warnings);
                 PlanProjectResponse { plan: Some(plan), diagnostics }
             }
-            Err(error) => PlanProjectResponse { plan: None, diagnostics: errors(&loader, error)? },
+            Err(error) => {
+                PlanProjectResponse { plan: None, diagnostics: error_diagnostics(&loader, error)? }
+            }
         }))
     }
 
@@ -108,16 +115,20 @@ impl Projects for ProjectService {
         let DeployProjectRequest { stack, project, options } = request.into_inner();
         let mut loader = Loader::new(self, project).await?;
         let notes = Notes::default();
+
         let loaded = loader.load(&client, stack).await;
         let Loaded { upload, mut stack, state } =
             loaded.map_err(|error| to_status(&loader, error))?;
+
         let options = deploy_options(options, &state);
         let events = |event| notes.add(event);
         let deployed =
             crate::deploy(&mut client, &upload, &mut stack, &state, options, &events).await;
         let mut deployed = deployed.map_err(|error| to_status(&loader, error))?;
+
         notes.report(&loader, &mut deployed.warnings, &mut deployed.notes);
-        let diagnostics = convert(&loader, DiagnosticSeverity::Warning, &stack.warnings);
+        let diagnostics =
+            convert_diagnostics(&loader, DiagnosticSeverity::Warning, &stack.warnings);
         Ok(Response::new(DeployProjectResponse { deployed: Some(deployed), diagnostics }))
     }
 }
@@ -166,7 +177,7 @@ impl Notes {
     }
 }
 
-fn convert(
+fn convert_diagnostics(
     loader: &Loader,
     severity: DiagnosticSeverity,
     all: &[Diagnostic],
@@ -183,13 +194,16 @@ fn convert(
 }
 
 /// Returns the diagnostics of an error, or a status if the error has no source location.
-fn errors(loader: &Loader, error: DeployError) -> Result<Vec<ProjectDiagnostic>, Status> {
+fn error_diagnostics(
+    loader: &Loader,
+    error: DeployError,
+) -> Result<Vec<ProjectDiagnostic>, Status> {
     match error {
         DeployError::InvalidProject { errors } | DeployError::InvalidBuild { errors } => {
-            Ok(convert(loader, DiagnosticSeverity::Error, errors.as_slice()))
+            Ok(convert_diagnostics(loader, DiagnosticSeverity::Error, errors.as_slice()))
         }
         DeployError::Rejected { shown } => {
-            Ok(convert(loader, DiagnosticSeverity::Error, &[*shown]))
+            Ok(convert_diagnostics(loader, DiagnosticSeverity::Error, &[*shown]))
         }
         DeployError::Rpc(status) => Err(status),
         other => Err(Status::failed_precondition(loader.shorten(&other.to_string()))),
@@ -199,7 +213,7 @@ fn errors(loader: &Loader, error: DeployError) -> Result<Vec<ProjectDiagnostic>,
 fn to_status(loader: &Loader, error: DeployError) -> Status {
     // The message travels in a header, which clients limit to 8 KiB.
     const MAX_LISTED: usize = 2;
-    let found = match errors(loader, error) {
+    let found = match error_diagnostics(loader, error) {
         Ok(found) => found,
         Err(status) => return status,
     };

@@ -67,16 +67,20 @@ impl Pattern {
         let mut tokens =
             tokens.ok_or_else(|| PatternError::Malformed { pattern: truncated(text) })?;
         // Without other wildcards, `**name` matches any path that ends in `name`.
-        let is_end = |end: &str| !end.starts_with('/') && !end.contains(['*', '?', '\\', '[', ']']);
-        if deep && text.strip_prefix("**").is_some_and(is_end) && tokens[0] == Token::Dirs {
+        let is_literal_name =
+            |rest: &str| !rest.starts_with('/') && !rest.contains(['*', '?', '\\', '[', ']']);
+        if deep && text.strip_prefix("**").is_some_and(is_literal_name) && tokens[0] == Token::Dirs
+        {
             tokens.splice(..2, [Token::Many { slash: true }]);
         }
-        let end = tokens.iter().rev().map_while(|token| match token {
-            Token::Char(own) => Some(*own),
+
+        let literals = tokens.iter().rev().map_while(|token| match token {
+            Token::Char(character) => Some(*character),
             _ => None,
         });
-        let end: Vec<char> = end.collect();
-        Ok(Self { text: text.to_owned(), tokens, suffix: end.into_iter().rev().collect() })
+        let reversed_suffix: Vec<char> = literals.collect();
+        let suffix = reversed_suffix.into_iter().rev().collect();
+        Ok(Self { text: text.to_owned(), tokens, suffix })
     }
 
     /// Returns whether the pattern matches `path`.
@@ -123,6 +127,7 @@ struct Rule {
 /// children.
 #[derive(Debug, Clone, Default)]
 pub struct Matches {
+    /// For each rule, whether it matched the path or one of its parents.
     rules: Vec<bool>,
     is_ignored: bool,
 }
@@ -194,6 +199,7 @@ impl Ignore {
     /// Adds a rule. `bytes` is the running total of the memory that the rules need.
     fn add(&mut self, negated: bool, pattern: &str, bytes: &mut usize) -> Result<(), PatternError> {
         match (negated, pattern) {
+            // A blank line adds no rule.
             (false, "") => {}
             (true, "") => return Err(PatternError::Malformed { pattern: "!".to_owned() }),
             _ => {
@@ -230,10 +236,11 @@ impl Ignore {
         let mut is_ignored = false;
         let mut rules = Vec::with_capacity(self.rules.len());
         for (number, rule) in self.rules.iter().enumerate() {
-            let parent = dir.rules.get(number).copied().unwrap_or(false);
+            let matched_parent = dir.rules.get(number).copied().unwrap_or(false);
             // A rule that cannot change the outcome is skipped, so children do not inherit a match
             // from it.
-            let matched = parent || (rule.negated == is_ignored && rule.pattern.matches(path));
+            let changes_outcome = if rule.negated { is_ignored } else { !is_ignored };
+            let matched = matched_parent || (changes_outcome && rule.pattern.matches(path));
             if matched {
                 is_ignored = !rule.negated;
             }
@@ -263,10 +270,10 @@ impl Ignore {
     #[must_use]
     pub fn ignores_all_in(&self, dir: &str, matches: &Matches) -> bool {
         let mut rules = self.rules.iter().zip(&matches.rules);
-        let negated = |(rule, matched): (&Rule, &bool)| {
+        let may_reinclude = |(rule, matched): (&Rule, &bool)| {
             rule.negated && !matched && rule.pattern.can_match_under(dir)
         };
-        matches.is_ignored && !rules.any(negated)
+        matches.is_ignored && !rules.any(may_reinclude)
     }
 }
 

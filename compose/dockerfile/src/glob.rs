@@ -60,6 +60,7 @@ pub(crate) fn compile_path(pattern: &str, deep: bool) -> Option<Vec<Token>> {
     while let Some(next) = rest.next() {
         let token = match next {
             '*' if deep && rest.next_if_eq(&'*').is_some() => {
+                // The slash after `**` is part of the wildcard.
                 rest.next_if_eq(&'/');
                 if rest.peek().is_some() {
                     tokens.push(Token::Dirs);
@@ -81,6 +82,7 @@ pub(crate) fn compile_path(pattern: &str, deep: bool) -> Option<Vec<Token>> {
 
 type Characters<'a> = std::iter::Peekable<std::str::Chars<'a>>;
 
+/// Parses a character class such as `[^a-z]`, after its `[`. A class has at least one range.
 fn class(rest: &mut Characters<'_>) -> Option<Token> {
     let negated = rest.next_if_eq(&'^').is_some();
     let mut ranges = Vec::new();
@@ -92,6 +94,7 @@ fn class(rest: &mut Characters<'_>) -> Option<Token> {
     Some(Token::Class { negated, ranges })
 }
 
+/// Parses one end of a range in a character class. `-` and `]` must be escaped.
 fn bound(rest: &mut Characters<'_>) -> Option<char> {
     match rest.next()? {
         '-' | ']' => None,
@@ -113,6 +116,7 @@ impl<'a> Nfa<'a> {
         Self { tokens, now: none.clone(), next: none }
     }
 
+    /// Starts a match attempt at the byte offset `start`.
     fn begin(&mut self, start: usize) {
         enter(self.tokens, &mut self.now, 0, start);
     }
@@ -122,16 +126,16 @@ impl<'a> Nfa<'a> {
         self.now[self.tokens.len()]
     }
 
-    /// Consumes `character`, advancing the matches that started at or before `latest`. Returns
-    /// whether any state is still active.
-    fn step(&mut self, character: char, latest: usize) -> bool {
+    /// Consumes `character`, advancing the matches that started at or before `latest_start`.
+    /// Returns whether any state is still active.
+    fn step(&mut self, character: char, latest_start: usize) -> bool {
         self.next.fill(None);
-        let mut left = false;
+        let mut is_active = false;
         for (at, token) in self.tokens.iter().enumerate() {
-            let Some(start) = self.now[at].filter(|start| *start <= latest) else { continue };
+            let Some(start) = self.now[at].filter(|start| *start <= latest_start) else { continue };
             let allowed = |slash: &bool| *slash || character != '/';
-            let (stays, passes) = match token {
-                Token::Char(own) => (false, *own == character),
+            let (stays, advances) = match token {
+                Token::Char(expected) => (false, *expected == character),
                 Token::Any { slash } => (false, allowed(slash)),
                 Token::Many { slash } => (allowed(slash), false),
                 Token::Class { negated, ranges } => {
@@ -145,13 +149,13 @@ impl<'a> Nfa<'a> {
             if stays {
                 enter(self.tokens, &mut self.next, at, start);
             }
-            if passes {
+            if advances {
                 enter(self.tokens, &mut self.next, at + 1, start);
             }
-            left |= stays || passes;
+            is_active |= stays || advances;
         }
         std::mem::swap(&mut self.now, &mut self.next);
-        left
+        is_active
     }
 }
 
@@ -161,7 +165,9 @@ fn enter(tokens: &[Token], states: &mut [Option<usize>], mut at: usize, start: u
     while states[at].is_none_or(|known| start < known) {
         states[at] = Some(start);
         match tokens.get(at) {
+            // `*` may match nothing.
             Some(Token::Many { .. }) => at += 1,
+            // `**/` either enters a directory (`InDirs`, at `at + 1`) or matches nothing.
             Some(Token::Dirs) => {
                 states[at + 1] = Some(states[at + 1].map_or(start, |known| known.min(start)));
                 at += 2;
@@ -218,15 +224,16 @@ fn find(tokens: &[Token], text: &str) -> Option<Range<usize>> {
         if found.is_none() {
             states.begin(at);
         }
-        let first = found.as_ref().map_or(usize::MAX, |found| found.start);
-        if let Some(start) = states.match_start().filter(|start| *start <= first) {
+        let leftmost = found.as_ref().map_or(usize::MAX, |found| found.start);
+        if let Some(start) = states.match_start().filter(|start| *start <= leftmost) {
             found = Some(start..at);
         }
 
-        let latest = found.as_ref().map_or(usize::MAX, |found| found.start);
-        let left = character.is_some_and(|character| states.step(character, latest));
+        // Once there is a match, attempts that started after it cannot win.
+        let latest_start = found.as_ref().map_or(usize::MAX, |found| found.start);
+        let is_active = character.is_some_and(|character| states.step(character, latest_start));
         let is_finished = found.is_some() || character.is_none();
-        if !left && is_finished {
+        if !is_active && is_finished {
             break;
         }
     }
@@ -244,17 +251,18 @@ pub(crate) fn replace(
 ) -> Option<String> {
     let mut replaced = String::new();
     let mut rest = text;
-    let mut adjacent = false;
+    let mut follows_match = false;
     while let Some(found) = find(tokens, rest) {
         replaced.push_str(&rest[..found.start]);
-        // Ignore an empty match directly after another match.
-        if !(adjacent && found.end == 0) {
+        let is_empty_after_match = follows_match && found.end == 0;
+        if !is_empty_after_match {
             replaced.push_str(with);
         }
 
         rest = &rest[found.end..];
-        adjacent = !found.is_empty();
+        follows_match = !found.is_empty();
         if found.is_empty() {
+            // Skip one character, or the next search would find the same empty match.
             let mut characters = rest.chars();
             let Some(next) = characters.next().filter(|_| all) else { break };
             replaced.push(next);

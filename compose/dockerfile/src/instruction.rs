@@ -66,16 +66,16 @@ impl<'a> Statement<'a> {
     /// Parses `line` from byte offset `from` and consumes its heredocs from `lines`.
     pub(crate) fn read(line: &'a Line, from: usize, lines: &mut Lines) -> Result<Self, Diagnostic> {
         let text = line.text[from..].trim_end();
-        let (name, arguments) = tokenize::first(text);
-        let arguments = from + arguments;
+        let (name, after_name) = tokenize::first(text);
+        let flags_start = from + after_name;
         let escape = lines.escape;
-        let (options, rest) = tokenize::options(&line.text[arguments..], escape);
-        // Any flag may be an `--exclude` pattern.
-        let reserved = lines.memory.reserve(rest * PATTERN_BYTE_COST);
+        let (options, flags_len) = tokenize::options(&line.text[flags_start..], escape);
+        // Any flag may be an `--exclude` pattern, so charge all of them as patterns.
+        let reserved = lines.memory.reserve(flags_len * PATTERN_BYTE_COST);
         reserved.map_err(|reason| line.location(from).error(reason.to_string()))?;
 
-        let options = options.into_iter().map(|(at, word)| (line.location(arguments + at), word));
-        let at = arguments + rest;
+        let options = options.into_iter().map(|(at, word)| (line.location(flags_start + at), word));
+        let at = flags_start + flags_len;
         let mut statement = Self {
             line,
             name: name.to_ascii_uppercase(),
@@ -86,7 +86,7 @@ impl<'a> Statement<'a> {
             heredocs: Vec::new(),
         };
 
-        if matches!(&statement.name[..], "ADD" | "COPY" | "RUN") && !is_list(statement.rest) {
+        if matches!(&statement.name[..], "ADD" | "COPY" | "RUN") && !is_json_array(statement.rest) {
             for marker in Marker::find_all(text) {
                 let location = lines.location();
                 let content = lines.heredoc(&marker.name, marker.strip_tabs).ok_or_else(|| {
@@ -110,6 +110,7 @@ impl<'a> Statement<'a> {
         self.location(0).error(message)
     }
 
+    /// Wraps `raw`, which starts at byte `at` of the arguments, for later variable expansion.
     pub(crate) fn text(&self, at: usize, raw: impl Into<String>) -> Expandable {
         Expandable::new(raw, self.location(at), self.escape)
     }
@@ -124,7 +125,7 @@ impl<'a> Statement<'a> {
 
     /// Parses the arguments as a JSON array or as whitespace-separated words.
     fn args(&self) -> Result<Vec<Expandable>, Diagnostic> {
-        let texts: Vec<Expandable> = match self.list()? {
+        let texts: Vec<Expandable> = match self.json_array()? {
             Some(list) => list.into_iter().map(|raw| self.text(0, raw)).collect(),
             None => {
                 let words = tokenize::plain(self.rest).into_iter();
@@ -137,12 +138,12 @@ impl<'a> Statement<'a> {
         Ok(texts)
     }
 
-    fn list(&self) -> Result<Option<Vec<String>>, Diagnostic> {
-        list(self.rest).map_err(|reason| self.error(format!("{}: {reason}", self.name)))
+    fn json_array(&self) -> Result<Option<Vec<String>>, Diagnostic> {
+        json_array(self.rest).map_err(|reason| self.error(format!("{}: {reason}", self.name)))
     }
 
     fn command(&self) -> Result<Command, Diagnostic> {
-        Ok(match self.list()? {
+        Ok(match self.json_array()? {
             Some(list) => Command::Exec(list),
             None if self.rest.is_empty() => Command::Exec(Vec::new()),
             None => Command::Shell(self.rest.to_owned()),
@@ -151,14 +152,14 @@ impl<'a> Statement<'a> {
 }
 
 /// Parses a JSON array of strings. Returns `None` if `text` is not a JSON array.
-fn list(text: &str) -> Result<Option<Vec<String>>, NonStringElement> {
-    if !is_list(text) {
+fn json_array(text: &str) -> Result<Option<Vec<String>>, NonStringElement> {
+    if !is_json_array(text) {
         return Ok(None);
     }
     serde_json::from_str(text).map(Some).map_err(NonStringElement)
 }
 
-fn is_list(text: &str) -> bool {
+fn is_json_array(text: &str) -> bool {
     text.starts_with('[') && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
@@ -211,15 +212,18 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
 
 /// Validates an ONBUILD trigger and returns its source text.
 fn parse_trigger(statement: &Statement<'_>, lines: &mut Lines) -> Result<String, Diagnostic> {
+    // Fails if the trigger is missing.
     statement.single_arg()?;
+
     let line = statement.line;
     let at = statement.at;
     let inner = tokenize::first(statement.rest).0.to_ascii_uppercase();
     if matches!(&inner[..], "ONBUILD" | "FROM" | "MAINTAINER") {
         return Err(statement.error(format!("{inner} is not allowed as an ONBUILD trigger")));
     }
+
     let begin = lines.location();
-    // Planning parses the trigger again.
+    // The result is discarded: planning parses the trigger again, with the memory charged here.
     reserve(line, lines)?;
     read(line, at, lines)?;
     // Any further lines that the parser consumed are the trigger's heredocs.
@@ -280,7 +284,8 @@ fn arguments(statement: &Statement<'_>) -> Result<Vec<Argument>, Diagnostic> {
     words.into_iter().map(argument).collect()
 }
 
-fn files(statement: &mut Statement<'_>) -> Result<CopyArgs, Diagnostic> {
+/// Parses the flags, sources and destination that COPY and ADD share.
+fn copy_args(statement: &mut Statement<'_>) -> Result<CopyArgs, Diagnostic> {
     let escape = statement.escape;
     let chown = statement.flags.text("chown", escape)?;
     let chmod = statement.flags.text("chmod", escape)?;
@@ -298,10 +303,11 @@ fn files(statement: &mut Statement<'_>) -> Result<CopyArgs, Diagnostic> {
         statement
             .error(format!("{name} needs a destination after the source, such as {name} SOURCE /"))
     })?;
-    if !is_list(statement.rest) {
+    if !is_json_array(statement.rest) {
         if Marker::parse(destination.raw()).is_some() {
             return Err(destination.location().error("a heredoc cannot be the destination"));
         }
+        // Heredoc markers are not paths. Their contents are in `heredocs`.
         sources.retain(|source| Marker::parse(source.raw()).is_none());
     }
     let heredocs = std::mem::take(&mut statement.heredocs);
@@ -316,14 +322,14 @@ fn copy(statement: &mut Statement<'_>) -> Result<Copy, Diagnostic> {
         return Err(location.error(message));
     }
     let parents = statement.flags.boolean("parents")?.unwrap_or(false);
-    Ok(Copy { files: files(statement)?, from: from.map(|(_, from)| from), parents })
+    Ok(Copy { files: copy_args(statement)?, from: from.map(|(_, from)| from), parents })
 }
 
 fn add(statement: &mut Statement<'_>) -> Result<Add, Diagnostic> {
     let checksum = statement.flags.text("checksum", statement.escape)?;
     let keep_git_dir = statement.flags.boolean("keep-git-dir")?;
     let unpack = statement.flags.boolean("unpack")?;
-    Ok(Add { files: files(statement)?, checksum, keep_git_dir, unpack })
+    Ok(Add { files: copy_args(statement)?, checksum, keep_git_dir, unpack })
 }
 
 fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
@@ -372,7 +378,7 @@ fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
 }
 
 fn health_check(statement: &mut Statement<'_>) -> Result<HealthCheck, Diagnostic> {
-    let mut time = |name| match statement.flags.one(name)? {
+    let mut duration_flag = |name| match statement.flags.one(name)? {
         None => Ok(Duration::ZERO),
         Some((location, text)) => match duration::parse(&text) {
             Ok(time) if time.is_zero() || time >= Duration::from_millis(1) => Ok(time),
@@ -382,10 +388,10 @@ fn health_check(statement: &mut Statement<'_>) -> Result<HealthCheck, Diagnostic
     };
     let mut check = HealthCheck {
         test: None,
-        interval: time("interval")?,
-        timeout: time("timeout")?,
-        start_period: time("start-period")?,
-        start_interval: time("start-interval")?,
+        interval: duration_flag("interval")?,
+        timeout: duration_flag("timeout")?,
+        start_period: duration_flag("start-period")?,
+        start_interval: duration_flag("start-interval")?,
         retries: 0,
     };
 
@@ -396,8 +402,10 @@ fn health_check(statement: &mut Statement<'_>) -> Result<HealthCheck, Diagnostic
     let (kind, at) = tokenize::first(statement.rest);
     let kind = kind.to_ascii_uppercase();
     let command = &statement.rest[at..];
-    let test = list(command).map_err(|reason| statement.location(at).error(reason.to_string()))?;
+    let test =
+        json_array(command).map_err(|reason| statement.location(at).error(reason.to_string()))?;
     match (&kind[..], test) {
+        // NONE takes neither a command nor flags, and leaves `test` unset.
         ("NONE", _) if command.is_empty() && check == HealthCheck::default() => {}
         ("CMD", Some(list)) if !list.is_empty() => check.test = Some(Command::Exec(list)),
         ("CMD", None) if !command.is_empty() => {

@@ -147,11 +147,13 @@ pub enum Sharing {
 pub struct MountOptions {
     /// The value of `from=`, if set: a stage name or index, an image or a named context.
     pub from: Option<String>,
+    /// The keys and their values. A bare key, such as `ro`, has no value.
     options: Vec<(String, Option<String>)>,
     location: SourceLocation,
     escape: char,
 }
 
+/// The options of a mount after variable expansion. An empty string means unset.
 #[derive(Default)]
 struct Values {
     kind: String,
@@ -197,17 +199,17 @@ impl MountOptions {
             return Err(location.error(message));
         }
 
-        let read = Self { from, options, location, escape };
+        let mount = Self { from, options, location, escape };
         // A mount without variables can be validated before the build starts.
         if !text.contains('$') {
-            read.values(&Scope::default())?;
+            mount.expand_and_validate(&Scope::default())?;
         }
-        Ok(read)
+        Ok(mount)
     }
 
     /// Expands variables and resolves the target against the working directory `dir`.
     pub(crate) fn resolve(&self, scope: &Scope, dir: &str) -> Result<Mount, Diagnostic> {
-        let values = self.values(scope)?;
+        let values = self.expand_and_validate(scope)?;
         // The target repeats `dir`, which a base image can make arbitrarily long.
         scope.reserve(dir.len()).map_err(|reason| self.location.error(reason.to_string()))?;
 
@@ -215,12 +217,12 @@ impl MountOptions {
         let from = self.from.clone();
         let id = values.id.clone();
         let required = values.required.unwrap_or(false);
-        let owner = |mode| Owner {
+        let owner = |default_mode| Owner {
             uid: values.uid.unwrap_or(0),
             gid: values.gid.unwrap_or(0),
-            mode: values.mode.unwrap_or(mode),
+            mode: values.mode.unwrap_or(default_mode),
         };
-        let at = || match join(dir, target) {
+        let absolute_target = || match join(dir, target) {
             root if root == "/" => Err(self.location.error("a mount needs a target= other than /")),
             target => Ok(target),
         };
@@ -231,11 +233,11 @@ impl MountOptions {
                 sharing: values.sharing.unwrap_or_default(),
                 from,
                 source: join("/", source),
-                target: at()?,
+                target: absolute_target()?,
                 writable: writable.unwrap_or(true),
                 owner: owner(0o755),
             },
-            "tmpfs" => Mount::Tmpfs { target: at()?, size: values.size },
+            "tmpfs" => Mount::Tmpfs { target: absolute_target()?, size: values.size },
             "secret" => values.secret(required, owner(0o400)),
             "ssh" => Mount::Ssh {
                 id: if id.is_empty() { "default".to_owned() } else { id },
@@ -246,7 +248,7 @@ impl MountOptions {
             _ => Mount::Bind {
                 from,
                 source: join("/", source),
-                target: at()?,
+                target: absolute_target()?,
                 writable: writable.unwrap_or(false),
             },
         })
@@ -260,14 +262,14 @@ impl MountOptions {
         (&self.location, names.collect())
     }
 
-    fn values(&self, scope: &Scope) -> Result<Values, Diagnostic> {
+    fn expand_and_validate(&self, scope: &Scope) -> Result<Values, Diagnostic> {
         let mut values = Values { kind: "bind".to_owned(), ..Values::default() };
         for (key, value) in &self.options {
             let value =
                 value.as_deref().map(|value| scope.word(value, LexOptions::new(self.escape)));
             let value = value.transpose().map_err(MountOptionError::from);
-            let taken = value.and_then(|value| values.set(key, value));
-            taken.map_err(|reason| self.location.error(format!("--mount: {reason}")))?;
+            let stored = value.and_then(|value| values.set(key, value));
+            stored.map_err(|reason| self.location.error(format!("--mount: {reason}")))?;
         }
         match values.validation_error(self.from.is_some()) {
             Some(reason) => {
@@ -362,7 +364,7 @@ impl Values {
     fn validation_error(&self, has_from: bool) -> Option<&'static str> {
         let kind = &self.kind[..];
         let secret_or_ssh = matches!(kind, "secret" | "ssh");
-        let owned = self.mode.is_some() || self.uid.is_some() || self.gid.is_some();
+        let sets_owner_or_mode = self.mode.is_some() || self.uid.is_some() || self.gid.is_some();
         let rules = [
             (
                 self.required.is_some() && !secret_or_ssh,
@@ -371,7 +373,7 @@ impl Values {
             (self.size.is_some() && kind != "tmpfs", "size is only valid for tmpfs mounts"),
             (self.sharing.is_some() && kind != "cache", "sharing is only valid for cache mounts"),
             (
-                owned && !secret_or_ssh && kind != "cache",
+                sets_owner_or_mode && !secret_or_ssh && kind != "cache",
                 "mode, uid and gid are only valid for cache, secret and ssh mounts",
             ),
             (

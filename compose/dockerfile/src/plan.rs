@@ -111,11 +111,14 @@ impl Dockerfile {
         let mut needed = BTreeSet::from([plan.target]);
         for number in (0..=plan.target).rev() {
             if let Origin::Stage(base) = plan.stages[number].base {
+                // Finding the dependencies parses the base's ONBUILD triggers, so charge for that
+                // first.
                 let spent = plan.globals.spend(self.stages[base].trigger_cost());
                 spent.map_err(|reason| self.stages[number].location.error(reason.to_string()))?;
             }
 
             let dependencies = plan.dependencies(self, number);
+            // Invalid references are errors only in the stages that the target requires.
             if needed.contains(&number) {
                 let reserved = self.memory.reserve(STAGE_OVERHEAD);
                 reserved
@@ -133,6 +136,7 @@ impl Dockerfile {
         errors.into_result(plan)
     }
 
+    /// Returns the index of the target stage. If several stages have its name, the last wins.
     fn target(
         &self,
         options: &PlanOptions,
@@ -217,6 +221,8 @@ impl Plan {
                     .error(format!("stage {number} does not exist; stage indexes start at 0"))),
             };
         }
+
+        // The name of this stage or a later stage must not be mistaken for an image.
         let origin = self.find(stage, from);
         match self.names.get(&from.to_ascii_lowercase()).and_then(|all| all.first()) {
             Some(number) if matches!(origin, Origin::Image(_)) => {
@@ -246,7 +252,7 @@ impl Plan {
         if let Some(earlier) = all.iter().rev().find(|number| **number < stage) {
             return Origin::Stage(*earlier);
         }
-        let context = self.contexts.iter().find(|own| familiar(own) == familiar(name));
+        let context = self.contexts.iter().find(|context| familiar(context) == familiar(name));
         match context {
             Some(context) => Origin::Context(context.clone()),
             None if name == "scratch" => Origin::Scratch,
@@ -255,7 +261,8 @@ impl Plan {
     }
 
     fn plan_stage(&self, number: usize, stage: &Stage) -> Result<PlannedStage, Diagnostic> {
-        let value = |text: &crate::Expandable| {
+        // An empty value is an error, which names an unset variable if there is one.
+        let expand_required = |text: &crate::Expandable| {
             let value = text.expand(&self.globals)?;
             if !value.is_empty() {
                 return Ok(value);
@@ -275,9 +282,9 @@ impl Plan {
         let is_replaced = stage.name.as_ref().is_some_and(|name| self.contexts.contains(name));
         let base = match &stage.name {
             Some(name) if is_replaced => Origin::Context(name.clone()),
-            _ => self.find(number, &value(&stage.base)?),
+            _ => self.find(number, &expand_required(&stage.base)?),
         };
-        let platform = stage.platform.as_ref().map(value).transpose()?;
+        let platform = stage.platform.as_ref().map(expand_required).transpose()?;
         Ok(PlannedStage { base, platform, dependencies: BTreeSet::new(), is_replaced })
     }
 

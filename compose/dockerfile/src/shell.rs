@@ -87,7 +87,8 @@ pub(crate) fn word(
     budget: &ExpansionBudget,
     lookup: &mut Lookup<'_>,
 ) -> Result<String, ExpansionError> {
-    Ok(Lexer::new(text, style, budget, lookup).read(None, false)?.word)
+    let split = false;
+    Ok(Lexer::new(text, style, budget, lookup).read(None, split)?.word)
 }
 
 /// Expands `text` and splits it into words. Unquoted variable values are also split.
@@ -97,15 +98,20 @@ pub(crate) fn words(
     budget: &ExpansionBudget,
     lookup: &mut Lookup<'_>,
 ) -> Result<Vec<String>, ExpansionError> {
-    let mut output = Lexer::new(text, style, budget, lookup).read(None, true)?;
+    let split = true;
+    let mut output = Lexer::new(text, style, budget, lookup).read(None, split)?;
+    // Whitespace ends the last word.
     output.push_unquoted(' ')?;
     Ok(output.words)
 }
 
 #[derive(Default)]
 struct Output {
+    /// Whether unquoted whitespace separates words.
     split: bool,
+    /// The completed words.
     words: Vec<String>,
+    /// The word in progress, which is the entire output without splitting.
     word: String,
 }
 
@@ -143,6 +149,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
         Self { rest: text.chars(), style, budget, lookup, depth: 0, substituted_bytes: 0 }
     }
 
+    /// Looks up a variable, and charges its length against the expansion budget.
     fn value(&mut self, name: &str) -> Result<Option<String>, ExpansionError> {
         let value = (self.lookup)(name);
         self.budget.spend(value.as_ref().map_or(0, String::len))?;
@@ -241,10 +248,12 @@ impl<'a, 'l> Lexer<'a, 'l> {
                 '$' => text.push_str(&self.dollar()?),
                 next => {
                     self.next();
-                    let means =
-                        |next: &char| matches!(next, '"' | '$') || *next == self.style.escape;
+                    // In double quotes, only `"`, `$` and the escape character can be escaped.
+                    let escape = self.style.escape;
+                    let is_escapable =
+                        |other: &char| matches!(other, '"' | '$') || *other == escape;
                     let escaped =
-                        self.peek().filter(|other| next == self.style.escape && means(other));
+                        if next == escape { self.peek().filter(is_escapable) } else { None };
                     if escaped.is_none() || self.style.keep_escapes {
                         text.push(next);
                     }
@@ -260,8 +269,8 @@ impl<'a, 'l> Lexer<'a, 'l> {
         }
     }
 
-    /// Expands `$NAME` or `${NAME…}`. The total is limited, because each level of nesting and each
-    /// split word holds a part of it.
+    /// Expands `$NAME` or `${NAME…}`. Limits the total size of all substitutions, because nested
+    /// expansions and split words can each stay below [`MAX_WORD_BYTES`].
     fn dollar(&mut self) -> Result<String, ExpansionError> {
         let value = self.substitute()?;
         self.substituted_bytes += value.len();
@@ -292,6 +301,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
         Ok(value.unwrap_or_else(unset))
     }
 
+    /// Expands the rest of `${NAME…}`, after the opening brace.
     fn braces(&mut self) -> Result<String, ExpansionError> {
         if let Some(next @ ('{' | '}' | ':')) = self.peek() {
             return Err(ExpansionError::MissingName(next));
@@ -303,11 +313,17 @@ impl<'a, 'l> Lexer<'a, 'l> {
                 None if self.style.keep_unset => Ok(format!("${{{name}}}")),
                 value => Ok(value.unwrap_or_default()),
             },
-            '-' | '+' | '?' => self.alternative(name, operator, false),
+            '-' | '+' | '?' => {
+                let colon = false;
+                self.alternative(name, operator, colon)
+            }
             '#' | '%' => self.trimmed(name, operator),
             '/' => self.replaced(name),
             ':' => match self.next() {
-                Some(operator @ ('-' | '+' | '?')) => self.alternative(name, operator, true),
+                Some(operator @ ('-' | '+' | '?')) => {
+                    let colon = true;
+                    self.alternative(name, operator, colon)
+                }
                 _ => Err(ExpansionError::MissingOperator { name: name.to_owned() }),
             },
             other => Err(ExpansionError::UnsupportedModifier(other)),
@@ -322,16 +338,20 @@ impl<'a, 'l> Lexer<'a, 'l> {
         operator: char,
         colon: bool,
     ) -> Result<String, ExpansionError> {
-        let word = self.until('}', false)?;
+        let word = self.read_word('}')?;
         let value = self.value(name)?;
         if value.is_none() && self.style.keep_unset {
             let colon = if colon { ":" } else { "" };
             return Ok(format!("${{{name}{colon}{operator}{word}}}"));
         }
-        match (operator, value.filter(|value| !colon || !value.is_empty())) {
-            ('+', value) => Ok(value.map_or_else(String::new, |_| word)),
+
+        let counts_as_unset = |value: &String| colon && value.is_empty();
+        match (operator, value.filter(|value| !counts_as_unset(value))) {
+            ('+', Some(_)) => Ok(word),
+            ('+', None) => Ok(String::new()),
             (_, Some(value)) => Ok(value),
             ('-', None) => Ok(word),
+            // Only `?` with an unset variable remains.
             _ if word.is_empty() => Err(ExpansionError::Required { name: name.to_owned() }),
             _ => Err(ExpansionError::RequiredWithMessage {
                 name: name.to_owned(),
@@ -343,14 +363,14 @@ impl<'a, 'l> Lexer<'a, 'l> {
     /// Expands `${NAME#prefix}` or `${NAME%suffix}`. A doubled operator removes the longest match
     /// instead of the shortest.
     fn trimmed(&mut self, name: &str, operator: char) -> Result<String, ExpansionError> {
-        let written = self.until('}', true)?;
+        let pattern_text = self.read_pattern('}')?;
         let value = self.value(name)?;
         if value.is_none() && self.style.keep_unset {
-            return Ok(format!("${{{name}{operator}{written}}}"));
+            return Ok(format!("${{{name}{operator}{pattern_text}}}"));
         }
         let value = value.unwrap_or_default();
-        let longest = written.strip_prefix(operator);
-        let mut pattern = self.compile(longest.unwrap_or(&written), &value)?;
+        let longest = pattern_text.strip_prefix(operator);
+        let mut pattern = self.compile(longest.unwrap_or(&pattern_text), &value)?;
         if operator == '#' {
             let end = glob::prefix(&pattern, &value, longest.is_some()).unwrap_or(0);
             return Ok(value[end..].to_owned());
@@ -368,21 +388,34 @@ impl<'a, 'l> Lexer<'a, 'l> {
         if all {
             self.next();
         }
-        let written = self.until('/', true)?;
-        let with = self.until('}', true)?;
+        let pattern_text = self.read_pattern('/')?;
+        let with = self.read_pattern('}')?;
         let value = self.value(name)?;
         if value.is_none() && self.style.keep_unset {
             let slash = if all { "//" } else { "/" };
-            return Ok(format!("${{{name}{slash}{written}/{with}}}"));
+            return Ok(format!("${{{name}{slash}{pattern_text}/{with}}}"));
         }
         let value = value.unwrap_or_default();
-        let pattern = self.compile(&written, &value)?;
+        let pattern = self.compile(&pattern_text, &value)?;
         glob::replace(&pattern, &value, &with, all, MAX_WORD_BYTES).ok_or(ExpansionError::TooLarge)
+    }
+
+    /// Expands the text up to `stop`, and removes its escape characters.
+    fn read_word(&mut self, stop: char) -> Result<String, ExpansionError> {
+        let keep_escapes = false;
+        self.until(stop, keep_escapes)
+    }
+
+    /// Expands the text up to `stop`, and keeps its escape characters.
+    fn read_pattern(&mut self, stop: char) -> Result<String, ExpansionError> {
+        let keep_escapes = true;
+        self.until(stop, keep_escapes)
     }
 
     fn until(&mut self, stop: char, keep_escapes: bool) -> Result<String, ExpansionError> {
         let before = std::mem::replace(&mut self.style.keep_escapes, keep_escapes);
-        let read = self.read(Some(stop), false);
+        let split = false;
+        let read = self.read(Some(stop), split);
         self.style.keep_escapes = before;
         Ok(read?.word)
     }

@@ -85,6 +85,7 @@ impl StageState {
     ///
     /// Returns an error if the copy would exceed the memory budget shared by all stages.
     pub fn inherit(&self, stage: &Stage) -> Result<Self, Diagnostic> {
+        // Charge the memory budget for the copy.
         self.count(0, &stage.location)?;
         Ok(Self { has_command: false, ..self.clone() })
     }
@@ -169,6 +170,8 @@ impl StageState {
                 }
                 content
             }
+            // Otherwise the shell reads the heredocs, so each is appended with its closing
+            // delimiter.
             heredocs => {
                 let lines =
                     heredocs.iter().map(|heredoc| format!("\n{}{}", heredoc.lines, heredoc.name));
@@ -204,12 +207,12 @@ impl StageState {
                 }
             }
             Kind::Cmd(command) => {
-                let command = self.command(command, &instruction.location)?;
+                let command = self.command_args(command, &instruction.location)?;
                 self.set_list("Cmd", command);
                 self.has_command = true;
             }
             Kind::Entrypoint(command) => {
-                let command = self.command(command, &instruction.location)?;
+                let command = self.command_args(command, &instruction.location)?;
                 self.set_list("Entrypoint", command);
                 // An inherited CMD was meant for the inherited entrypoint, so reset it.
                 if !self.has_command {
@@ -230,18 +233,20 @@ impl StageState {
             Kind::HealthCheck(check) => set(config, "Healthcheck", health_check(check)),
             Kind::Label(pairs) => {
                 let pairs = expanded(pairs, scope)?.into_iter();
-                object(config, "Labels").extend(pairs.map(|(name, value)| (name, value.into())));
+                get_or_insert_object(config, "Labels")
+                    .extend(pairs.map(|(name, value)| (name, value.into())));
             }
             Kind::Maintainer(author) => self.author = Some(author.clone()),
             Kind::OnBuild(trigger) => {
-                list(config, "OnBuild").push(trigger.clone().into());
+                get_or_insert_list(config, "OnBuild").push(trigger.clone().into());
             }
             Kind::Shell(shell) => set(config, "Shell", shell.clone()),
             Kind::StopSignal(text) => set(config, "StopSignal", stop_signal(text, scope)?),
             Kind::User(text) => set(config, "User", text.expand(scope)?),
             Kind::Volume(paths) => {
                 for text in paths {
-                    object(config, "Volumes").insert(volume_path(text, scope)?, json!({}));
+                    get_or_insert_object(config, "Volumes")
+                        .insert(volume_path(text, scope)?, json!({}));
                 }
             }
             Kind::Workdir(text) => self.set_working_dir(text)?,
@@ -259,24 +264,28 @@ impl StageState {
         Ok(())
     }
 
+    /// Sets an ENV variable in both the scope and the image config.
     fn set_variable(&mut self, name: String, value: String) -> Result<(), LimitError> {
         // Expanding the pair has charged the scope's copy, but not the config's.
         self.scope.reserve(text_bytes(&name) + text_bytes(&value))?;
 
-        let all = list(&mut self.config, "Env");
-        if self.scope.get(&name).is_some() {
-            self.scope.spend(all.len())?;
+        let environment = get_or_insert_list(&mut self.config, "Env");
+        let is_in_scope = self.scope.get(&name).is_some();
+        if is_in_scope {
+            // Charge the expansion budget for the linear search below.
+            self.scope.spend(environment.len())?;
         }
+
         let has_name = |entry: &&mut Value| {
             let rest = entry.as_str().and_then(|entry| entry.strip_prefix(&name[..]));
             rest.is_some_and(|rest| rest.starts_with('='))
         };
         // A variable that is not in scope cannot be in `Env`, so skip the search.
-        let old = self.scope.get(&name).and_then(|_| all.iter_mut().find(has_name));
+        let old = if is_in_scope { environment.iter_mut().find(has_name) } else { None };
         let entry = format!("{name}={value}").into();
         match old {
             Some(old) => *old = entry,
-            None => all.push(entry),
+            None => environment.push(entry),
         }
         self.scope.set(name, value);
         Ok(())
@@ -291,7 +300,9 @@ impl StageState {
         }
     }
 
-    fn command(
+    /// Returns the arguments for CMD or ENTRYPOINT. The shell form copies the SHELL, which is
+    /// charged against the memory budget.
+    fn command_args(
         &self,
         command: &Command,
         location: &SourceLocation,
@@ -353,7 +364,7 @@ fn expose_words(
 /// Adds `ports` to the exposed ports of `config`.
 fn expose(ports: Vec<String>, config: &mut RunConfig, scope: &Scope) -> Result<(), LimitError> {
     scope.spend(ports.len() * PORT_COST)?;
-    let exposed = object(config, "ExposedPorts");
+    let exposed = get_or_insert_object(config, "ExposedPorts");
     for port in ports {
         if !exposed.contains_key(&port) {
             scope.reserve(ENTRY_OVERHEAD + port.len())?;
@@ -402,7 +413,8 @@ fn string_list(config: &RunConfig, name: &str) -> Vec<String> {
     list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-fn list<'a>(config: &'a mut RunConfig, name: &str) -> &'a mut Vec<Value> {
+/// Returns the array stored under `name`, replacing anything else with an empty array.
+fn get_or_insert_list<'a>(config: &'a mut RunConfig, name: &str) -> &'a mut Vec<Value> {
     let value = config.entry(name).or_insert(Value::Null);
     if !value.is_array() {
         *value = json!([]);
@@ -413,7 +425,8 @@ fn list<'a>(config: &'a mut RunConfig, name: &str) -> &'a mut Vec<Value> {
     }
 }
 
-fn object<'a>(config: &'a mut RunConfig, name: &str) -> &'a mut Map<String, Value> {
+/// Returns the object stored under `name`, replacing anything else with an empty object.
+fn get_or_insert_object<'a>(config: &'a mut RunConfig, name: &str) -> &'a mut Map<String, Value> {
     let value = config.entry(name).or_insert(Value::Null);
     if !value.is_object() {
         *value = json!({});

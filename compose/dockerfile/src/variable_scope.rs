@@ -41,12 +41,12 @@ impl Scope {
         predefined: BTreeMap<String, String>,
         memory: MemoryBudget,
     ) -> Self {
-        let own = |(name, value): (String, String)| {
+        let with_override = |(name, value): (String, String)| {
             let value = supplied.get(&name).cloned().unwrap_or(value);
             (name, value)
         };
         let shared = SharedState { build_args: supplied.clone(), ..SharedState::default() };
-        let variables = predefined.into_iter().map(own).collect();
+        let variables = predefined.into_iter().map(with_override).collect();
         Self { variables, declared: BTreeSet::new(), shared: Arc::new(shared), memory }
     }
 
@@ -139,6 +139,7 @@ impl Scope {
         let reserve =
             |bytes| self.reserve(bytes).map_err(|reason| location.error(reason.to_string()));
         let copy = |value: &String| reserve(text_bytes(value)).map(|()| value.clone());
+        // The name is stored in both `declared` and `variables`.
         reserve(2 * (ENTRY_OVERHEAD + name.len()))?;
 
         let value = match (self.shared.build_args.get(name), &argument.default) {

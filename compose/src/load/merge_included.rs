@@ -20,10 +20,10 @@ impl Loader<'_> {
                 Entry::Vacant(entry) => drop(entry.insert(node)),
                 Entry::Occupied(mut entry) => {
                     let kind = entry.key().name.clone();
-                    if let (Some(own), Value::Map(others)) =
+                    if let (Some(existing), Value::Map(others)) =
                         (entry.get_mut().as_map_mut(), node.value)
                     {
-                        self.merge_section(&kind, own, others);
+                        self.merge_section(&kind, existing, others);
                     }
                 }
             }
@@ -33,30 +33,31 @@ impl Loader<'_> {
     fn merge_section(&mut self, kind: &str, all: &mut Map, others: Map) {
         let below = TOP_LEVEL.child(kind).unwrap_or(&Kind::Any);
         for (key, node) in others {
-            let Some((first, own)) = all.get_key_value(&key) else {
+            let Some((first_key, existing)) = all.get_key_value(&key) else {
                 all.insert(key, node);
                 continue;
             };
 
-            if self.has_conflicting_variable(own, &node) {
-                let file = &self.log.source(first.location.file).path;
+            if self.has_conflicting_variable(existing, &node) {
+                let file = &self.log.source(first_key.location.file).path;
                 let rule = format!("already defined in {file} with a different value");
                 let want =
                     "rename one of them, or include both files as one project: path: [FILE, FILE]";
                 self.log.error(key.location, format!("{kind}.{}: {rule}; {want}", key.name));
                 continue;
             }
-            if own.value_eq(&node) {
+            if existing.value_eq(&node) {
                 continue;
             }
 
             // Each additional file traverses the merged resource again, so charge for it again.
-            if self.log.charge(key.location, own.weight()).is_none() {
+            if self.log.charge(key.location, existing.weight()).is_none() {
                 return;
             }
-            if let Some(own) = all.get_mut(&key) {
-                let first = std::mem::replace(own, Node::new(key.location, Value::Null));
-                *own = merge(below.child(&key.name).unwrap_or(&Kind::Any), node, first);
+            if let Some(existing) = all.get_mut(&key) {
+                // The first definition overrides the later one.
+                let first = std::mem::replace(existing, Node::new(key.location, Value::Null));
+                *existing = merge(below.child(&key.name).unwrap_or(&Kind::Any), node, first);
             }
         }
     }
@@ -80,12 +81,14 @@ impl Loader<'_> {
 /// Merges `document` over the resources it includes, deduplicating identical definitions.
 pub(super) fn merge_over_included(mut included: Map, document: Node) -> Node {
     for (kind, all) in &mut included {
-        let (Some(own), Some(all)) =
+        let (Some(defined), Some(all)) =
             (document.get(&kind.name).and_then(Node::as_map), all.as_map_mut())
         else {
             continue;
         };
-        all.retain(|key, node| own.get(key).is_none_or(|own| !own.value_eq(node)));
+        all.retain(|key, node| {
+            defined.get(key).is_none_or(|definition| !definition.value_eq(node))
+        });
     }
     merge(&TOP_LEVEL, Node::new(document.location, Value::Map(included)), document)
 }

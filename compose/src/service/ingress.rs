@@ -86,9 +86,10 @@ fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Op
 fn report_blank_checks(path: &str, route: &Node, log: &mut Log) {
     for key in ["allow", "basic_auth", "forward_auth"] {
         let is_empty_list = |node: &Node| matches!(&node.value, Value::List(all) if all.is_empty());
-        if route.get(key).is_none_or(is_empty_list)
-            && route.as_map().is_some_and(|map| map.get(key).is_some())
-        {
+        // `Node::get` treats null as missing, so look for the key in the mapping itself.
+        let has_key = route.as_map().is_some_and(|map| map.get(key).is_some());
+        let is_blank = route.get(key).is_none_or(is_empty_list);
+        if has_key && is_blank {
             let message =
                 format!("{path}: {key} has no value and protects nothing; set or remove it");
             log.error(route.location, message);

@@ -32,9 +32,12 @@ pub(super) fn check_mode(service: &Section<'_>, mode: &str, log: &mut Log) {
     if !is_shared && !["host", "none"].contains(&mode) {
         return;
     }
-    for (key, _) in
-        NETWORK_ATTRIBUTES.into_iter().filter(|(_, still_applies)| is_shared || !still_applies)
-    {
+
+    for (key, still_applies) in NETWORK_ATTRIBUTES {
+        // None of the attributes applies in another container's network namespace.
+        if still_applies && !is_shared {
+            continue;
+        }
         if let Some(place) = service.location_of(key) {
             let path = service.key_path(key);
             log.warn(place, format!("{path}: has no effect with network_mode {mode}"));
@@ -49,8 +52,8 @@ pub(super) fn mode(
     service: &mut Section<'_>,
     log: &mut Log,
 ) -> String {
-    let own = ["host", "none", "bridge", "default"];
-    let mode = match namespace::read(names, name, service, "network_mode", &own, log) {
+    let keywords = ["host", "none", "bridge", "default"];
+    let mode = match namespace::read(names, name, service, "network_mode", &keywords, log) {
         // Use the stack's default network, which offers everything Docker's default bridge does,
         // plus DNS.
         mode if ["bridge", "default"].contains(&mode.as_str()) => String::new(),
@@ -86,7 +89,7 @@ pub(super) fn read(
     log: &mut Log,
 ) -> Vec<NetworkAttachmentSpec> {
     check_name(name, (service.location(), service.path()), log);
-    let own_mac = service.parsed("mac_address", log, mac_address);
+    let service_mac = service.parsed("mac_address", log, mac_address);
     let attach = |network: &str, mut aliases: Vec<String>| {
         aliases.extend((!container_name.is_empty()).then(|| container_name.to_owned()));
         aliases.insert(0, name.to_owned());
@@ -94,9 +97,9 @@ pub(super) fn read(
         NetworkAttachmentSpec { network_id, aliases, ..NetworkAttachmentSpec::default() }
     };
 
-    let mut read: Vec<(i64, NetworkAttachmentSpec)> = Vec::new();
+    let mut attachments: Vec<(i64, NetworkAttachmentSpec)> = Vec::new();
     match service.subsection("networks") {
-        None => read.push((0, attach("default", Vec::new()))),
+        None => attachments.push((0, attach("default", Vec::new()))),
         Some(networks) => {
             for (name, node) in networks.entries() {
                 let mut section = Section::new(&networks.key_path(name), node);
@@ -106,22 +109,23 @@ pub(super) fn read(
                 attached.interface = read_interface(&mut section, log);
                 let priority = section.parsed("priority", log, parse_int::<i64>).unwrap_or(0);
                 section.finish(log);
-                read.push((priority, attached));
+                attachments.push((priority, attached));
             }
         }
     }
 
     // Highest priority first; ties keep file order.
-    read.sort_by_key(|(priority, _)| Reverse(*priority));
-    let mut read: Vec<_> = read.into_iter().map(|(_, attached)| attached).collect();
+    attachments.sort_by_key(|(priority, _)| Reverse(*priority));
+    let mut attachments: Vec<_> = attachments.into_iter().map(|(_, attached)| attached).collect();
 
-    if let (Some(mac), Some(first)) = (own_mac, read.first_mut()) {
-        let own = &mut first.interface.get_or_insert_default().mac_address;
-        if own.is_empty() {
-            *own = mac;
+    // The service's MAC address is the default for the first interface.
+    if let (Some(mac), Some(first)) = (service_mac, attachments.first_mut()) {
+        let interface_mac = &mut first.interface.get_or_insert_default().mac_address;
+        if interface_mac.is_empty() {
+            *interface_mac = mac;
         }
     }
-    read
+    attachments
 }
 
 fn read_aliases(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
@@ -184,19 +188,19 @@ fn addresses(
         None => Ok(()),
     };
 
-    let first = section.parsed("ipv4_address", log, |text| {
+    let ipv4 = section.parsed("ipv4_address", log, |text| {
         let address = text.parse::<Ipv4Addr>();
         let address = address.map_err(|_| format!("{text:?} is not an IPv4 address"))?;
         validate(address.into()).map(|()| address)
     });
-    let second = section.parsed("ipv6_address", log, |text| {
+    let ipv6 = section.parsed("ipv6_address", log, |text| {
         let address = text.parse::<Ipv6Addr>();
         let address = address.map_err(|_| format!("{text:?} is not an IPv6 address"))?;
         validate(address.into()).map(|()| address)
     });
 
-    attached.address = first.map(|address| address.to_string()).unwrap_or_default();
-    attached.address6 = second.map(|address| address.to_string()).unwrap_or_default();
+    attached.address = ipv4.map(|address| address.to_string()).unwrap_or_default();
+    attached.address6 = ipv6.map(|address| address.to_string()).unwrap_or_default();
 }
 
 #[cfg(test)]

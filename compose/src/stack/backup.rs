@@ -25,6 +25,7 @@ pub(super) fn read(
     log: &mut Log,
 ) -> Option<BackupPolicy> {
     let node = names.project.root.get("volumes")?.get(key)?.get(KEY)?;
+    // `read_paths` attaches this policy to the project path instead.
     if project_path(names, services, key).is_some() {
         return None;
     }
@@ -58,6 +59,8 @@ fn project_path<'a>(
     let mut paths = mounts
         .map(|mount| mount.source.as_str())
         .filter(|source| source.strip_prefix(dir.as_str()).is_some_and(is_named));
+
+    // The key must identify exactly one path.
     let first = paths.next()?;
     paths.all(|other| other == first).then_some(first)
 }
@@ -70,6 +73,7 @@ pub(super) fn read_paths(
 ) -> Vec<StackVolume> {
     let mut policies = BTreeMap::new();
 
+    // Policies on the top-level volumes that stand for project paths.
     for key in names.volumes.keys() {
         let node = names.project.root.get("volumes").and_then(|all| all.get(key)?.get(KEY));
         if let Some((source, node)) = project_path(names, services, key).zip(node) {
@@ -79,6 +83,7 @@ pub(super) fn read_paths(
         }
     }
 
+    // Policies on the bind mounts themselves.
     for (key, service) in names.project.services() {
         let mounts = service.get("volumes").map(Node::as_list).unwrap_or_default();
         for mount in mounts.iter().filter(|mount| mount.text_of("type") == Some("bind")) {
@@ -91,7 +96,8 @@ pub(super) fn read_paths(
                 continue;
             };
 
-            if *policies.entry(source).or_insert_with(|| policy.clone()) != policy {
+            let first_policy = policies.entry(source).or_insert_with(|| policy.clone());
+            if *first_policy != policy {
                 log.error(
                     node.location,
                     format!(
@@ -153,11 +159,12 @@ fn convert(
 }
 
 fn holds_data(mount: &Mount) -> bool {
-    let source = mount.volume.as_ref().and_then(|own| volume::source(&own.options).ok());
+    let source = mount.volume.as_ref().and_then(|spec| volume::source(&spec.options).ok());
     let is_system = mount.r#type() == MountType::Bind && is_system_path(&mount.source);
     !mount.disposable && !is_system && source.is_none_or(|source| source.kind != Kind::Memory)
 }
 
+/// Converts the mapping form of a policy. `users` are the services that mount the data.
 fn settings(
     names: &ProjectIndex<'_>,
     users: &[&str],
@@ -172,6 +179,7 @@ fn settings(
         check_schedule: section.text("check_schedule").unwrap_or_default(),
         time_zone: section.text("time_zone").unwrap_or_default(),
         stop: stop.unwrap_or(false),
+        // Pausing is the default, unless the policy sets `stop` or `dump`.
         pause: stop.is_none() && dump.is_none(),
         load: section
             .subsection("load")

@@ -135,7 +135,7 @@ fn read_build(
     let dockerfile =
         dockerfile.map(|name| if name.is_empty() { "Dockerfile".to_owned() } else { name });
 
-    let read = ServiceBuild {
+    let converted = ServiceBuild {
         service: index,
         name: service.name.clone(),
         context: section.text("context").unwrap_or_default(),
@@ -148,7 +148,7 @@ fn read_build(
         location,
     };
     section.finish(log);
-    read
+    converted
 }
 
 fn warn_of_ineffective_keys(section: &mut Section<'_>, build: &Node, log: &mut Log) {
@@ -224,13 +224,17 @@ fn secrets(
     let mut secrets = Vec::new();
     let mut files = Vec::new();
     for item in section.items("secrets") {
-        let mut own = Section::new(&path, item);
+        let mut reference = Section::new(&path, item);
         for key in ["uid", "gid", "mode"] {
-            own.warn_no_effect(key, "set it on RUN --mount=type=secret in the Dockerfile", log);
+            reference.warn_no_effect(
+                key,
+                "set it on RUN --mount=type=secret in the Dockerfile",
+                log,
+            );
         }
-        let source = own.text("source").unwrap_or_default();
-        let id = own.text("target").unwrap_or_else(|| source.clone());
-        own.finish(log);
+        let source = reference.text("source").unwrap_or_default();
+        let id = reference.text("target").unwrap_or_else(|| source.clone());
+        reference.finish(log);
 
         // An undefined secret has already been reported.
         let Some(secret) = project.root.get("secrets").and_then(|all| all.get(&source)) else {

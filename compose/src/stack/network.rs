@@ -16,8 +16,8 @@ use crate::syntax_tree::{Key, Node, SourceLocation};
 
 /// Returns the non-external networks, keyed as in the compose file.
 pub(super) fn owned_networks(networks: &[StackNetwork]) -> BTreeMap<String, NetworkSpec> {
-    let own = networks.iter().filter(|network| !network.external);
-    own.filter_map(|network| Some((network.key.clone(), network.spec.clone()?))).collect()
+    let owned = networks.iter().filter(|network| !network.external);
+    owned.filter_map(|network| Some((network.key.clone(), network.spec.clone()?))).collect()
 }
 
 /// Adds the default network if the project lacks it. Services with `network_mode: bridge` attach to
@@ -34,7 +34,7 @@ pub(super) fn declare_default(networks: &mut Vec<StackNetwork>, project: &str) {
 }
 
 /// Returns a network's IPv4 and IPv6 subnets if both are set.
-fn ranges(spec: &NetworkSpec) -> Option<(Ipv4Net, Ipv6Net)> {
+fn subnets(spec: &NetworkSpec) -> Option<(Ipv4Net, Ipv6Net)> {
     Some((spec.subnet.parse().ok()?, dual_stack::requested_subnet(spec).ok()??))
 }
 
@@ -56,7 +56,7 @@ pub(super) fn record_address_pairs(
     for network in networks.iter_mut().filter(|network| !network.external) {
         let Some(requested) = requested.get(network.key.as_str()) else { continue };
         let Some(spec) = &mut network.spec else { continue };
-        let Some((subnet, subnet6)) = ranges(spec) else { continue };
+        let Some((subnet, subnet6)) = subnets(spec) else { continue };
 
         // Invalid addresses have already been reported.
         let is_valid = |address: IpAddr| static_ip::check(spec, address).is_ok();
@@ -82,13 +82,14 @@ pub(super) fn locate_error(
     let DualStackError::Pair { address, address6, .. } = error else { return None };
     project.services().find_map(|(key, service)| {
         let attached = service.get("networks")?.get(network)?;
-        let is = |name: &str, requested: &str| {
-            let own = attached.text_of(name).and_then(|text| text.parse::<IpAddr>().ok());
-            own.is_some_and(|own| own.to_string() == requested)
+        let has_address = |name: &str, requested: &str| {
+            let parsed = attached.text_of(name).and_then(|text| text.parse::<IpAddr>().ok());
+            parsed.is_some_and(|parsed| parsed.to_string() == requested)
         };
         let place = attached.get("ipv6_address")?.location;
         let path = format!("services.{}.networks.{network}.ipv6_address", key.name);
-        (is("ipv4_address", address) && is("ipv6_address", address6)).then_some((place, path))
+        (has_address("ipv4_address", address) && has_address("ipv6_address", address6))
+            .then_some((place, path))
     })
 }
 
@@ -194,15 +195,15 @@ fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
     let mut ipv6_range = None;
     for node in entries {
         let range = IpamEntry::read(&path, node, log);
-        let (own, family) = match range.is_ipv6() {
+        let (family_range, family) = match range.is_ipv6() {
             true => (&mut ipv6_range, "IPv6"),
             false => (&mut ipv4_range, "IPv4"),
         };
-        if own.is_some() {
+        if family_range.is_some() {
             log.error(range.place, format!("{path}: a network can have only one {family} range"));
             continue;
         }
-        *own = Some(range);
+        *family_range = Some(range);
     }
 
     if let Some(range) = ipv4_range {
@@ -211,11 +212,12 @@ fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
         range.options.apply(spec, log);
     }
     if let Some(range) = ipv6_range {
-        ipv6(&path, range, spec, log);
+        apply_ipv6_entry(&path, range, spec, log);
     }
 }
 
-fn ipv6(path: &str, range: IpamEntry, spec: &mut NetworkSpec, log: &mut Log) {
+/// Applies the IPv6 entry of `ipam.config` to `spec`.
+fn apply_ipv6_entry(path: &str, range: IpamEntry, spec: &mut NetworkSpec, log: &mut Log) {
     if !spec.enable_ipv6 {
         // Docker also ignores it.
         log.warn(range.place, format!("{path}: has no effect without enable_ipv6: true"));

@@ -51,6 +51,7 @@ pub(super) fn read<'a>(
 ) -> Vec<DeclaredPayload> {
     let read = payloads.filter_map(|(key, node)| {
         let path = format!("{kind}s.{}", key.name);
+        // Skip entries that are not mappings.
         node.as_map()?;
         // The key is the default file name in the container.
         if matches!(key.name.as_str(), "." | "..") {
@@ -58,7 +59,7 @@ pub(super) fn read<'a>(
             return None;
         }
         let environment = project.environments.for_node(node);
-        Some(declared(environment, kind, &key.name, Section::new(&path, node), log))
+        Some(read_payload(environment, kind, &key.name, Section::new(&path, node), log))
     });
     read.collect()
 }
@@ -111,7 +112,8 @@ pub(super) fn retain_used(
         }
         if is_used {
             if let Some(name) = variable {
-                // Only now does the variable count as used: it may be just a build secret.
+                // `get` records the variable as used. Until now it was only peeked at, because it
+                // may be just a build secret.
                 environment.get(&name);
             }
             files.extend(file.map(|file| PayloadFile { payload: payloads.len(), ..file }));
@@ -146,7 +148,8 @@ fn check(kind: PayloadKind, section: &Section<'_>, external: Option<bool>, log: 
     }
 }
 
-fn declared(
+/// Converts one entry of `secrets:` or `configs:`.
+fn read_payload(
     environment: &Environment,
     kind: PayloadKind,
     key: &str,
@@ -179,13 +182,15 @@ fn declared(
     let variable = variable.and_then(|(_, node)| node.as_text()).map(str::to_owned);
 
     let data = data(environment, kind, &mut section, log);
-    // Many entries can copy the same variable.
+    // Many entries can copy the same variable, so each copy counts toward the project size limit.
     let data = data.filter(|data| log.charge(section.location(), weight_of(data.len())).is_some());
     let data = data.unwrap_or_default();
+
     let location = section
         .location_of("file")
         .map(|location| log.diagnostic(location, section.key_path("file")));
     let file = location.zip(section.text("file"));
+    // `retain_used` sets the payload index.
     let file =
         file.map(|(location, path)| PayloadFile { payload: 0, path, limit: limit(kind), location });
     section.finish(log);

@@ -41,7 +41,7 @@ pub(super) fn build(checker: &Checker<'_>, at: &str, service: &Node, log: &mut L
     let platforms = build.get("platforms").map(Node::as_list).unwrap_or_default();
     if let Some(platform) = service.text_of("platform")
         && !platforms.is_empty()
-        && !platforms.iter().any(|own| own.as_text() == Some(platform))
+        && !platforms.iter().any(|listed| listed.as_text() == Some(platform))
     {
         log.error(
             build.location,
@@ -85,16 +85,16 @@ pub(super) fn legacy_attributes(_: &Checker<'_>, at: &str, service: &Node, log: 
     for (name, path) in LEGACY_ATTRIBUTES {
         let deploy = service.get("deploy");
         let other = path.iter().fold(deploy, |node, name| node.and_then(|node| node.get(name)));
-        let (Some(own), Some(other)) = (service.get(name), other) else { continue };
+        let (Some(legacy), Some(other)) = (service.get(name), other) else { continue };
         // A limit of 0 means unset, but `scale: 0` means zero containers.
         let number = |node: &Node| {
             let number = node.as_text().and_then(|text| text.parse::<f64>().ok());
             number.filter(|number| *number != 0.0 || name == "scale")
         };
-        if number(own).zip(number(other)).is_some_and(|(own, other)| own != other) {
+        if number(legacy).zip(number(other)).is_some_and(|(legacy, other)| legacy != other) {
             let path = path.join(".");
             let rule = format!("conflicts with deploy.{path}; remove one of them");
-            log.error(own.location, format!("{at}.{name}: {rule}"));
+            log.error(legacy.location, format!("{at}.{name}: {rule}"));
         }
     }
 }
@@ -156,12 +156,12 @@ pub(super) fn health_test(_: &Checker<'_>, at: &str, service: &Node, log: &mut L
 pub(super) fn devices(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     let path = ["deploy", "resources", "reservations", "devices"];
     let reserved = path.iter().try_fold(service, |node, name| node.get(name));
-    for (at, devices, needs) in [
+    for (at, devices, needs_capabilities) in [
         (format!("{at}.{}", path.join(".")), reserved, true),
         (format!("{at}.gpus"), service.get("gpus"), false),
     ] {
         for device in devices.map(Node::as_list).unwrap_or_default() {
-            if needs && device.get("capabilities").is_none() {
+            if needs_capabilities && device.get("capabilities").is_none() {
                 let rule = "is missing; expected a list of device capabilities, such as [gpu]";
                 log.error(device.location, format!("{at}.capabilities: {rule}"));
             }

@@ -127,14 +127,15 @@ impl Builder {
         }
 
         (self.log)(&format!("Building {tag}"));
-        let (requests, stream) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        let (cached, responses) = std::sync::mpsc::channel();
+        let (request_sender, request_receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        let (cached_sender, cached_receiver) = std::sync::mpsc::channel();
 
-        // The stream must stay open until the build has finished.
-        let sender = requests.clone();
+        // The upload gets a clone, because the stream must stay open until the build has finished.
+        let sender = request_sender.clone();
         let tree = Arc::clone(&self.tree);
+        // This future completes only if the upload fails.
         let upload = async {
-            match spawn_blocking(move || listed.send(&tree, &sender, &responses)).await {
+            match spawn_blocking(move || listed.send(&tree, &sender, &cached_receiver)).await {
                 Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => invalid(error),
                 // The builder reports why it has closed the stream.
                 _ => std::future::pending().await,
@@ -143,11 +144,12 @@ impl Builder {
 
         let mut builds = self.client.builds.clone();
         let follow = async move {
-            let mut updates = builds.build(ReceiverStream::new(stream)).await?.into_inner();
+            let mut updates =
+                builds.build(ReceiverStream::new(request_receiver)).await?.into_inner();
             while let Some(update) = updates.message().await? {
                 match update.progress {
                     Some(Progress::Done(done)) => return Ok(done),
-                    Some(Progress::CachedFiles(files)) => drop(cached.send(files)),
+                    Some(Progress::CachedFiles(files)) => drop(cached_sender.send(files)),
                     Some(other) => drop(progress.send((index, other)).await),
                     None => {}
                 }
@@ -203,6 +205,7 @@ impl ListedJob {
             }
             let context = BuildContext { source: Some(source) };
             match name.as_str() {
+                // The main context has an empty name.
                 "" => job.spec.context = Some(context),
                 _ => drop(job.spec.additional_contexts.insert(name.clone(), context)),
             }

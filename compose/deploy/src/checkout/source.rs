@@ -35,6 +35,7 @@ pub(crate) struct Checkout {
     dir: String,
     compose_files: Vec<SourceFile>,
     environment: Environment,
+    /// The number of the sync and the commit that it deploys.
     pub(super) sync: (u64, GitCommit),
     /// The hash of each built image's inputs, by its first tag.
     pub(super) build_inputs: BTreeMap<String, String>,
@@ -53,6 +54,7 @@ impl Checkout {
         limits::check_project(&project)?;
 
         let mut tree = Tree::open(archive, caller).map_err(unusable("the commit", ""))?;
+        // The source's directory must exist in the commit.
         tree.find(&base).map_err(unusable("the directory ", &base))?;
         for file in project.files.drain(..) {
             let path = absolute(&base, &file.path);
@@ -112,6 +114,8 @@ impl Checkout {
     }
 }
 
+/// Returns a function that converts an error about `path`. The message has `kind` directly before
+/// `path`.
 fn unusable(kind: &str, path: &str) -> impl FnOnce(io::Error) -> Status {
     move |error| Status::invalid_argument(format!("cannot use {kind}{path}: {error}"))
 }
@@ -126,7 +130,8 @@ pub(super) fn suggest_secret_file(error: io::Error) -> io::Error {
 }
 
 fn read_text(tree: &Tree, path: &str) -> io::Result<String> {
-    let text = String::from_utf8(tree.load(tree.find(path)?.1, MAX_TEXT_BYTES)?);
+    let (_, node) = tree.find(path)?;
+    let text = String::from_utf8(tree.load(node, MAX_TEXT_BYTES)?);
     text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-8"))
 }
 
@@ -136,6 +141,8 @@ pub(super) fn first_existing<'a>(tree: &Tree, dir: &str, names: &[&'a str]) -> O
     names.iter().copied().find(|name| !tree.find(&absolute(dir, name)).is_err_and(is_missing))
 }
 
+/// Returns the compose files that the environment names, or else the default file and its override
+/// file.
 fn discover_files(
     tree: &Tree,
     dir: &str,
@@ -188,7 +195,8 @@ impl ProjectSource for Checkout {
     }
 
     fn read_file(&self, _: &Stack, path: &str, limit: usize) -> io::Result<Vec<u8>> {
-        self.tree.load(self.tree.find(path).map_err(suggest_secret_file)?.1, limit)
+        let (_, node) = self.tree.find(path).map_err(suggest_secret_file)?;
+        self.tree.load(node, limit)
     }
 
     fn is_dir(&self, path: &str) -> io::Result<bool> {
@@ -203,17 +211,18 @@ impl ProjectSource for Checkout {
         let unreadable = |error: io::Error| TreeError::Unreadable { why: error.to_string() };
         let (top, _) = self.tree.find(path).map_err(unreadable)?;
 
-        let mut metadata = 0;
-        let mut contents = 0_u64;
+        // Check the size before loading any contents.
+        let mut metadata_bytes = 0;
+        let mut content_bytes = 0_u64;
         for (name, node) in self.tree.walk(top) {
             let link = if let Node::Symlink(target) = node { target.as_os_str().len() } else { 0 };
-            metadata += (TREE_ENTRY_OVERHEAD + name.as_os_str().len() + link) as u64;
-            contents = contents.saturating_add(node.size().unwrap_or(0));
-            if contents.saturating_add(metadata) > MAX_TREE_SIZE as u64 {
+            metadata_bytes += (TREE_ENTRY_OVERHEAD + name.as_os_str().len() + link) as u64;
+            content_bytes = content_bytes.saturating_add(node.size().unwrap_or(0));
+            if content_bytes.saturating_add(metadata_bytes) > MAX_TREE_SIZE as u64 {
                 return Err(TreeError::TooLarge);
             }
         }
-        self.tree.reserve(metadata).map_err(unreadable)?;
+        self.tree.reserve(metadata_bytes).map_err(unreadable)?;
 
         let entries = self.tree.walk(top).map(|(name, node)| {
             let content = match node {
@@ -237,21 +246,23 @@ impl ProjectSource for Checkout {
     fn archive(&self, _: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter> {
         let tree = Arc::clone(&self.tree);
         let top = self.tree.find(path)?.0.to_owned();
-        let own_name = PathBuf::from(if self.is_dir(path)? {
+        // The walk yields `path` itself with an empty name, which an archive entry cannot have.
+        let root_name = PathBuf::from(if self.is_dir(path)? {
             "."
         } else {
             path.rsplit('/').next().unwrap_or(path)
         });
         Ok(Box::new(move |output| {
             let mut entries = tree.walk(&top).map(|(name, node)| {
-                (if name.as_os_str().is_empty() { own_name.as_path() } else { name }, node)
+                (if name.as_os_str().is_empty() { root_name.as_path() } else { name }, node)
             });
             tree.pack(&mut entries, if with_times { tree.mtime } else { 0 }, output)
         }))
     }
 
     fn visit_files(&self, _: &Stack, path: &str, visit: FileVisitor<'_>) -> io::Result<()> {
-        for (name, node) in self.tree.walk(self.tree.find(path)?.0) {
+        let (top, _) = self.tree.find(path)?;
+        for (name, node) in self.tree.walk(top) {
             if let Some((name, size)) = name.to_str().zip(node.size()) {
                 visit(name, node.mode(), size, &mut self.tree.reader(node)?)?;
             }

@@ -67,7 +67,9 @@ pub(super) struct Tree {
     /// The modification time of all files, in Unix seconds. As in a checkout, it is the current time:
     /// with the time of an older commit, a compiler would keep its cached output.
     pub(super) mtime: u64,
+    /// The bytes counted toward [`MAX_LOADED_BYTES`].
     loaded: AtomicU64,
+    /// The bytes counted toward [`MAX_STREAMED_BYTES`].
     streamed: AtomicU64,
     /// Closed when the deploy is canceled.
     caller: Option<watch::Receiver<()>>,
@@ -85,7 +87,8 @@ impl Tree {
         let (parent, name) = path.parent().zip(path.file_name()).ok_or(ErrorKind::IsADirectory)?;
         let parent = self.resolve(parent)?;
         for dir in parent.ancestors().take_while(|dir| dir.starts_with(ROOT)) {
-            if !matches!(self.nodes.entry(dir.to_owned()).or_insert(Node::Dir), Node::Dir) {
+            let node = self.nodes.entry(dir.to_owned()).or_insert(Node::Dir);
+            if !matches!(node, Node::Dir) {
                 return Err(ErrorKind::NotADirectory.into());
             }
         }
@@ -114,8 +117,11 @@ impl Tree {
                 current.push(name);
             }
 
+            if !current.starts_with(ROOT) {
+                return Err(outside(links));
+            }
+
             match self.nodes.get(&current) {
-                _ if !current.starts_with(ROOT) => return Err(outside(links)),
                 Some(Node::Symlink(_)) if links == MAX_SYMLINKS => {
                     return Err(io::Error::other("too many levels of symlinks"));
                 }
@@ -124,6 +130,7 @@ impl Tree {
                     links += 1;
                     current.pop();
                 }
+                // This always fails: a path cannot lead into a submodule.
                 Some(node @ Node::Submodule) => self.check_fetched(&current, node)?,
                 _ => {}
             }
@@ -164,7 +171,7 @@ impl Tree {
         Err(io::Error::new(ErrorKind::Unsupported, message))
     }
 
-    /// Accounts for work on one entry.
+    /// Accounts for work on one entry. Fails if the deploy is over its limit or was canceled.
     pub(super) fn visit(&self) -> io::Result<()> {
         self.charge(&self.streamed, VISIT_BYTES, MAX_STREAMED_BYTES)
     }
@@ -174,6 +181,7 @@ impl Tree {
         self.charge(&self.loaded, bytes, MAX_LOADED_BYTES)
     }
 
+    /// Adds `bytes` to `total`. Fails if that exceeds `max`, or if the deploy was canceled.
     fn charge(&self, total: &AtomicU64, bytes: u64, max: u64) -> io::Result<()> {
         if self.caller.as_ref().is_some_and(|caller| caller.has_changed().is_err()) {
             return Err(io::Error::other("the sync was canceled"));

@@ -50,25 +50,26 @@ pub(crate) struct Merges {
 }
 
 impl Merges {
-    /// Sets the digest of a mount in a volume, and returns the data of its payload. A path that
-    /// cannot be read keeps the payload of the previous deploy.
-    pub(super) fn add(
+    /// Adds a path that a volume holds to the paths to check, and sets the digest of `mount`.
+    /// Returns the encoded files for its payload, or `None` if the path cannot be read, in which
+    /// case the mount keeps the payload of the previous deploy.
+    pub(super) fn add_volume_path(
         &mut self,
         source: &impl ProjectSource,
         stack: &Stack,
         cluster: &Cluster<'_>,
         path: &ProjectPath,
-        record: &mut SourceMount,
+        mount: &mut SourceMount,
         notices: &mut Vec<Event>,
     ) -> Option<Vec<u8>> {
         let old = cluster
             .previous
             .iter()
-            .find(|old| old.volume == record.volume && old.subpath == record.subpath);
-        record.digest = old.map(|old| old.digest.clone()).unwrap_or_default();
+            .find(|old| old.volume == mount.volume && old.subpath == mount.subpath);
+        mount.digest = old.map(|old| old.digest.clone()).unwrap_or_default();
 
-        let volume = cluster.records.iter().find(|candidate| {
-            candidate.name == record.volume && super::remote::is_in_use(candidate)
+        let volume = cluster.volumes.iter().find(|candidate| {
+            candidate.name == mount.volume && super::remote::is_in_use(candidate)
         });
         let is_missing = source.is_dir(&path.path).is_err();
         let files = match is_missing {
@@ -88,18 +89,19 @@ impl Merges {
             }
         };
 
-        let previous = std::mem::replace(&mut record.digest, volume_files::digest(&files));
+        let previous_digest = std::mem::replace(&mut mount.digest, volume_files::digest(&files));
         let data = files.encode_to_vec();
+        let was_stored = old.is_some_and(|old| !old.stored_digest.is_empty());
+        let has_visible_files = files.files.iter().any(|file| !file.path.starts_with('.'));
         self.volumes.push(Merge {
             path: path.clone(),
             node: volume.map(|volume| volume.node_id.clone()).filter(|id| !id.is_empty()),
-            is_changed: previous != record.digest,
-            is_untracked: old.is_some() && previous.is_empty(),
-            may_delete: old.is_some_and(|old| !old.stored_digest.is_empty())
-                && files.files.iter().any(|file| !file.path.starts_with('.')),
+            is_changed: previous_digest != mount.digest,
+            is_untracked: old.is_some() && previous_digest.is_empty(),
+            may_delete: was_stored && has_visible_files,
             request: CompareVolumeFilesRequest {
-                name: record.volume.clone(),
-                subpath: record.subpath.clone(),
+                name: mount.volume.clone(),
+                subpath: mount.subpath.clone(),
                 files: Some(files),
                 ..CompareVolumeFilesRequest::default()
             },
@@ -155,6 +157,8 @@ impl Merges {
 
             merge.report(dir, &actions, &mut errors, &mut notices);
             let overwrites = actions.iter().any(|(_, action)| *action == FileAction::Overwrite);
+            // Tasks write the files when they start, and an unchanged digest would not restart
+            // them.
             if overwrites && !merge.is_changed {
                 force_update(&mut stack.spec, &merge.path, cluster);
             }
@@ -188,9 +192,10 @@ impl Merges {
     ) -> Vec<(usize, Result<FileActions, Status>)> {
         let mut queries = JoinSet::new();
         for (index, merge) in self.volumes.iter_mut().enumerate() {
-            merge.request.choices = Some(within(choices, &merge.path.path));
+            merge.request.choices = Some(choices_within(choices, &merge.path.path));
             let Some(node) = &merge.node else { continue };
-            if !merge.has_updates() && merge.request.files == Some(VolumeFiles::default()) {
+            let has_no_files = merge.request.files == Some(VolumeFiles::default());
+            if has_no_files && !merge.has_updates() {
                 continue;
             }
             let query = compare(client.for_node(node), merge.request.clone());
@@ -232,6 +237,8 @@ impl Merge {
             || self.request.choices.iter().any(|choices| *choices != FileChoices::default())
     }
 
+    /// Makes `node` remember the choices, and the files that already match, for the task that
+    /// delivers the files.
     async fn record(&self, client: &Client, node: &str) -> Result<(), DeployError> {
         let request = CompareVolumeFilesRequest { record: true, ..self.request.clone() };
         compare(client.for_node(node), request)
@@ -267,7 +274,7 @@ impl Merge {
             let (files, scope) = match names.as_slice() {
                 [] => continue,
                 [name] => (name.clone(), name.clone()),
-                _ => (list(&names), relative(dir, &self.path.path)),
+                _ => (summarize_names(&names), relative(dir, &self.path.path)),
             };
 
             if let Some(problem) = self.problem(action, &files, &scope) {
@@ -321,13 +328,15 @@ fn force_update(spec: &mut StackSpec, path: &ProjectPath, cluster: &Cluster<'_>)
     }
 }
 
-fn list(names: &[String]) -> String {
+/// Joins the first [`MAX_NAMED`] names, and counts the rest.
+fn summarize_names(names: &[String]) -> String {
     match names.split_at_checked(MAX_NAMED) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
     }
 }
 
+/// Asks `node` which action a task would take on each file.
 async fn compare(
     mut node: Client,
     request: CompareVolumeFilesRequest,
@@ -341,9 +350,10 @@ async fn compare(
             response => response?.into_inner().actions,
         };
 
-    let known =
+    // An action that this version does not know counts as a conflict, which stops the deploy.
+    let decode =
         |(path, action): (String, i32)| (path, action.try_into().unwrap_or(FileAction::Conflict));
-    Ok(actions.into_iter().map(known).collect())
+    Ok(actions.into_iter().map(decode).collect())
 }
 
 /// Resolves the user's paths. Fails if one has nothing to do with the project's mounts.
@@ -368,10 +378,11 @@ fn absolute_choices(
 }
 
 /// Returns the choices that apply to the mounted `path`, relative to it.
-fn within(choices: &FileChoices, path: &str) -> FileChoices {
+fn choices_within(choices: &FileChoices, path: &str) -> FileChoices {
     let select = |all: &[String], overwrites: bool| {
         let inner =
             all.iter().filter_map(|chosen| below(path, chosen)).filter(|rest| !rest.is_empty());
+        // An empty path applies a choice to every file of the mount.
         let whole = (choices.overwrites(path) == Some(overwrites)).then_some("");
         inner.chain(whole).map(str::to_owned).collect()
     };

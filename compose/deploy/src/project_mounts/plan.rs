@@ -16,8 +16,12 @@ use crate::{ProjectSource, TreeError};
 pub(super) enum Delivery {
     /// Each task gets a snapshot.
     Copy(FileTree),
-    /// Tasks run on the deploying node. Has no reason if that is the only node.
-    Direct(Option<TreeError>),
+    /// Tasks run on the deploying node and mount the path itself.
+    Direct {
+        /// Why the path cannot be copied. `None` if no copy was attempted, because the deploying
+        /// node is the only node.
+        copy_obstacle: Option<TreeError>,
+    },
     /// Tasks mount the same path on whichever node they run.
     EachNode,
     /// Tasks mount files that the cluster holds, instead of the path itself.
@@ -62,7 +66,7 @@ pub(super) fn plan(
 
     // A direct mount would keep services from failing over once more nodes have joined.
     let has_mirror = stack.spec.volumes.iter().any(|volume| volume.mirror_bytes > 0);
-    let mounts_directly = cluster.is_single_node && cluster.home.is_some() && !has_mirror;
+    let mounts_directly = cluster.is_single_node && cluster.project_node.is_some() && !has_mirror;
 
     let mut deliveries = Vec::new();
     for mount in &mounts {
@@ -72,11 +76,11 @@ pub(super) fn plan(
         } else if mount.is_on_each_node() {
             Delivery::EachNode
         } else if mounts_directly {
-            Delivery::Direct(None)
+            Delivery::Direct { copy_obstacle: None }
         } else {
             match read_copy(source, stack, mount, &mounts) {
                 Ok(tree) => Delivery::Copy(tree),
-                Err(reason) => Delivery::Direct(Some(reason)),
+                Err(reason) => Delivery::Direct { copy_obstacle: Some(reason) },
             }
         };
         deliveries.push((mount.path.clone(), delivery));
@@ -135,17 +139,18 @@ impl<'a> ProjectMount<'a> {
     fn inherited<'s>(&self, source: &'s impl ProjectSource) -> Option<&'s SourceMount> {
         let deployed = source.inherited(&self.path.path)?;
         let path = relative(&deployed.directory, &self.path.path);
-        let is_same =
+        let is_same_mount =
             |old: &SourceMount| old.service == self.service.name && old.target == self.path.target;
 
         let suitable = deployed.mounts.iter().filter(|old| {
             let is_copy = old.host_path.is_empty() && old.volume.is_empty();
-            let keeps_writes = !is_copy || is_same(old);
+            let keeps_writes = !is_copy || is_same_mount(old);
             let is_writable = !old.host_path.is_empty() || (!old.read_only && keeps_writes);
             let is_compatible = self.mount.read_only || is_writable;
             old.path == path && is_compatible
         });
-        suitable.max_by_key(|old| is_same(old))
+        // Prefer this mount's own delivery to that of another mount of the path.
+        suitable.max_by_key(|old| is_same_mount(old))
     }
 
     /// Returns how the path was last delivered, if a copy of the stored project has not changed it.
@@ -156,7 +161,11 @@ impl<'a> ProjectMount<'a> {
         stack: &Stack,
         cluster: &Cluster<'c>,
     ) -> Option<&'c SourceMount> {
-        source.overrides()?;
+        let is_stored_project = source.overrides().is_some();
+        if !is_stored_project {
+            return None;
+        }
+
         let old = cluster
             .previous
             .iter()
@@ -175,6 +184,8 @@ impl<'a> ProjectMount<'a> {
         (mounted::digest(&files) == old.stored_digest).then_some(old)
     }
 
+    /// Returns whether tasks mount the path on whichever node they run, instead of on the deploying
+    /// node.
     fn is_on_each_node(&self) -> bool {
         let is_data_dir = !self.mount.read_only && self.is_dir != Some(false) && !self.path.live;
         let is_separate = self.mount.replicas() == VolumeReplicas::Separate;
@@ -188,17 +199,20 @@ impl<'a> ProjectMount<'a> {
         source: &impl ProjectSource,
         cluster: &Cluster<'_>,
     ) -> Option<TreeError> {
-        match self.is_dir {
-            None => Some(TreeError::Missing),
-            _ if self.path.live => Some(TreeError::Live),
-            _ if self.mount.read_only => None,
-            Some(false) if self.mount.disposable => None,
-            // A file that several replicas mount is usually a configuration file without `:ro`.
-            Some(false) if self.has_independent_replicas() => {
-                self.may_be_modified(source, cluster).then_some(TreeError::Modified)
-            }
-            Some(_) => Some(TreeError::Writable),
+        let Some(is_dir) = self.is_dir else { return Some(TreeError::Missing) };
+        if self.path.live {
+            return Some(TreeError::Live);
         }
+
+        let is_file = !is_dir;
+        if self.mount.read_only || (is_file && self.mount.disposable) {
+            return None;
+        }
+        // A file that several replicas mount is usually a configuration file without `:ro`.
+        if is_file && self.has_independent_replicas() {
+            return self.may_be_modified(source, cluster).then_some(TreeError::Modified);
+        }
+        Some(TreeError::Writable)
     }
 
     fn has_independent_replicas(&self) -> bool {
@@ -220,16 +234,16 @@ impl<'a> ProjectMount<'a> {
             return false;
         }
 
-        let is_modified = |record: &ClusterVolume| {
-            let is_here = cluster.home.as_ref().is_some_and(|home| home.id == record.node_id);
-            if is_here && record.name == self.path.path {
-                let mounted_at = record.meta.and_then(|meta| meta.created_at).unwrap_or_default();
+        let is_modified = |volume: &ClusterVolume| {
+            let is_here = cluster.is_project_node(&volume.node_id);
+            if is_here && volume.name == self.path.path {
+                let mounted_at = volume.meta.and_then(|meta| meta.created_at).unwrap_or_default();
                 return source.is_modified_since(&self.path.path, system_time(&mounted_at));
             }
             // The service uses a file in another checkout, which cannot be examined.
-            let mut users = record.users.iter().filter(|user| !user.former);
+            let mut users = volume.users.iter().filter(|user| !user.former);
             users.any(|user| user.service == *service && user.target == *target)
         };
-        cluster.records.iter().any(is_modified)
+        cluster.volumes.iter().any(is_modified)
     }
 }

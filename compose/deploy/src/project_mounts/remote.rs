@@ -35,26 +35,31 @@ pub(super) fn store_paths(
     let mut seeds: Vec<Seed> = Vec::new();
     for (path, delivery) in plan {
         let is_shared = mount_of(&stack.spec, path).is_some_and(|mount| mount.shared_storage);
-        if is_shared || !matches!(delivery, Delivery::Direct(_) | Delivery::EachNode) {
+        if is_shared || !matches!(delivery, Delivery::Direct { .. } | Delivery::EachNode) {
             continue;
         }
 
-        let root = outermost(&written, &path.path);
+        let written_root = outermost(&written, &path.path);
         let is_per_node = matches!(delivery, Delivery::EachNode);
-        let needs_snapshot = matches!(delivery, Delivery::Direct(Some(TreeError::TooLarge)))
-            && !service_of(&stack.spec, path).is_some_and(is_global);
-        let (location, seed) = match (root, nearest(&existing, &path.path)) {
+        let needs_snapshot =
+            matches!(delivery, Delivery::Direct { copy_obstacle: Some(TreeError::TooLarge) })
+                && !service_of(&stack.spec, path).is_some_and(is_global);
+        let (location, seed) = match (written_root, nearest(&existing, &path.path)) {
+            // An empty node ID means that every node has its own directory.
             (Some(_), Some(Location::Host { path, .. })) if is_per_node => {
                 (Location::Host { path, node_id: String::new() }, None)
             }
+            // The cluster already has the data.
             (Some(_), Some(location)) => (location, None),
-            _ if cluster.home.is_some() => continue,
+            // The deploying node can mount the path itself.
+            _ if cluster.project_node.is_some() => continue,
+            // A written path without data gets a new volume, which the paths inside it share.
             (Some(root), None) => {
                 check_not_hidden(path, &existing)?;
                 finder.check_not_renamed(path)?;
                 let seed = Seed { volume: finder.volume_name(root), path: root.to_owned() };
                 let rest = below(root, &path.path).unwrap_or_default();
-                let location = finder.volume(seed.volume.clone(), root).join(rest);
+                let location = finder.volume_location(seed.volume.clone(), root).join(rest);
                 let needs_seed = !is_per_node && source.is_dir(root).is_ok();
                 (location, needs_seed.then_some(seed))
             }
@@ -121,15 +126,16 @@ impl Location {
     }
 }
 
-/// Returns whether a record stands for data. A failed import leaves a new record without users.
-pub(super) fn is_in_use(record: &ClusterVolume) -> bool {
-    match record.state() {
+/// Returns whether `volume` holds data. A failed import leaves a new volume without users.
+pub(super) fn is_in_use(volume: &ClusterVolume) -> bool {
+    match volume.state() {
         VolumeState::Removed => false,
-        VolumeState::New => record.users.iter().any(|user| !user.former),
+        VolumeState::New => volume.users.iter().any(|user| !user.former),
         _ => true,
     }
 }
 
+/// Looks up where the cluster holds project paths, and names the volumes for new paths.
 struct Finder<'a, S> {
     source: &'a S,
     stack: &'a Stack,
@@ -148,7 +154,7 @@ impl<S: ProjectSource> Finder<'_, S> {
         for root in ancestors.filter_map(Path::to_str) {
             let name = self.volume_name(root);
             if self.has_volume(&name) {
-                found.push((root.to_owned(), self.volume(name, root)));
+                found.push((root.to_owned(), self.volume_location(name, root)));
             }
         }
 
@@ -158,11 +164,13 @@ impl<S: ProjectSource> Finder<'_, S> {
                 .filter_map(|old| Some((absolute(self.dir, &old.path), self.location_of(old)?))),
         );
         found.extend(
-            written.iter().filter_map(|path| Some((path.path.clone(), self.by_user(path)?))),
+            written
+                .iter()
+                .filter_map(|path| Some((path.path.clone(), self.find_by_service(path)?))),
         );
 
         // A node mounts its own checkout, and the managers check that this leaves no data behind.
-        if self.cluster.home.is_some() || self.cluster.relocates {
+        if self.cluster.project_node.is_some() || self.cluster.relocates {
             found.retain(|(_, location)| !matches!(location, Location::Host { .. }));
         }
         found
@@ -203,6 +211,8 @@ impl<S: ProjectSource> Finder<'_, S> {
         ))))
     }
 
+    /// Returns where the data of the previous mount `old` is, or `None` if it has no host path and
+    /// no volume in use.
     fn location_of(&self, old: &SourceMount) -> Option<Location> {
         let SourceMount { host_path: path, node_id, volume: name, subpath, .. } = old.clone();
         match path.is_empty() {
@@ -213,7 +223,7 @@ impl<S: ProjectSource> Finder<'_, S> {
 
     /// Finds data by the service that mounted it. This covers removed stacks, and paths outside the
     /// project directory, which differ between machines.
-    fn by_user(&self, path: &ProjectPath) -> Option<Location> {
+    fn find_by_service(&self, path: &ProjectPath) -> Option<Location> {
         let service = &service_of(&self.stack.spec, path)?.name;
         let is_outside = below(self.dir, &path.path).is_none();
         if let Some(old) = self.previous_mount(path) {
@@ -223,32 +233,35 @@ impl<S: ProjectSource> Finder<'_, S> {
 
         let prefix = format!("{}_", self.stack.spec.name);
         let suffix = format!("/{}", relative(self.dir, &path.path));
-        let candidates = self.cluster.records.iter().filter(|record| {
-            let is_seeded = record.name.starts_with(&self.volume_prefix());
-            let is_host_path = record.name.starts_with('/');
+        let candidates = self.cluster.volumes.iter().filter(|volume| {
+            let is_seeded = volume.name.starts_with(&self.volume_prefix());
+            let is_host_path = volume.name.starts_with('/');
             let is_outside_volume = is_outside && is_seeded;
-            is_in_use(record) && (is_host_path || is_outside_volume)
+            is_in_use(volume) && (is_host_path || is_outside_volume)
         });
 
         let uses =
-            candidates.flat_map(|record| record.users.iter().map(move |user| (record, user)));
-        let ranked = uses.filter_map(|(record, user)| {
-            let is_same = user.service == *service && user.target == path.target;
-            let has_name = record.name.ends_with(&suffix);
-            let is_renamed = has_name && user.former && user.service.starts_with(&prefix);
-            let version = record.meta.map(|meta| meta.version);
-            (is_same || is_renamed).then_some(((!user.former, is_same, has_name, version), record))
+            candidates.flat_map(|volume| volume.users.iter().map(move |user| (volume, user)));
+        let ranked = uses.filter_map(|(volume, user)| {
+            let is_same_mount = user.service == *service && user.target == path.target;
+            let has_same_path = volume.name.ends_with(&suffix);
+            let is_renamed = has_same_path && user.former && user.service.starts_with(&prefix);
+            let version = volume.meta.map(|meta| meta.version);
+            // The criteria for the best match, most important first.
+            let is_current_user = !user.former;
+            let rank = (is_current_user, is_same_mount, has_same_path, version);
+            (is_same_mount || is_renamed).then_some((rank, volume))
         });
 
-        let (_, record) = ranked.max_by_key(|(rank, _)| *rank)?;
-        Some(match record.name.starts_with('/') {
-            true => Location::Host { path: record.name.clone(), node_id: record.node_id.clone() },
-            false => self.volume(record.name.clone(), &path.path),
+        let (_, volume) = ranked.max_by_key(|(rank, _)| *rank)?;
+        Some(match volume.name.starts_with('/') {
+            true => Location::Host { path: volume.name.clone(), node_id: volume.node_id.clone() },
+            false => self.volume_location(volume.name.clone(), &path.path),
         })
     }
 
     fn has_volume(&self, name: &str) -> bool {
-        self.cluster.records.iter().any(|record| record.name == name && is_in_use(record))
+        self.cluster.volumes.iter().any(|volume| volume.name == name && is_in_use(volume))
     }
 
     fn volume_prefix(&self) -> String {
@@ -262,6 +275,8 @@ impl<S: ProjectSource> Finder<'_, S> {
         let words = path.split(|letter: char| !letter.is_ascii_alphanumeric());
         let mut slug = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
         slug.truncate(MAX_SLUG_LEN);
+        // Different paths can have the same slug, so a hash is added unless the slug is the path
+        // itself.
         match slug == path {
             true => format!("{prefix}{slug}"),
             false => format!("{prefix}{slug}.{}", hex(&Sha256::digest(&path)[..4])),
@@ -274,14 +289,17 @@ impl<S: ProjectSource> Finder<'_, S> {
         root.rsplit('/').next().filter(|_| is_file).unwrap_or_default().to_owned()
     }
 
-    fn volume(&self, name: String, root: &str) -> Location {
+    fn volume_location(&self, name: String, root: &str) -> Location {
         Location::Volume { name, subpath: self.subpath(root) }
     }
 
     /// Returns a volume that is named after the contents of `path`, and its seed if it is new.
     fn snapshot(&self, path: &str) -> io::Result<(Location, Option<Seed>)> {
         let mut hasher = HashWriter(Sha256::new());
-        self.source.archive(self.stack, path, false)?(&mut hasher)?;
+        let with_times = false;
+        let write_archive = self.source.archive(self.stack, path, with_times)?;
+        write_archive(&mut hasher)?;
+
         let name = format!(
             "{}.{}",
             self.volume_name(path),

@@ -46,14 +46,15 @@ fn describe_delivery(
     cluster: &Cluster<'_>,
 ) -> Option<(MountNotice, String)> {
     let source = path.path.clone();
-    Some(match (delivery, &cluster.home) {
+    Some(match (delivery, &cluster.project_node) {
         (Delivery::Copy(_), _) if mount.read_only || mount.disposable => {
             (MountNotice::Copied, source)
         }
         (Delivery::Copy(_), _) => (MountNotice::WritableCopy, source),
-        (Delivery::Direct(Some(reason)), Some(home)) => {
-            (MountNotice::PinnedToNode { node: home.name.clone() }, format!("{source} {reason}"))
-        }
+        (Delivery::Direct { copy_obstacle: Some(reason) }, Some(project_node)) => (
+            MountNotice::PinnedToNode { node: project_node.name.clone() },
+            format!("{source} {reason}"),
+        ),
         (Delivery::EachNode, _) if !mount.shared_storage && !cluster.is_single_node => {
             (MountNotice::PerNode, source)
         }
@@ -66,7 +67,7 @@ fn describe_delivery(
         (Delivery::Stored(Location::Host { path, .. }), _) => {
             (MountNotice::KeptOnNode, format!("{source} is {path}"))
         }
-        (Delivery::Direct(_) | Delivery::EachNode | Delivery::Inherited(_), _) => return None,
+        (Delivery::Direct { .. } | Delivery::EachNode | Delivery::Inherited(_), _) => return None,
     })
 }
 

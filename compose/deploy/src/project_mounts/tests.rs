@@ -8,12 +8,12 @@ use crate::tests::MemoryProject;
 static NO_SERVICES: BTreeMap<String, ServiceSpec> = BTreeMap::new();
 
 fn cluster() -> Cluster<'static> {
-    let home = Some(LocalNode { id: "id1".to_owned(), name: "n1".to_owned() });
+    let project_node = Some(LocalNode { id: "id1".to_owned(), name: "n1".to_owned() });
     Cluster {
-        home,
+        project_node,
         is_single_node: false,
         deployed: &NO_SERVICES,
-        records: Vec::new(),
+        volumes: Vec::new(),
         previous: &[],
         relocates: false,
     }
@@ -81,12 +81,12 @@ fn modified_file_never_becomes_a_copy() {
     };
     let services = [("replicas: 2", "./file:/f"), ("replicas: 2", "./db:/f")];
     let mut cluster = cluster();
-    cluster.records = vec![record("/shop/file", "id1"), record("/shop/db", "id1")];
+    cluster.volumes = vec![record("/shop/file", "id1"), record("/shop/db", "id1")];
     assert_eq!(outcomes(&cluster, &services), ["copied", "pinned"]);
 
     let (service, target) = ("shop_s0".to_owned(), "/f".to_owned());
     let users = vec![VolumeUser { service, target, ..VolumeUser::default() }];
-    cluster.records = vec![ClusterVolume { users, ..record("/other/file", "id2") }];
+    cluster.volumes = vec![ClusterVolume { users, ..record("/other/file", "id2") }];
     assert_eq!(outcomes(&cluster, &services), ["pinned", "copied"]);
 }
 
@@ -100,7 +100,7 @@ fn sources(cluster: &Cluster<'_>, mounts: &[&str]) -> Vec<String> {
 
 #[test]
 fn writable_paths_from_another_host_become_volumes() {
-    let remote = Cluster { home: None, ..cluster() };
+    let remote = Cluster { project_node: None, ..cluster() };
     assert_eq!(
         sources(&remote, &["./file:/f", "./dir/file:/f:ro", "./dir:/d"]),
         ["shop_project-file:file", "shop_project-dir:file", "shop_project-dir:"]
@@ -122,7 +122,8 @@ fn existing_data_is_used_wherever_the_project_is_deployed_from() {
         }],
         ..ClusterVolume::default()
     };
-    let remote = Cluster { home: None, records: vec![record("/srv/shop/dir")], ..cluster() };
+    let remote =
+        Cluster { project_node: None, volumes: vec![record("/srv/shop/dir")], ..cluster() };
     assert_eq!(
         sources(&remote, &["./dir:/d", "./dir/file:/f"]),
         ["/srv/shop/dir:", "/srv/shop/dir/file:"]
@@ -134,7 +135,7 @@ fn existing_data_is_used_wherever_the_project_is_deployed_from() {
         ["shop_project-dir:"]
     );
 
-    let local = Cluster { records: vec![record("shop_project-dir")], ..cluster() };
+    let local = Cluster { volumes: vec![record("shop_project-dir")], ..cluster() };
     assert_eq!(sources(&local, &["./dir/file:/f"]), ["shop_project-dir:file"]);
 }
 
@@ -169,10 +170,10 @@ fn data_in_use_is_left_behind_only_on_request() {
         state: VolumeState::Ready.into(),
         ..ClusterVolume::default()
     };
-    let node = Cluster { previous: &previous, records: vec![unused], ..cluster() };
+    let node = Cluster { previous: &previous, volumes: vec![unused], ..cluster() };
     let (same, renamed) = ([("", "./dir:/t")], [("", "./other:/t")]);
     assert_eq!(outcomes(&node, &same), ["pinned"]);
-    let laptop = Cluster { home: None, ..node };
+    let laptop = Cluster { project_node: None, ..node };
     assert_eq!(outcomes(&laptop, &same), ["pinned"]);
     assert!(run(&laptop, &renamed).is_err());
     let relocating = Cluster { relocates: true, ..laptop };
@@ -194,7 +195,7 @@ fn backup_policy_follows_a_project_path_to_its_data() {
         let volumes = stack.spec.volumes.into_iter().filter(|volume| volume.backup.is_some());
         Some(volumes.map(|volume| volume.name).collect::<Vec<_>>())
     };
-    let remote = Cluster { home: None, ..cluster() };
+    let remote = Cluster { project_node: None, ..cluster() };
     assert_eq!(holders(&cluster(), "./dir").unwrap(), ["/shop/dir"]);
     assert_eq!(holders(&remote, "./dir").unwrap(), ["shop_project-dir"]);
     assert_eq!(holders(&remote, "/srv/media").unwrap(), ["/srv/media"]);
@@ -203,7 +204,7 @@ fn backup_policy_follows_a_project_path_to_its_data() {
 
 #[test]
 fn backup_policy_can_name_the_volume_of_a_project_path() {
-    let remote = Cluster { home: None, ..cluster() };
+    let remote = Cluster { project_node: None, ..cluster() };
     for (cluster, expected) in [(cluster(), "/shop/dir"), (remote, "shop_project-dir")] {
         let mut source = MemoryProject::new(
             "services: {s: {image: i, volumes: ['./dir:/d']}}\n\

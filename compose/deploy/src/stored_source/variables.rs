@@ -15,13 +15,17 @@ const PROFILES: &str = "COMPOSE_PROFILES";
 /// Maximum number of hidden values that are reported.
 const MAX_REPORTED: usize = 100;
 
-/// Returns the values that `files` assign.
+/// Returns the values that `files` assign, or `None` if a file cannot be parsed.
 fn assigned(files: &[SourceFile], lookup: &dyn Fn(&str) -> Option<String>) -> Option<Variables> {
     let mut all = Variables::new();
-    files.iter().all(|file| dotenv::parse(&file.text, &mut all, lookup).is_ok()).then_some(all)
+    for file in files {
+        dotenv::parse(&file.text, &mut all, lookup).ok()?;
+    }
+    Some(all)
 }
 
-fn lists(list: Option<&String>, profiles: &[String]) -> bool {
+/// Returns whether the comma-separated `list` names exactly `profiles`, in the same order.
+fn lists_profiles(list: Option<&String>, profiles: &[String]) -> bool {
     let names = list.into_iter().flat_map(|list| list.split(',')).map(str::trim);
     names.filter(|name| !name.is_empty()).eq(profiles.iter().map(String::as_str))
 }
@@ -44,7 +48,8 @@ pub(super) fn to_store(
     }
 
     let mut profiles = options.profiles.to_vec();
-    if lists(environment.get(PROFILES), &profiles) {
+    // Profiles that the variable selects are stored only as that variable.
+    if lists_profiles(environment.get(PROFILES), &profiles) {
         needed.insert(PROFILES);
         profiles.clear();
     }
@@ -60,6 +65,7 @@ pub(super) fn to_store(
         }
     }
 
+    // Without env files, loading the stored project must not pick up the default env file.
     let is_disabled = environment.get(DISABLE_ENV_FILE).is_some_and(|on| on == "1" || on == "true");
     let has_default_file = texts.contains_key(ENV_FILE);
     let must_disable = is_disabled || has_default_file;
@@ -97,7 +103,9 @@ fn fewest_overrides(
     overrides
         .retain(|name, _| needed.contains(name.as_str()) || referenced.borrow().contains(name));
 
-    // The first pass preserves every value. Otherwise it could drop HOST and keep URL=$HOST/path.
+    // Try to drop each override in two passes. The first drops those that the files assign, and
+    // preserves every value. Otherwise it could drop HOST and keep URL=$HOST/path. The second drops
+    // any override, and preserves only the needed values.
     let candidates = overrides.clone();
     let all = candidates.keys().map(String::as_str).collect();
     for (names, preserved) in [(&in_files, &all), (&candidates, needed)] {
@@ -147,7 +155,7 @@ pub(crate) fn hidden_values(source: &impl ProjectSource) -> Vec<Diagnostic> {
                 "the saved variable {name} overrides the value in the env file; delete the \
                  variable to use the file's value"
             )
-        } else if name == PROFILES && !lists(Some(value), options.profiles) {
+        } else if name == PROFILES && !lists_profiles(Some(value), options.profiles) {
             format!("the selected profiles override {name} in the env file")
         } else {
             return None;

@@ -69,6 +69,7 @@ impl Upload {
             }
         }
 
+        // If the request names no compose files, its first file is the compose file.
         let first = project.files.first().filter(|_| project.compose_files.is_empty());
         for name in project.compose_files.iter().chain(first.map(|file| &file.path)) {
             let path = absolute(&dir, name);
@@ -85,6 +86,7 @@ impl Upload {
         self.deployed.mounts.iter().find(|mount| mount.path == path)
     }
 
+    /// Counts `bytes` as read. Fails if the total exceeds [`MAX_READ_BYTES`].
     fn charge(&self, bytes: usize) -> io::Result<()> {
         match self.bytes_read.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_READ_BYTES {
             true => Err(io::Error::other(format!(
@@ -121,7 +123,9 @@ impl Upload {
         let mut entries = BTreeMap::new();
         for (name, file) in files {
             let parents = name.match_indices('/').map(|(end, _)| &name[..end]).chain([""]);
-            for (name, file) in parents.map(|parent| (parent, None)).chain([(name, Some(file))]) {
+            // Directories have no file. If `path` is a file, it replaces the root directory entry.
+            let dirs = parents.map(|parent| (parent, None));
+            for (name, file) in dirs.chain([(name, Some(file))]) {
                 self.charge(
                     size_of::<FileEntry>() + name.len() + file.map_or(0, |file| file.content.len()),
                 )?;
@@ -183,6 +187,7 @@ impl ProjectSource for Upload {
         if self.inherited(path).is_none() {
             return Ok(!self.files.contains_key(&clean_path(path)));
         }
+        // The upload omits the path, so it keeps its deployed type.
         self.deployed_mount(path).map(|mount| !mount.is_file).ok_or_else(not_uploaded)
     }
 
@@ -199,13 +204,15 @@ impl ProjectSource for Upload {
 
     fn archive(&self, _: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter> {
         let entries = self.entries(path)?;
-        let own_name = path.rsplit('/').next().unwrap_or(path).to_owned();
+        let file_name = path.rsplit('/').next().unwrap_or(path).to_owned();
         let mtime = if with_times { UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() } else { 0 };
         Ok(Box::new(move |output| {
             let mut archive = tar::Builder::new(output);
             for entry in entries {
-                let (kind, data, root) = match entry.content {
-                    Some(Content::Data(data)) => (tar::EntryType::Regular, data, own_name.as_str()),
+                let (kind, data, root_name) = match entry.content {
+                    Some(Content::Data(data)) => {
+                        (tar::EntryType::Regular, data, file_name.as_str())
+                    }
                     _ => (tar::EntryType::Directory, Vec::new(), "."),
                 };
                 let mut header = tar::Header::new_gnu();
@@ -219,7 +226,7 @@ impl ProjectSource for Upload {
                 let name = String::from_utf8_lossy(&entry.path);
                 archive.append_data(
                     &mut header,
-                    if name.is_empty() { root } else { &*name },
+                    if name.is_empty() { root_name } else { &*name },
                     &data[..],
                 )?;
             }
@@ -244,10 +251,11 @@ impl ProjectSource for Upload {
         let path = clean_path(path);
         // Compose files and env files come back with every edit. They must not replace a deployed
         // directory that happens to contain them, and whose other files are not stored.
-        let is_omitted = self.deployed_mount(&path).is_some_and(|old| old.stored_digest.is_empty());
-        let counts = |file: &str| !is_omitted || !self.texts.contains(file);
-        let is_uploaded = self.files.contains_key(&path) && counts(&path)
-            || self.files_in(&path).any(|(name, _)| counts(&absolute(&path, name)));
+        let was_not_stored =
+            self.deployed_mount(&path).is_some_and(|old| old.stored_digest.is_empty());
+        let is_incidental = |file: &str| was_not_stored && self.texts.contains(file);
+        let is_uploaded = (self.files.contains_key(&path) && !is_incidental(&path))
+            || self.files_in(&path).any(|(name, _)| !is_incidental(&absolute(&path, name)));
         (!is_uploaded).then_some(&self.deployed)
     }
 

@@ -74,17 +74,18 @@ fn check_stage_name(stage: &Stage, name: &str, log: &mut WarningLog<'_>) {
     let place = &stage.location;
     let comments = &stage.comments[..];
     let written: Vec<&str> = stage.original.split_whitespace().collect();
-    let [from, .., word, declared] = written[..] else { return };
+    let [from, .., as_keyword, declared] = written[..] else { return };
 
     if declared != name {
         log.warn("StageNameCasing", place, comments, || {
             format!("stage name {declared:?} should be in lower case")
         });
     }
-    let is_mixed = (is_lower(from) && !is_lower(word)) || (is_upper(from) && !is_upper(word));
+    let is_mixed =
+        (is_lower(from) && !is_lower(as_keyword)) || (is_upper(from) && !is_upper(as_keyword));
     if is_mixed {
         log.warn("FromAsCasing", place, comments, || {
-            format!("{from} and {word} should use the same case")
+            format!("{from} and {as_keyword} should use the same case")
         });
     }
     if matches!(name, "context" | "scratch") {

@@ -39,6 +39,8 @@ struct StageLinter<'a> {
     last: BTreeMap<&'static str, &'a Instruction>,
 }
 
+/// Lints the stages that the target requires. `bases` holds the known base image configs, by stage
+/// index.
 pub(super) fn check(
     file: &Dockerfile,
     plan: &Plan,
@@ -47,11 +49,11 @@ pub(super) fn check(
     log: &mut WarningLog<'_>,
 ) {
     let globals = plan.globals.for_dry_run();
-    let mut done: BTreeMap<usize, StageLinter<'_>> = BTreeMap::new();
+    let mut linted_stages: BTreeMap<usize, StageLinter<'_>> = BTreeMap::new();
     for &number in plan.order.iter().filter(|number| !plan.stages[**number].is_replaced) {
         let stage = &file.stages[number];
         let parent = match plan.stages[number].base {
-            Origin::Stage(base) => done.get(&base),
+            Origin::Stage(base) => linted_stages.get(&base),
             _ => None,
         };
 
@@ -61,7 +63,9 @@ pub(super) fn check(
             None => {
                 let state = StageState::new(&globals, config.cloned().unwrap_or_default());
                 let is_known = config.is_some() || plan.stages[number].base == Origin::Scratch;
-                (state.count(0, &stage.location).map(|()| state), is_known)
+                // Charge the memory budget, as `inherit` does.
+                let charged = state.count(0, &stage.location);
+                (charged.map(|()| state), is_known)
             }
         };
 
@@ -80,7 +84,7 @@ pub(super) fn check(
             linter.check(instruction, ignore, log);
             is_valid = linter.state.apply(instruction).is_ok();
         }
-        done.insert(number, linter);
+        linted_stages.insert(number, linter);
     }
 }
 
@@ -206,10 +210,10 @@ fn check_secret_name(
     comments: &[String],
     log: &mut WarningLog<'_>,
 ) {
-    let has = |parts: &[&str]| {
-        name.split('_').any(|own| parts.iter().any(|part| own.eq_ignore_ascii_case(part)))
+    let has_any_word = |words: &[&str]| {
+        name.split('_').any(|part| words.iter().any(|word| part.eq_ignore_ascii_case(word)))
     };
-    if has(&SECRET_WORDS) && !has(&NON_SECRET_WORDS) {
+    if has_any_word(&SECRET_WORDS) && !has_any_word(&NON_SECRET_WORDS) {
         log.warn("SecretsUsedInArgOrEnv", place, comments, || {
             let name = truncated(name);
             format!(
