@@ -82,23 +82,24 @@ enum MatchKind {
 
 impl TaskNames<'_> {
     fn match_kind(&self, text: &str) -> Option<MatchKind> {
+        // Matches `NAME.SLOT` and `NAME.SLOT.ID`.
         let in_slot = |name: &str| {
-            let slot = text.strip_prefix(name).and_then(|rest| rest.strip_prefix('.'));
-            let (slot, id) = match slot.and_then(|slot| slot.split_once('.')) {
-                Some((slot, id)) => (Some(slot), Some(id)),
-                None => (slot, None),
+            let Some(rest) = text.strip_prefix(name).and_then(|rest| rest.strip_prefix('.')) else {
+                return false;
             };
-            slot.is_some_and(|slot| slot.parse() == Ok(self.slot))
-                && id.is_none_or(|id| id == self.id)
+            match rest.split_once('.') {
+                Some((slot, id)) => slot.parse() == Ok(self.slot) && id == self.id,
+                None => rest.parse() == Ok(self.slot),
+            }
         };
-        let own = [self.service, self.container].into_iter().filter(|name| !name.is_empty());
-        let mut own = own.into_iter();
+        let mut full_names =
+            [self.service, self.container].into_iter().filter(|name| !name.is_empty());
 
         if self.id == text {
             Some(MatchKind::Id)
-        } else if own.clone().any(|name| name == text) {
+        } else if full_names.clone().any(|name| name == text) {
             Some(MatchKind::Name)
-        } else if own.any(in_slot) {
+        } else if full_names.any(in_slot) {
             Some(MatchKind::Slot)
         } else if compose_slot(text, self.service, self.short) == Some(self.slot) {
             Some(MatchKind::ComposeName)
@@ -111,8 +112,8 @@ impl TaskNames<'_> {
 
     /// Ranks the tasks of a slot: a running task wins, then the newest task that had a container.
     fn rank(&self) -> impl Ord + use<> {
-        let begun = self.state >= TaskState::Starting && self.state != TaskState::Rejected;
-        (self.state == TaskState::Running, begun, self.created_version)
+        let had_container = self.state >= TaskState::Starting && self.state != TaskState::Rejected;
+        (self.state == TaskState::Running, had_container, self.created_version)
     }
 }
 
@@ -146,8 +147,8 @@ pub fn resolve_name<'a, T>(
     let text = crate::native_id(text);
     let matches = tasks.filter_map(|(names, task)| Some((names.match_kind(text)?, names, task)));
     let mut matches: Vec<(MatchKind, TaskNames<'a>, T)> = matches.collect();
-    let nearest = matches.iter().map(|(kind, ..)| *kind).min();
-    matches.retain(|(kind, ..)| Some(*kind) == nearest);
+    let best_kind = matches.iter().map(|(kind, ..)| *kind).min();
+    matches.retain(|(kind, ..)| Some(*kind) == best_kind);
 
     // Prefer active slots to slots that only have task history.
     let slot_key = |names: &TaskNames<'a>| (names.service, names.slot);
@@ -156,6 +157,7 @@ pub fn resolve_name<'a, T>(
     matches.retain(|(_, names, _)| active.is_empty() || active.contains(&slot_key(names)));
     matches.sort_by_key(|(_, names, _)| Reverse(names.rank()));
 
+    // Keep the best-ranked task of each slot.
     let mut slots = BTreeMap::new();
     for (_, names, task) in matches {
         slots.entry(slot_key(&names)).or_insert(task);

@@ -43,9 +43,10 @@ pub fn parse_filter(text: &str) -> Result<Filter, FilterError> {
 /// Returns whether the filters match only node-local events.
 pub fn is_all_local(filters: &[Filter]) -> bool {
     let mut types = filters.iter().filter(|filter| filter.key == "type").peekable();
-    let is_local = |filter: &Filter| filter.value == "container";
-    let is_named = filters.iter().any(|filter| filter.key == "container");
-    is_named || types.peek().is_some() && types.all(is_local)
+    let is_container_type = |filter: &Filter| filter.value == "container";
+    let has_only_container_type = types.peek().is_some() && types.all(is_container_type);
+    let names_container = filters.iter().any(|filter| filter.key == "container");
+    names_container || has_only_container_type
 }
 
 fn attribute<'a>(entry: &'a HistoryEntry, name: &str) -> &'a str {
@@ -63,15 +64,12 @@ pub fn is_local_image_removal(entry: &HistoryEntry) -> bool {
 /// Returns Docker's event scope: `local` for node events and `swarm` for cluster events.
 pub fn scope(entry: &HistoryEntry) -> &'static str {
     // Nodes report the driver of their own volumes. Other volume events come from the managers.
-    let is_record =
+    let is_cluster_volume =
         entry.kind == "volume" && entry.action != "prune" && attribute(entry, "driver").is_empty();
     let is_local_network = entry.kind == "network"
         && (attribute(entry, "type") == "bridge" || !attribute(entry, "container").is_empty());
-    if is_local_network || LOCAL_TYPES.contains(&entry.kind.as_str()) && !is_record {
-        "local"
-    } else {
-        "swarm"
-    }
+    let is_local_object = LOCAL_TYPES.contains(&entry.kind.as_str()) && !is_cluster_volume;
+    if is_local_network || is_local_object { "local" } else { "swarm" }
 }
 
 /// Returns whether `value` is the object's name, an image name without its tag, or an ID prefix.
@@ -90,7 +88,7 @@ fn matches_name(entry: &HistoryEntry, value: &str) -> bool {
 pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
     let author = entry.author.clone().unwrap_or_default();
     passes_filters(filters, |Filter { key, value }| {
-        let is_match = matches_name(entry, value);
+        let is_named = matches_name(entry, value);
         match *key {
             "type" => entry.kind == *value,
             // `health_status` matches "health_status: healthy".
@@ -98,32 +96,33 @@ pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
             "scope" => scope(entry) == value,
             "label" => {
                 let (name, value) = value.split_once('=').unwrap_or((value, ""));
-                let own = entry.attributes.iter().find(|own| own.name == name);
-                own.is_some_and(|own| value.is_empty() || own.value == value)
+                let label = entry.attributes.iter().find(|label| label.name == name);
+                label.is_some_and(|label| value.is_empty() || label.value == value)
             }
             "image" => {
                 // Service images have a digest after the tag.
-                let of = attribute(entry, "image").split('@').next().unwrap_or_default();
-                let is_image_event = entry.kind == "image" && is_match;
-                let has_repository = !of.is_empty() && image_name::repository(of) == *value;
+                let image = attribute(entry, "image").split('@').next().unwrap_or_default();
+                let is_image_event = entry.kind == "image" && is_named;
+                let has_repository = !image.is_empty() && image_name::repository(image) == *value;
                 is_image_event
                     || has_repository
-                    || image_name::with_default_tag(of) == image_name::with_default_tag(value)
+                    || image_name::with_default_tag(image) == image_name::with_default_tag(value)
             }
-            "container" => entry.kind == "container" && is_match,
+            "container" => entry.kind == "container" && is_named,
             "by" => author.user == *value,
             "from" => author.node == *value,
             "address" => author.address == *value,
             "stack" => {
-                let is_of = entry.name.strip_prefix(value.as_str());
-                let is_stack_event = entry.kind == "stack" && is_match;
+                // The objects of a stack are named `STACK_NAME`.
+                let after_stack = entry.name.strip_prefix(value.as_str());
+                let is_stack_event = entry.kind == "stack" && is_named;
                 is_stack_event
                     || attribute(entry, shoal_proto::spec::label::STACK_LABEL) == value
-                    || is_of.is_some_and(|rest| rest.starts_with('_'))
+                    || after_stack.is_some_and(|rest| rest.starts_with('_'))
             }
             // Service and node filters also match the events of their tasks.
             key => {
-                let is_own_event = entry.kind == key && is_match;
+                let is_own_event = entry.kind == key && is_named;
                 is_own_event || attribute(entry, key) == value
             }
         }
@@ -135,13 +134,14 @@ pub fn attributes(entry: &HistoryEntry) -> impl Iterator<Item = (&str, &String)>
     let author = entry.author.iter().flat_map(|author| {
         [("by", &author.user), ("from", &author.node), ("address", &author.address)]
     });
-    let own = [("name", &entry.name)].into_iter().chain(author);
+    let built_in = [("name", &entry.name)].into_iter().chain(author);
     // A label must not replace the container's name.
     let others = entry
         .attributes
         .iter()
         .filter(|attribute| attribute.name != "name" || entry.name.is_empty());
-    own.filter(|(_, value)| !value.is_empty())
+    built_in
+        .filter(|(_, value)| !value.is_empty())
         .chain(others.map(|attribute| (attribute.name.as_str(), &attribute.value)))
 }
 
@@ -154,8 +154,8 @@ pub fn document(entry: &HistoryEntry) -> Value {
     let nanos = time.seconds.saturating_mul(1_000_000_000).saturating_add(time.nanos.into());
 
     // Docker duplicates some fields under legacy names for containers and images.
-    let is_old = matches!(kind.as_str(), "container" | "image");
-    let legacy = |value: &str| Value::from(if is_old { value } else { "" }).or_omitted();
+    let has_legacy_fields = matches!(kind.as_str(), "container" | "image");
+    let legacy = |value: &str| Value::from(if has_legacy_fields { value } else { "" }).or_omitted();
     object! {
         "status": legacy(action),
         "id": legacy(id),

@@ -95,8 +95,8 @@ pub fn passes_filters(filters: &[Filter], matches: impl Fn(&Filter) -> bool) -> 
         }
         // Evaluate each key once, at its first filter.
         let has_key = |other: &Filter| other.key == filter.key;
-        filters[..index].iter().rev().any(has_key)
-            || filters[index..].iter().any(|other| has_key(other) && matches(other))
+        let was_evaluated = filters[..index].iter().rev().any(has_key);
+        was_evaluated || filters[index..].iter().any(|other| has_key(other) && matches(other))
     })
 }
 
@@ -128,6 +128,7 @@ pub fn wildcard(pattern: &str, text: &str) -> bool {
     // would let a client's pattern take exponential time.
     let mut matched: Vec<bool> = (0..=text.len()).map(|length| length == 0).collect();
     for symbol in pattern.chars() {
+        // A symbol other than `*` consumes exactly one character, so every match grows by one.
         if symbol != '*' {
             matched.rotate_right(1);
             matched[0] = false;

@@ -119,11 +119,11 @@ pub fn volumes_from(text: &str) -> Result<(&str, bool), MountError> {
     }
 }
 
-/// Adds another container's mounts to `own`, skipping targets that are already in use.
-pub fn inherit(own: &mut Vec<Mount>, others: Vec<ContainerMountInfo>, read_only: bool) {
+/// Adds another container's mounts to `mounts`, skipping targets that are already in use.
+pub fn inherit(mounts: &mut Vec<Mount>, others: Vec<ContainerMountInfo>, read_only: bool) {
     for info in others {
-        let is_taken = own.iter().any(|own| own.target.trim_end_matches('/') == info.target);
-        own.extend(inherited(info, read_only).filter(|_| !is_taken));
+        let is_taken = mounts.iter().any(|mount| mount.target.trim_end_matches('/') == info.target);
+        mounts.extend(inherited(info, read_only).filter(|_| !is_taken));
     }
 }
 
@@ -142,9 +142,11 @@ fn inherited(info: ContainerMountInfo, read_only: bool) -> Option<Mount> {
         read_only: info.read_only || read_only,
         subpath: info.subpath,
         // A read-only request also applies to submounts.
-        recursive: Some(info.recursive)
-            .filter(|how| !read_only || how != "writable")
-            .unwrap_or_default(),
+        recursive: if read_only && info.recursive == "writable" {
+            String::new()
+        } else {
+            info.recursive
+        },
         // Do not populate an inherited volume from the image, even if it is empty.
         no_copy: true,
         inherited: !info.by_name,

@@ -96,13 +96,14 @@ impl Value {
             Self::Map(entries) => entries.get(name),
             Self::Struct(fields) => {
                 // Go field names are capitalized even if their JSON names are not.
-                let is_match = |own: &str| {
-                    own == name
-                        || own.starts_with(|first: char| first.is_ascii_lowercase())
-                            && name.starts_with(|first: char| first.is_ascii_uppercase())
-                            && own.eq_ignore_ascii_case(name)
+                let is_match = |json_name: &str| {
+                    let is_go_name = json_name
+                        .starts_with(|first: char| first.is_ascii_lowercase())
+                        && name.starts_with(|first: char| first.is_ascii_uppercase())
+                        && json_name.eq_ignore_ascii_case(name);
+                    json_name == name || is_go_name
                 };
-                fields.iter().find(|(own, _)| is_match(own)).map(|(_, value)| value)
+                fields.iter().find(|(json_name, _)| is_match(json_name)).map(|(_, value)| value)
             }
             _ => None,
         }
@@ -188,7 +189,7 @@ impl Value {
 /// Formats the value like Go's `%v`.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fn all<T>(
+        fn write_delimited<T>(
             f: &mut fmt::Formatter<'_>,
             (open, close): (&str, char),
             entries: impl IntoIterator<Item = T>,
@@ -215,12 +216,14 @@ impl fmt::Display for Value {
             Self::Text(text) => f.write_str(text),
             Self::Omitted(empty) => write!(f, "{empty}"),
             Self::Bytes(bytes) => f.write_str(&String::from_utf8_lossy(bytes)),
-            Self::List(list) => all(f, ("[", ']'), list, |f, value| write!(f, "{value}")),
-            Self::Map(entries) => {
-                all(f, ("map[", ']'), entries, |f, (key, value)| write!(f, "{key}:{value}"))
+            Self::List(list) => {
+                write_delimited(f, ("[", ']'), list, |f, value| write!(f, "{value}"))
             }
+            Self::Map(entries) => write_delimited(f, ("map[", ']'), entries, |f, (key, value)| {
+                write!(f, "{key}:{value}")
+            }),
             Self::Struct(fields) => {
-                all(f, ("{", '}'), fields, |f, (_, value)| write!(f, "{value}"))
+                write_delimited(f, ("{", '}'), fields, |f, (_, value)| write!(f, "{value}"))
             }
             Self::Method(_) => f.write_str("func"),
         }

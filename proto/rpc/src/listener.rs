@@ -128,7 +128,7 @@ pub fn serve(
         let (builder, io) = (limits.builder(), TokioIo::new(connection));
         let drain = drain.unwrap_or_else(|| std::future::pending().boxed());
         if limits.protocol == Protocol::Any {
-            // This method ignores the builder's restriction to one version.
+            // Only `Any` can use this method, which ignores a restriction to one HTTP version.
             let http = builder.serve_connection_with_upgrades(io, service);
             run(http, drain, |http| http.graceful_shutdown(), limits).await;
         } else {
@@ -138,6 +138,8 @@ pub fn serve(
     })
 }
 
+/// Drives a connection until it closes. If `drain` completes first, calls `shut_down` and gives the
+/// remaining requests the drain timeout to finish.
 async fn run<F: Future>(
     http: F,
     drain: BoxFuture<'static, ()>,

@@ -44,8 +44,15 @@ fn parse(text: &str) -> Result<u128, IdError> {
 /// Folds random bits into the value of an ID whose digits are all hexadecimal, the first below 8.
 const fn with_hex_digits(bits: u128) -> u128 {
     const SURPLUS_BITS: usize = 128 - 4 * ID_LENGTH;
-    let folded = ((bits & (u128::MAX >> 1)) >> SURPLUS_BITS) ^ (bits % (1 << SURPLUS_BITS));
-    let (mut value, mut position) = (0, ID_LENGTH);
+    // Clear the top bit, so that the first digit is below 8. Keep 4 bits for each digit, and mix
+    // the surplus low bits back in.
+    let high_bits = (bits & (u128::MAX >> 1)) >> SURPLUS_BITS;
+    let low_bits = bits % (1 << SURPLUS_BITS);
+    let folded = high_bits ^ low_bits;
+
+    // Each group of 4 bits becomes one base-36 digit.
+    let mut value = 0;
+    let mut position = ID_LENGTH;
     while position > 0 {
         position -= 1;
         value = value * 36 + ((folded >> (4 * position)) & 0xf);

@@ -90,8 +90,8 @@ pub fn to_ipv6(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv4Addr) -> Option<I
         return None;
     }
     let offset = u32::from(address) - u32::from(subnet.network());
-    let second = u128::from(subnet6.network()).checked_add(offset.into())?;
-    Some(Ipv6Addr::from(second)).filter(|second| subnet6.contains(second))
+    let mapped = u128::from(subnet6.network()).checked_add(offset.into())?;
+    Some(Ipv6Addr::from(mapped)).filter(|mapped| subnet6.contains(mapped))
 }
 
 /// Maps an IPv6 address to the IPv4 address at the same offset. This is the inverse of [`to_ipv6`].
@@ -101,8 +101,8 @@ pub fn to_ipv4(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv6Addr) -> Option<I
         return None;
     }
     let offset = u128::from(address) - u128::from(subnet6.network());
-    let first = u32::from(subnet.network()).checked_add(u32::try_from(offset).ok()?)?;
-    Some(Ipv4Addr::from(first)).filter(|first| subnet.contains(first))
+    let mapped = u32::from(subnet.network()).checked_add(u32::try_from(offset).ok()?)?;
+    Some(Ipv4Addr::from(mapped)).filter(|mapped| subnet.contains(mapped))
 }
 
 /// Returns the IPv6 subnet requested by `spec` with host bits cleared, or `None` if it specifies
@@ -166,6 +166,7 @@ pub fn range(spec: &NetworkSpec) -> Result<Option<Ipv6Net>, DualStackError> {
     }
 }
 
+/// Returns the IPv6 subnet that the address or range `text` needs. `text` is only for the error.
 fn subnet_for(spec: &NetworkSpec, text: &str) -> Result<Ipv6Net, DualStackError> {
     requested_subnet(spec)?.ok_or_else(|| DualStackError::NoSubnet { text: text.to_owned() })
 }
@@ -177,7 +178,10 @@ fn subnet_for(spec: &NetworkSpec, text: &str) -> Result<Ipv6Net, DualStackError>
 ///
 /// Returns an error unless `text` is a host address in the spec's IPv6 subnet.
 pub fn set_gateway(spec: &mut NetworkSpec, text: &str) -> Result<(), DualStackError> {
-    let (subnet6, wanted) = (subnet_for(spec, text)?, host_address(spec, text)?);
+    let subnet6 = subnet_for(spec, text)?;
+    let wanted = host_address(spec, text)?;
+
+    // Prefer pairing the address with the IPv4 gateway to setting `gateway6`.
     if let Ok(subnet) = spec.subnet.parse::<Ipv4Net>()
         && let Some(ipv4) = ip_range::gateway(spec, subnet)
     {
@@ -244,9 +248,9 @@ mod tests {
             let subnet6: Ipv6Net = subnet6.parse().unwrap();
             let all = [subnet.network(), subnet.broadcast()].into_iter().chain(subnet.hosts());
             for address in all {
-                let second = to_ipv6(subnet, subnet6, address).unwrap();
-                assert!(subnet6.contains(&second), "{address} {second}");
-                assert_eq!(to_ipv4(subnet, subnet6, second), Some(address));
+                let mapped = to_ipv6(subnet, subnet6, address).unwrap();
+                assert!(subnet6.contains(&mapped), "{address} {mapped}");
+                assert_eq!(to_ipv4(subnet, subnet6, mapped), Some(address));
             }
         }
         let (subnet, subnet6) =

@@ -129,6 +129,7 @@ pub fn attributes(
     labels: &BTreeMap<String, String>,
     env: &[String],
 ) -> BTreeMap<String, String> {
+    // Builds a filter from the names of two options: a list of names and a regular expression.
     let selector = |list: &str, pattern: &str| {
         let names = options.get(list).map(String::as_str).unwrap_or_default();
         let pattern = options.get(pattern).filter(|text| !text.is_empty());
@@ -138,6 +139,7 @@ pub fn attributes(
                 || pattern.as_ref().is_some_and(|pattern| pattern.is_match(name.as_bytes()))
         }
     };
+
     let labels = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let env = env.iter().filter_map(|entry| entry.split_once('='));
     let labels = labels.filter(selector("labels", "labels-regex"));

@@ -85,8 +85,9 @@ impl Platform {
         };
         match self.architecture.as_str() {
             "arm" | "amd64" => {
-                let (own, other) = (level(self)?, level(offered)?);
-                own.checked_sub(other)
+                let supported = level(self)?;
+                let required = level(offered)?;
+                supported.checked_sub(required)
             }
             _ => None,
         }
@@ -111,14 +112,15 @@ impl v1::Platform {
     /// architecture in `required` matches anything.
     #[must_use]
     pub fn can_run(&self, required: &Self) -> bool {
-        let (own, mut required) = (Platform::from(self), Platform::from(required));
+        let node = Platform::from(self);
+        let mut required = Platform::from(required);
         if required.os.is_empty() {
-            required.os.clone_from(&own.os);
+            required.os.clone_from(&node.os);
         }
         if required.architecture.is_empty() {
-            required = Platform { os: required.os, ..own.clone() };
+            required = Platform { os: required.os, ..node.clone() };
         }
-        own.runs(&required)
+        node.runs(&required)
     }
 }
 
@@ -148,15 +150,17 @@ impl FromStr for Platform {
 
     fn from_str(text: &str) -> Result<Self, PlatformError> {
         let parts: Vec<&str> = text.split('/').collect();
-        let word = |part: &&str| {
+        let is_valid = |part: &&str| {
             part.starts_with(|c: char| c.is_ascii_alphanumeric())
                 && part
                     .bytes()
                     .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.'))
         };
         match parts.as_slice() {
-            [os, architecture] if parts.iter().all(word) => Ok(Self::new(os, architecture, None)),
-            [os, architecture, variant] if parts.iter().all(word) => {
+            [os, architecture] if parts.iter().all(is_valid) => {
+                Ok(Self::new(os, architecture, None))
+            }
+            [os, architecture, variant] if parts.iter().all(is_valid) => {
                 Ok(Self::new(os, architecture, Some(variant)))
             }
             _ => Err(PlatformError { text: text.to_owned() }),

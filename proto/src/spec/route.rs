@@ -64,7 +64,9 @@ pub fn check_host(host: &str) -> Result<(), RouteError> {
             && label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
     };
     let name = host.strip_prefix("*.").unwrap_or(host);
-    let is_numeric = name.rsplit('.').take(1).flat_map(str::bytes).all(|b| b.is_ascii_digit());
+    // A numeric last label would make the name an IP address.
+    let last_label = name.rsplit('.').next().unwrap_or_default();
+    let is_numeric = last_label.bytes().all(|byte| byte.is_ascii_digit());
     let is_valid = host.len() <= MAX_HOST_LEN && name.split('.').all(is_label) && !is_numeric;
     require(is_valid, "host", host, "a DNS name such as shop.example.com or *.example.com")
 }
@@ -129,8 +131,8 @@ impl HttpRoute {
         let ca = self.backend_tls.as_mut().and_then(|tls| tls.ca.as_mut());
         let auth_ca =
             self.forward_auth.as_mut().and_then(|auth| auth.backend_tls.as_mut()?.ca.as_mut());
-        let own = [&mut self.certificate, &mut self.key, &mut self.basic_auth];
-        own.into_iter().flatten().chain(ca).chain(auth_ca)
+        let secrets = [&mut self.certificate, &mut self.key, &mut self.basic_auth];
+        secrets.into_iter().flatten().chain(ca).chain(auth_ca)
     }
 
     /// Returns the container port, or `None` for a redirect.
@@ -167,9 +169,17 @@ impl HttpRoute {
         self.check_headers()?;
         self.forward_auth.iter().try_for_each(crate::v1::ForwardAuth::check)?;
         self.rate_limit.iter().try_for_each(crate::v1::RouteRateLimit::check)?;
+
+        // Cookie names and header names are both HTTP tokens.
         let cookie = &self.sticky_cookie;
         let is_token = cookie.is_empty() || cookie.parse::<HeaderName>().is_ok();
         require(is_token, "sticky_cookie", cookie, "a cookie name")?;
+
+        self.check_timeouts()?;
+        self.check_secret_kinds()
+    }
+
+    fn check_timeouts(&self) -> Result<(), RouteError> {
         for (field, timeout, may_be_zero) in [
             ("response_timeout", &self.response_timeout, false),
             ("idle_timeout", &self.idle_timeout, false),
@@ -180,16 +190,16 @@ impl HttpRoute {
             let is_valid = timeout <= MAX_TIMEOUT && (may_be_zero || !timeout.is_zero());
             require(is_valid, field, format!("{timeout:?}"), "a positive duration up to 24h")?;
         }
-        [&self.certificate, &self.key, &self.basic_auth].into_iter().flatten().try_for_each(
-            |used| {
-                require(
-                    used.kind == i32::from(PayloadKind::Secret),
-                    "secret",
-                    &used.name,
-                    "a secret",
-                )
-            },
-        )
+        Ok(())
+    }
+
+    /// Checks that the certificate, the key and the credentials refer to secrets, not to configs.
+    fn check_secret_kinds(&self) -> Result<(), RouteError> {
+        for used in [&self.certificate, &self.key, &self.basic_auth].into_iter().flatten() {
+            let is_secret = used.kind == i32::from(PayloadKind::Secret);
+            require(is_secret, "secret", &used.name, "a secret")?;
+        }
+        Ok(())
     }
 
     fn check_headers(&self) -> Result<(), RouteError> {
@@ -214,6 +224,7 @@ impl HttpRoute {
             let expected = "a container port from 1 to 65535, or a redirect";
             return require(self.target_port().is_some(), "port", self.port, expected);
         }
+
         let is_url = self.redirect.parse::<Uri>().is_ok_and(|url| {
             matches!(url.scheme_str(), Some("http" | "https"))
                 && !self.redirect.contains(['?', '#'])

@@ -82,14 +82,19 @@ pub fn expand<F: TemplateContext>(
             let line = before.matches('\n').count() + 1;
             return Err(TemplateError::Unterminated { line });
         };
-        let (mut before, mut inside) = (&rest[..begin], &inner[..end]);
+        let mut before = &rest[..begin];
+        let mut inside = &inner[..end];
         rest = &inner[end + 2..];
+
         if let Some(trimmed) = inside.strip_prefix('-').filter(|inner| inner.starts_with(SPACE)) {
-            (before, inside) = (before.trim_end_matches(SPACE), trimmed);
+            before = before.trim_end_matches(SPACE);
+            inside = trimmed;
         }
         if let Some(trimmed) = inside.strip_suffix('-').filter(|inner| inner.ends_with(SPACE)) {
-            (inside, rest) = (trimmed, rest.trim_start_matches(SPACE));
+            inside = trimmed;
+            rest = rest.trim_start_matches(SPACE);
         }
+
         expanded.push_str(before);
         expanded.push_str(&value(inside.trim_matches(SPACE), context)?);
     }
@@ -103,7 +108,7 @@ pub fn expand<F: TemplateContext>(
 pub fn has_placeholders(text: &str) -> bool {
     text.split("{{").skip(1).any(|inner| {
         let inner = inner.trim_start_matches('-').trim_start_matches(SPACE);
-        [".Service.", ".Node.", ".Task."].iter().any(|of| inner.starts_with(of))
+        [".Service.", ".Node.", ".Task."].iter().any(|prefix| inner.starts_with(prefix))
     })
 }
 

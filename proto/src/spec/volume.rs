@@ -185,25 +185,26 @@ impl fmt::Display for Source {
 pub fn source<'a>(
     options: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> Result<Source, VolumeOptionError> {
-    let mut kind = "";
+    let mut mount_type = "";
     let mut device = "";
-    let mut all = "";
+    let mut mount_options = "";
     for (name, value) in options {
         match name.as_str() {
-            "type" => kind = value,
+            "type" => mount_type = value,
             "device" => device = value,
-            "o" => all = value,
+            "o" => mount_options = value,
             _ => return Err(VolumeOptionError::Unknown { name: name.clone() }),
         }
     }
-    let options = split_options(all, matches!(kind, "cifs" | "smb3"));
+    let is_smb = matches!(mount_type, "cifs" | "smb3");
+    let options = split_options(mount_options, is_smb);
 
-    let (kind, file_system) = classify(kind, device, &options)?;
+    let (kind, file_system) = classify(mount_type, device, &options)?;
     check_device(kind, file_system, device)?;
 
     let source =
         Source { kind, file_system: file_system.to_owned(), device: device.to_owned(), options };
-    check(&source)?;
+    check_mount_options(&source)?;
     Ok(source)
 }
 
@@ -219,7 +220,8 @@ fn classify<'a>(
         "" if !is_bind => Err(VolumeOptionError::Missing(
             "type is missing: expected a type such as nfs, cifs, tmpfs or none (with \"o: bind\")",
         )),
-        "" | "none" | "bind" if is_bind || kind == "bind" => Ok((Kind::Bind, "")),
+        "bind" => Ok((Kind::Bind, "")),
+        "" | "none" if is_bind => Ok((Kind::Bind, "")),
         "none" => {
             let rule = "type none needs \"o: bind\" to mount a host directory";
             Err(VolumeOptionError::Missing(rule))
@@ -256,15 +258,16 @@ fn check_device(kind: Kind, file_system: &str, device: &str) -> Result<(), Volum
 /// kernel.
 fn split_options(text: &str, is_smb: bool) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
-    let mut continues = false;
+    let mut follows_escaped_comma = false;
     for part in text.split(',') {
         match parts.last_mut() {
-            Some(last) if continues => {
+            Some(last) if follows_escaped_comma => {
                 last.push_str(",,");
                 last.push_str(part);
-                continues = false;
+                follows_escaped_comma = false;
             }
-            Some(last) if part.is_empty() => continues = is_smb && last.contains('='),
+            // An empty part lies between two commas.
+            Some(last) if part.is_empty() => follows_escaped_comma = is_smb && last.contains('='),
             _ if part.is_empty() => {}
             _ => parts.push(part.to_owned()),
         }
@@ -275,7 +278,9 @@ fn split_options(text: &str, is_smb: bool) -> Vec<String> {
 /// Returns the `o` option string with passwords and keys replaced by asterisks.
 #[must_use]
 pub fn without_secrets(text: &str) -> String {
-    let shown = split_options(text, true).into_iter().map(|part| match part.split_once('=') {
+    // Splitting as for SMB keeps a password with an escaped comma in one option.
+    let is_smb = true;
+    let shown = split_options(text, is_smb).into_iter().map(|part| match part.split_once('=') {
         Some((name, _)) if SECRETS.contains(&name) => format!("{name}=********"),
         _ => part,
     });
@@ -298,38 +303,38 @@ pub fn hide_secrets(value: &mut Value) {
 
 /// Validates the mount options. Only bind and tmpfs options are fully checked; other filesystems
 /// validate theirs at mount time.
-fn check(source: &Source) -> Result<(), VolumeOptionError> {
-    let (kind, own): (_, &[&str]) = match source.kind {
+fn check_mount_options(source: &Source) -> Result<(), VolumeOptionError> {
+    let (kind, specific_options): (_, &[&str]) = match source.kind {
         Kind::Bind => ("bind", &["bind", "rbind"]),
         Kind::Memory => ("tmpfs", &TMPFS_OPTIONS),
-        Kind::Dir | Kind::Shared | Kind::Device => {
-            let has = |name: &str| source.options.iter().any(|option| option.starts_with(name));
-            let has_credentials_file = has("credentials=") || has("cred=");
-            if matches!(&*source.file_system, "cifs" | "smb3") && has_credentials_file {
-                let rule = "o: credentials files are not supported; use username=… and password=…";
-                return Err(VolumeOptionError::Missing(rule));
-            }
-
-            let needs_address = source.file_system.starts_with("nfs")
-                && source.device.starts_with(':')
-                && !has("addr=");
-            return match needs_address {
-                true => Err(VolumeOptionError::Missing(
-                    "o: addr=HOST is missing: specify the NFS server address",
-                )),
-                false => Ok(()),
-            };
-        }
+        Kind::Dir | Kind::Shared | Kind::Device => return check_network_options(source),
     };
 
     let is_known = |option: &&String| {
         let name = option.split('=').next().unwrap_or(option);
-        FLAGS.contains(&option.as_str()) || own.contains(&name)
+        FLAGS.contains(&option.as_str()) || specific_options.contains(&name)
     };
     match source.options.iter().find(|option| !is_known(option)) {
         Some(option) => Err(VolumeOptionError::Option { option: without_secrets(option), kind }),
         None => Ok(()),
     }
+}
+
+/// Rejects SMB credentials files, and NFS mounts without a server address.
+fn check_network_options(source: &Source) -> Result<(), VolumeOptionError> {
+    let has = |name: &str| source.options.iter().any(|option| option.starts_with(name));
+    let has_credentials_file = has("credentials=") || has("cred=");
+    if matches!(&*source.file_system, "cifs" | "smb3") && has_credentials_file {
+        let rule = "o: credentials files are not supported; use username=… and password=…";
+        return Err(VolumeOptionError::Missing(rule));
+    }
+
+    let needs_address = source.file_system.starts_with("nfs") && source.device.starts_with(':');
+    if needs_address && !has("addr=") {
+        let rule = "o: addr=HOST is missing: specify the NFS server address";
+        return Err(VolumeOptionError::Missing(rule));
+    }
+    Ok(())
 }
 
 /// Returns whether `name` is a valid volume name by Docker's rules.

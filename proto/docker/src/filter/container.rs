@@ -61,12 +61,13 @@ pub fn retain_matching(
     built: &Built,
     containers: &mut Vec<ContainerSummary>,
 ) -> Result<(), FilterError> {
+    // Look up the creation times of the containers that `before` and `since` name.
     let mut times = Vec::new();
     for Filter { key, value } in filters {
         if ["before", "since"].contains(key) {
-            let called =
+            let by_name =
                 containers.iter().find(|container| all_names(container).contains(&value.as_str()));
-            let found = called.or_else(|| {
+            let found = by_name.or_else(|| {
                 containers.iter().find(|container| container.id.starts_with(native_id(value)))
             });
             let found = found.ok_or_else(|| FilterError::NotFound {
@@ -74,10 +75,10 @@ pub fn retain_matching(
                 kind: "container",
                 name: value.clone(),
             })?;
-            times.push((value.clone(), order(found.created_at.as_ref())));
+            times.push((value.clone(), sort_key(found.created_at.as_ref())));
         }
     }
-    let time_of = |name: &str| times.iter().find(|(own, _)| own == name).map(|(_, at)| *at);
+    let time_of = |name: &str| times.iter().find(|(value, _)| value == name).map(|(_, at)| *at);
 
     let names = name_patterns(filters)?;
     containers.retain(|container| {
@@ -90,7 +91,7 @@ pub fn retain_matching(
     Ok(())
 }
 
-fn order(time: Option<&Timestamp>) -> (i64, i32) {
+fn sort_key(time: Option<&Timestamp>) -> (i64, i32) {
     time.map(|time| (time.seconds, time.nanos)).unwrap_or_default()
 }
 
@@ -102,7 +103,7 @@ fn matches(
     time_of: &impl Fn(&str) -> Option<(i64, i32)>,
 ) -> bool {
     let state = container.state.clone().unwrap_or_default();
-    let created = order(container.created_at.as_ref());
+    let created = sort_key(container.created_at.as_ref());
     let has_port = |port: &PortSpec, numbers: std::ops::RangeInclusive<u32>| {
         ports(value).is_some_and(|(first, last, protocol)| {
             first <= *numbers.end()
@@ -139,6 +140,7 @@ fn matches(
         "expose" => container.ports.iter().any(|port| has_port(port, port.target_ports())),
         "before" => time_of(value).is_some_and(|time| created < time),
         "since" => time_of(value).is_some_and(|time| created > time),
+        // The only other key is `is-task`.
         _ => parse_bool(value) == Some(!container.task_id.is_empty()),
     }
 }

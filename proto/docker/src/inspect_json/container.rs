@@ -96,19 +96,23 @@ fn health_result(result: &HealthResult) -> Value {
 fn ports(ports: &[PortSpec]) -> Value {
     let mut found: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for port in ports.iter().flat_map(PortSpec::individual_ports) {
-        let at = found.entry(format!("{}/{}", port.target_port, port.protocol())).or_default();
+        let bindings =
+            found.entry(format!("{}/{}", port.target_port, port.protocol())).or_default();
         if port.published_port != 0 {
             let address = if port.host_ip.is_empty() { "0.0.0.0" } else { &port.host_ip };
-            at.push(object! { "HostIp": address, "HostPort": port.published_port.to_string() });
+            bindings
+                .push(object! { "HostIp": address, "HostPort": port.published_port.to_string() });
         }
     }
-    Value::Map(found.into_iter().map(|(port, at)| (port, Value::list_or_null(at))).collect())
+    Value::Map(
+        found.into_iter().map(|(port, bindings)| (port, Value::list_or_null(bindings))).collect(),
+    )
 }
 
 pub(super) fn mount(mount: &ContainerMountInfo, spec: &ContainerSpec) -> Value {
-    let wanted = spec.mounts.iter().find(|wanted| wanted.target == mount.target);
+    let requested = spec.mounts.iter().find(|requested| requested.target == mount.target);
     let driver = if mount.r#type == "volume" { "local" } else { "" };
-    let propagation = match wanted.map(|wanted| wanted.propagation.as_str()) {
+    let propagation = match requested.map(|requested| requested.propagation.as_str()) {
         Some("") | None if mount.r#type == "bind" => "rprivate",
         Some(propagation) => propagation,
         None => "",
@@ -137,10 +141,10 @@ fn network_settings(found: &InspectContainerResponse, published: &[PortSpec], pi
     let mut networks: BTreeMap<_, _> = all
         .map(|attachment| (attachment.name.clone(), endpoint(attachment, found.summary())))
         .collect();
-    for (network, wanted) in listed.iter().zip(&found.config().networks) {
+    for (network, requested) in listed.iter().zip(&found.config().networks) {
         if let Some(Value::Struct(fields)) = networks.get_mut(&network.name) {
             let hostname = &found.config().spec().hostname;
-            fields.extend(mapping::network::show(wanted, found.summary(), hostname));
+            fields.extend(mapping::network::show(requested, found.summary(), hostname));
         }
     }
 

@@ -81,9 +81,11 @@ pub(crate) fn show(found: &InspectContainerResponse, ids: IdForm) -> (Value, Val
             *mode = converted;
         }
     }
+
     let sent: Json = serde_json::from_str(&config.docker_settings).unwrap_or_default();
     let image: Json = serde_json::from_str(&found.image_config).unwrap_or_default();
-    let (summary, image) = (found.summary().clone(), image["config"].clone());
+    let image = image["config"].clone();
+    let summary = found.summary().clone();
     let mut settings =
         Settings { config, spec, limits, block_io, summary, image, pending: Pending::default() };
     config::apply_defaults(&mut settings);
@@ -142,6 +144,7 @@ impl CreateRequest {
             settings.spec.ipc_mode.clear();
         }
 
+        // Store the fields that an inspect response repeats as the client sent them.
         let mut config = to_repeat(CONFIG, body);
         config.retain(|_, value| !value.is_null());
         settings.config.docker_settings = json!({
@@ -215,6 +218,9 @@ impl CreateRequest {
         } else {
             self.networking.apply(&mut config, &mut spec, &pending.network_mode, known)?;
         }
+
+        // The container's MAC address applies to the first network, if that is the primary network
+        // and has none of its own.
         if let Some(first) =
             config.networks.first_mut().filter(|attachment| attachment.mac_address.is_empty())
             && (config.primary_network.is_empty() || config.primary_network == first.network)

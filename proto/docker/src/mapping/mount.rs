@@ -77,6 +77,7 @@ impl Mount {
             read_only: self.read_only,
             ..v1::Mount::default()
         };
+
         match kind.as_str() {
             "" | "bind" | "image" if mount.source.is_empty() => {
                 return Err(invalid("Source is required"));
@@ -95,6 +96,8 @@ impl Mount {
             }
             _ => return Err(invalid("mount type unknown")),
         }
+
+        // The options of the mount's own type were taken above.
         let has_other_options = self.bind_options.is_some()
             || self.volume_options.is_some()
             || self.tmpfs_options.is_some()
@@ -126,7 +129,9 @@ impl VolumeOptions {
                 "name the volume",
             ));
         }
-        (mount.no_copy, mount.subpath) = (no_copy, subpath);
+
+        mount.no_copy = no_copy;
+        mount.subpath = subpath;
         if !labels.is_empty() || !options.is_empty() {
             mount.volume =
                 Some(v1::VolumeOptions { labels_only: options.is_empty(), options, labels });
@@ -138,7 +143,8 @@ impl VolumeOptions {
 impl TmpfsOptions {
     fn apply(self, mount: &mut v1::Mount) -> Result<()> {
         mount.set_type(MountType::Tmpfs);
-        (mount.tmpfs_size_bytes, mount.tmpfs_mode) = (self.size_bytes, self.mode);
+        mount.tmpfs_size_bytes = self.size_bytes;
+        mount.tmpfs_mode = self.mode;
         let mut options = self.options.iter();
         options
             .try_for_each(|option| tmpfs::set(mount, &option.join("=")))

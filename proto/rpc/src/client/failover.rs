@@ -98,9 +98,10 @@ impl Failover {
             return Ok((open.clone(), state.index));
         }
 
+        let first = if must_move { state.index + 1 } else { state.index };
         let mut errors = Vec::new();
         for offset in 0..self.hosts.len() {
-            let index = (state.index + usize::from(must_move) + offset) % self.hosts.len();
+            let index = (first + offset) % self.hosts.len();
             match Connection::open(&self.hosts[index], self.auth.as_ref()).await {
                 Ok(connection) => {
                     if index != state.index {
@@ -116,6 +117,8 @@ impl Failover {
         Err(ConnectError::AllFailed(errors))
     }
 
+    /// Sends a call. Tries the other hosts if it is refused, and repeats it after an interruption
+    /// if it is idempotent.
     pub(super) async fn send(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let method = Method::lookup(request.uri().path()).ok().filter(|known| is_replayable(known));
         let Some(method) = method.filter(|_| !self.is_local()) else {
@@ -149,7 +152,8 @@ impl Failover {
                 }
                 Outcome::Interrupted if repeats < MAX_REPEATS => {
                     // The first failure is usually the leader's, not this host's.
-                    avoid = Some(index).filter(|_| repeats > 0 && self.hosts.len() > 1);
+                    let should_move = repeats > 0 && self.hosts.len() > 1;
+                    avoid = should_move.then_some(index);
                     repeats += 1;
                     tokio::time::sleep(REPEAT_INTERVAL).await;
                 }

@@ -83,7 +83,8 @@ impl Reservation {
 
     fn try_grow_to(&self, bytes: u32) -> bool {
         let mut held = self.held.lock();
-        let missing = bytes.saturating_sub(held.as_ref().map_or(0, |own| own.num_permits() as u32));
+        let missing =
+            bytes.saturating_sub(held.as_ref().map_or(0, |permit| permit.num_permits() as u32));
         let Ok(more) = Arc::clone(&self.budget).try_acquire_many_owned(missing) else {
             return false;
         };
@@ -94,7 +95,8 @@ impl Reservation {
         true
     }
 
-    /// Polls the budget. A queued call would take the permits that earlier calls need to finish.
+    /// Waits until the reservation covers `bytes`. It polls instead of queueing on the semaphore,
+    /// because a queued call would take the permits that earlier calls need to finish.
     async fn grow_to(&self, bytes: u32) -> Result<(), Status> {
         let deadline = Instant::now() + RESERVE_TIMEOUT;
         while !self.try_grow_to(bytes) {
@@ -117,12 +119,16 @@ pub fn checked(body: Body, limits: DecodeLimits, reservation: Reservation, pace:
     let messages = async_stream::try_stream! {
         let mut pieces = BodyStream::new(body);
         let mut buffer = BytesMut::new();
+        // Whether the length of the next message has been checked, rate limited and reserved. That
+        // happens once, before the rest of the message is read.
         let mut is_admitted = false;
 
         loop {
+            // The gRPC prefix is a compression flag and a big-endian length.
             if let Some([_, length @ ..]) = buffer.first_chunk::<PREFIX_LEN>() {
                 let length = u32::from_be_bytes(*length);
-                if !std::mem::replace(&mut is_admitted, true) {
+                if !is_admitted {
+                    is_admitted = true;
                     limits.check_length(length as usize)?;
                     pause(pace(length)).await;
                     reservation.grow_to(length).await?;
@@ -133,20 +139,20 @@ pub fn checked(body: Body, limits: DecodeLimits, reservation: Reservation, pace:
 
                     // Batch the other buffered messages into this frame, because receivers close
                     // connections that send many small frames.
-                    let mut whole = PREFIX_LEN + first.len();
+                    let mut batch_len = PREFIX_LEN + first.len();
                     let mut wait = Duration::ZERO;
-                    while let Some(next) = first_message(&buffer[whole..])
+                    while let Some(next) = first_message(&buffer[batch_len..])
                         && let Ok(size) = limits.check(next)
                     {
                         largest = largest.max(size);
-                        whole += PREFIX_LEN + next.len();
+                        batch_len += PREFIX_LEN + next.len();
                         wait = wait.max(pace(next.len() as u32));
                     }
 
                     pause(wait).await;
                     reservation.grow_to(largest).await?;
 
-                    let message = buffer.split_to(whole).freeze();
+                    let message = buffer.split_to(batch_len).freeze();
                     // Reallocate so that the buffer does not keep the capacity of the largest
                     // message.
                     buffer = BytesMut::from(&buffer[..]);

@@ -230,6 +230,8 @@ fn stack_totals(services: &[&ServiceSpec]) -> Totals {
     totals
 }
 
+/// Returns whether a message has a list or a map at any depth.
+///
 /// The recursion ends because no message of the API contains itself outside a list.
 fn has_lists(kind: MessageType) -> bool {
     kind.fields().iter().any(|field| field.list.is_some() || has_lists(field.message))
@@ -260,6 +262,8 @@ struct Tally {
 }
 
 impl Tally {
+    /// Counts the list entries in `message`, and checks the elements of its lists. `depth` is the
+    /// number of nesting levels that are still allowed.
     fn add(
         &mut self,
         kind: MessageType,
@@ -278,6 +282,7 @@ impl Tally {
                 *totals.entry(&*field.name).or_default() += entries;
             }
 
+            // Scalars and messages without fields have no lists to count.
             if field.message.fields().is_empty() {
                 continue;
             }

@@ -120,7 +120,8 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let set = FileSet::decode(shoal_proto::FILE_DESCRIPTOR_SET).expect("valid descriptors");
     let mut index = TypeIndex(Vec::new());
     set.files.iter().for_each(|file| index.add(&format!(".{}", file.package), &file.messages));
-    index.0.sort_by(|entry, other| entry.0.cmp(&other.0));
+    index.0.sort_by(|(name, _), (other, _)| name.cmp(other));
+
     let mut rpcs = BTreeMap::new();
     for file in &set.files {
         for service in &file.services {
@@ -130,6 +131,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
             }));
         }
     }
+
     let layouts = index.0.iter().map(|(name, message)| {
         message.fields.iter().map(|field| index.layout(name, field)).collect()
     });
@@ -180,6 +182,8 @@ impl<'a> TypeIndex<'a> {
 }
 
 /// The type of a message. The types of gRPC's own services are unknown and count as plain bytes.
+///
+/// It holds a position in `Schema::layouts`, or `None` for a scalar or an unknown type.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MessageType(Option<usize>);
 
@@ -220,27 +224,32 @@ impl MessageType {
         Some(message.len() as u64 + self.overhead(message, MAX_DEPTH)?)
     }
 
+    /// Estimates the bytes that decoding allocates beyond the encoded size. `depth` is the number
+    /// of nesting levels that are still allowed.
     fn overhead(self, mut message: &[u8], depth: usize) -> Option<u64> {
         let Some(position) = self.0 else { return Some(0) };
         let fields = &SCHEMA.layouts[position];
         let mut total = 0;
-        let mut previous = 0;
+        let mut previous_number = 0;
 
         while !message.is_empty() {
             let (number, content) = next_field(&mut message)?;
             let Some(field) = fields.iter().find(|field| field.number == number) else { continue };
-            let is_first = std::mem::replace(&mut previous, number) != number;
+
+            // The first of consecutive elements is charged for the initial allocation.
+            let is_first = number != previous_number;
+            previous_number = number;
             let capacity = match (is_first, field.is_map) {
                 (true, true) => MIN_MAP_CAPACITY,
                 (true, false) => MIN_LIST_CAPACITY,
-                // Lists and maps are at least half full.
+                // Lists and maps are at least half full, so a further element costs two slots.
                 (false, _) => 2,
             };
 
             total += capacity as u64 * u64::from(field.element_bytes);
             total += match field.message {
                 MessageType(Some(_)) => field.message.overhead(content, depth.checked_sub(1)?)?,
-                // Each byte of a packed list can be an element.
+                // Each byte of a packed list can be a 64-bit element in a half-full list.
                 _ if field.is_numeric => content.len() as u64 * 2 * size_of::<u64>() as u64,
                 _ => ALLOCATION_BYTES as u64,
             };

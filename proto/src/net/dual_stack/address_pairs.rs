@@ -59,7 +59,7 @@ impl AddressPairs {
         }
 
         // The nodes use the gateway address, so no pair may displace it.
-        let gateway = ip_range::gateway(spec, subnet).filter(|own| !pairs.contains_key(own));
+        let gateway = ip_range::gateway(spec, subnet).filter(|ipv4| !pairs.contains_key(ipv4));
         let gateway6 = gateway.and_then(|gateway| to_ipv6(subnet, subnet6, gateway));
         let taken = pairs.iter().find(|(_, taken)| Some(**taken) == gateway6);
         if let Some((address, taken)) = taken {
@@ -104,14 +104,15 @@ impl AddressPairs {
         })
     }
 
+    /// Maps an IPv4 address by the declared pairs and by its offset, ignoring leases.
     fn derive_ipv6(
         &self,
         subnet: Ipv4Net,
         subnet6: Ipv6Net,
         address: Ipv4Addr,
     ) -> Option<Ipv6Addr> {
-        if let Some(own) = self.declared.get(&address) {
-            return Some(*own);
+        if let Some(paired) = self.declared.get(&address) {
+            return Some(*paired);
         }
         let mut found = to_ipv6(subnet, subnet6, address)?;
         // If a pair has claimed this address, use the address that the pair freed, which may itself
@@ -137,14 +138,16 @@ impl AddressPairs {
         })
     }
 
+    /// Maps an IPv6 address by the declared pairs and by its offset, ignoring leases. This is the
+    /// inverse of [`Self::derive_ipv6`].
     fn derive_ipv4(
         &self,
         subnet: Ipv4Net,
         subnet6: Ipv6Net,
         address: Ipv6Addr,
     ) -> Option<Ipv4Addr> {
-        if let Some((own, _)) = self.declared.iter().find(|(_, ipv6)| **ipv6 == address) {
-            return Some(*own);
+        if let Some((paired, _)) = self.declared.iter().find(|(_, ipv6)| **ipv6 == address) {
+            return Some(*paired);
         }
         let mut found = to_ipv4(subnet, subnet6, address)?;
         while let Some(other) = self.declared.get(&found) {
@@ -244,15 +247,19 @@ mod tests {
             let mut seen = BTreeSet::new();
             let moved = read.remapped(subnet, subnet6);
             for address in subnet.hosts() {
-                let own = read.to_ipv6(subnet, subnet6, address).unwrap();
-                assert!(seen.insert(own), "{pairs:?}: {own} is assigned twice");
-                assert_eq!(read.to_ipv4(subnet, subnet6, own), Some(address), "{pairs:?}: {own}");
-                let is_moved = to_ipv6(subnet, subnet6, address) != Some(own);
+                let paired = read.to_ipv6(subnet, subnet6, address).unwrap();
+                assert!(seen.insert(paired), "{pairs:?}: {paired} is assigned twice");
+                assert_eq!(
+                    read.to_ipv4(subnet, subnet6, paired),
+                    Some(address),
+                    "{pairs:?}: {paired}"
+                );
+                let is_moved = to_ipv6(subnet, subnet6, address) != Some(paired);
                 assert!(!is_moved || moved.contains(&address), "{pairs:?}: {address}");
             }
             for (address, address6) in pairs {
-                let own = read.to_ipv6(subnet, subnet6, address.parse().unwrap());
-                assert_eq!(own, address6.parse().ok());
+                let paired = read.to_ipv6(subnet, subnet6, address.parse().unwrap());
+                assert_eq!(paired, address6.parse().ok());
             }
         }
         let read = AddressPairs::from_spec(&spec(&[("10.1.0.2", "fd00:1::ffff")])).unwrap();

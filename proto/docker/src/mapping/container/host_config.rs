@@ -57,13 +57,13 @@ pub(super) const FIELDS: &[Field] = &[
     field!("Annotations", spec.annotations, optional).repeated(),
     field!("CapAdd", spec.cap_add, Value::list_or_null),
     field!("CapDrop", spec.cap_drop, Value::list_or_null),
-    field!("CgroupnsMode", spec.cgroup_mode, |mode| or(&mode, "private")),
+    field!("CgroupnsMode", spec.cgroup_mode, |mode| text_or(&mode, "private")),
     field!("Dns", spec.dns),
     field!("DnsOptions", spec.dns_options),
     field!("DnsSearch", spec.dns_search),
     field!("ExtraHosts", spec.extra_hosts, show_extra_hosts, read_extra_hosts),
     field!("GroupAdd", spec.group_add, Value::list_or_null),
-    field!("IpcMode", spec.ipc_mode, |mode| or(&mode, "private")),
+    field!("IpcMode", spec.ipc_mode, |mode| text_or(&mode, "private")),
     Field::new("Links", show_links, read_links),
     field!("OomScoreAdj", spec.oom_score_adj, |score| score.unwrap_or(0).into(), read_oom_score),
     field!("PidMode", spec.pid_mode),
@@ -111,6 +111,7 @@ pub(super) fn finish(Settings { spec, pending, .. }: &mut Settings) -> Result<()
         }
     }
 
+    // Only two settings are supported: the default paths, and no paths at all.
     match (pending.masked_paths.as_deref(), pending.readonly_paths.as_deref()) {
         (None, None) => {}
         (Some(masked), Some(readonly)) if masked == MASKED_PATHS && readonly == READONLY_PATHS => {}
@@ -127,15 +128,17 @@ pub(super) fn finish(Settings { spec, pending, .. }: &mut Settings) -> Result<()
 
 /// Copies the unset fields for which dockerd shows whether the request had null or an empty value.
 pub(super) fn empty_fields(request: &Json) -> Json {
-    let lists = "CapAdd CapDrop DeviceCgroupRules Devices Dns DnsOptions DnsSearch ExtraHosts \
+    let list_names = "CapAdd CapDrop DeviceCgroupRules Devices Dns DnsOptions DnsSearch ExtraHosts \
         GroupAdd PortBindings Ulimits";
     let sent = |name: &'static str| (name, crate::request::field(request, name));
-    let lists = lists.split(' ').map(sent).filter(|(_, value)| !value.is_string());
-    let all = lists.chain(Some(sent("Init")).filter(|(_, value)| value.is_boolean()));
-    all.filter(|(_, value)| is_empty(value)).map(|(name, value)| (name, value.clone())).collect()
+    let lists = list_names.split(' ').map(sent).filter(|(_, value)| !value.is_string());
+    let init = Some(sent("Init")).filter(|(_, value)| value.is_boolean());
+
+    let empty = lists.chain(init).filter(|(_, value)| is_empty(value));
+    empty.map(|(name, value)| (name, value.clone())).collect()
 }
 
-fn or(text: &str, fallback: &str) -> Value {
+fn text_or(text: &str, fallback: &str) -> Value {
     Value::from(if text.is_empty() { fallback } else { text })
 }
 
@@ -149,7 +152,8 @@ fn short_notation(mount: &v1::Mount) -> Option<String> {
     };
     let short = format!("{}:{}{mode}", mount.source, mount.target);
     let parsed = short_mount::volume(&short).ok()?;
-    (mount::show(&parsed).to_json() == mount::show(mount).to_json()).then_some(short)
+    let is_lossless = mount::show(&parsed).to_json() == mount::show(mount).to_json();
+    is_lossless.then_some(short)
 }
 
 fn show_binds(from: &Settings) -> Value {
@@ -226,7 +230,7 @@ struct LogConfig {
 
 fn show_log(log: Option<LogDriver>) -> Value {
     let log = log.unwrap_or_default();
-    object! { "Type": or(&log.name, "json-file"), "Config": log.options }
+    object! { "Type": text_or(&log.name, "json-file"), "Config": log.options }
 }
 
 fn read_log(log: LogConfig) -> Result<Option<LogDriver>> {
@@ -237,7 +241,7 @@ fn read_log(log: LogConfig) -> Result<Option<LogDriver>> {
 fn show_network_mode(from: &Settings) -> Value {
     let first = from.config.networks.first().map_or("default", |first| &first.network);
     let primary = from.config.primary_network.as_str();
-    or(&from.spec.network_mode, if primary.is_empty() { first } else { primary })
+    text_or(&from.spec.network_mode, if primary.is_empty() { first } else { primary })
 }
 
 fn show_extra_hosts(hosts: Vec<String>) -> Value {
@@ -296,8 +300,8 @@ fn show_devices(devices: Vec<v1::Device>) -> Value {
     let device = |device: &v1::Device| {
         object! {
             "PathOnHost": &device.host_path,
-            "PathInContainer": or(&device.container_path, &device.host_path),
-            "CgroupPermissions": or(&device.access, "rwm"),
+            "PathInContainer": text_or(&device.container_path, &device.host_path),
+            "CgroupPermissions": text_or(&device.access, "rwm"),
         }
     };
     Value::List(devices.iter().map(device).collect())
@@ -328,7 +332,7 @@ fn show_cdi_devices(names: Vec<String>) -> Value {
 /// Returns the CDI names of the requested devices. The node determines the vendor of a GPU.
 fn read_cdi_devices(requests: Vec<DeviceRequest>) -> Result<Vec<String>> {
     let mut names = Vec::new();
-    let mut count = 0;
+    let mut gpu_count = 0;
     for request in requests {
         let is_gpu = request.driver == "nvidia"
             || request.capabilities.iter().flatten().any(|capability| capability == "gpu");
@@ -343,11 +347,11 @@ fn read_cdi_devices(requests: Vec<DeviceRequest>) -> Result<Vec<String>> {
             names.push("gpu=all".to_owned());
         } else {
             names.extend(request.device_ids.iter().map(|id| format!("gpu={id}")));
-            count = request.count.max(count);
+            gpu_count = request.count.max(gpu_count);
         }
     }
 
-    names.extend((0..count).map(|index| format!("gpu={index}")));
+    names.extend((0..gpu_count).map(|index| format!("gpu={index}")));
     Ok(names)
 }
 

@@ -69,7 +69,8 @@ pub(super) fn read(json: &Json) -> Result<ContainerSpec> {
     let mut settings = Settings::default();
     settings.read(&[FIELDS], "ContainerSpec", json)?;
     let mut spec = settings.spec;
-    (spec.set_command, spec.set_args) = (!spec.command.is_empty(), !spec.args.is_empty());
+    spec.set_command = !spec.command.is_empty();
+    spec.set_args = !spec.args.is_empty();
     // An entrypoint of one empty string resets that of the image.
     if spec.command == [""] {
         spec.command.clear();
@@ -231,6 +232,7 @@ fn read_privileges(to: &mut Settings, json: &Json) -> Result<()> {
     Ok(())
 }
 
+/// Converts the seccomp, AppArmor and SELinux settings to `--security-opt` strings.
 fn security(privileges: &Privileges) -> Result<Vec<String>> {
     let Privileges { seccomp, app_armor, selinux_context, .. } = privileges;
     let profile =
@@ -277,7 +279,7 @@ struct File {
 fn show_references(
     spec: &ContainerSpec,
     kind: PayloadKind,
-    [id, name]: [&'static str; 2],
+    [id_key, name_key]: [&'static str; 2],
 ) -> Value {
     list(spec.payloads.iter().filter(|used| used.kind() == kind).map(|used| {
         let file = object! {
@@ -288,8 +290,8 @@ fn show_references(
         };
         Value::Struct(vec![
             ("File", file),
-            (id, (&used.payload_id).into()),
-            (name, (&used.name).into()),
+            (id_key, (&used.payload_id).into()),
+            (name_key, (&used.name).into()),
         ])
     }))
 }

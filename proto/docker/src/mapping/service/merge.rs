@@ -68,8 +68,11 @@ pub fn apply(
     if let Some((base, new)) = base.task.as_ref().zip(new.task.as_mut()) {
         keep_same_image(base, new);
     }
+
     let mut merged = current.clone();
     merged.merge(&base, &new);
+    // The merge drops a restart policy that has only default values, but the client expects to read
+    // it back.
     if !is_sent_back && new.task().restart.is_some() {
         merged.task.get_or_insert_default().restart.get_or_insert_default();
     }
@@ -79,6 +82,7 @@ pub fn apply(
     Ok(merged)
 }
 
+/// Sets the field at the dotted `path` to null, in every element of the arrays along the path.
 fn clear(value: &mut Value, path: &str) {
     let (name, rest) = path.split_once('.').unwrap_or((path, ""));
     match value {
@@ -94,15 +98,20 @@ fn keep_same_image(base: &TaskSpec, new: &mut TaskSpec) {
     let Some((old, container)) = base.container.as_ref().zip(new.container.as_mut()) else {
         return;
     };
-    let (before, after) = (fully_qualified(&old.image), fully_qualified(&container.image));
+    let before = fully_qualified(&old.image);
+    let after = fully_qualified(&container.image);
+    let has_only_lost_digest = before.split('@').next() == Some(&*after);
     if before == after {
         container.image.clone_from(&old.image);
-    } else if before.split('@').next() != Some(&*after) {
+    } else if !has_only_lost_digest {
         return;
     }
-    let (old, placement) = (base.placement(), new.placement());
-    if old.platforms.is_empty() != placement.platforms.is_empty() {
-        new.placement.get_or_insert_default().platforms.clone_from(&old.platforms);
+
+    let old_placement = base.placement();
+    let had_platforms = !old_placement.platforms.is_empty();
+    let has_platforms = !new.placement().platforms.is_empty();
+    if had_platforms != has_platforms {
+        new.placement.get_or_insert_default().platforms.clone_from(&old_placement.platforms);
     }
 }
 
@@ -110,7 +119,11 @@ fn keep_same_image(base: &TaskSpec, new: &mut TaskSpec) {
 /// the same host port or, failing that, the same target.
 fn merge_ports(current: &[PortSpec], new: &[PortSpec]) -> Vec<PortSpec> {
     let current: Vec<_> = current.iter().flat_map(PortSpec::individual_ports).collect();
-    let (mut by_host, mut by_target) = (BTreeMap::<_, Vec<usize>>::new(), BTreeMap::new());
+
+    // Index the positions of the current ports in reverse, so that the earliest is used first. A
+    // port without a fixed host port is identified by its target.
+    let mut by_host = BTreeMap::<_, Vec<usize>>::new();
+    let mut by_target = BTreeMap::new();
     let host_key = |port: &PortSpec| match port.published_port {
         0 => (port.protocol, 0, port.target_port),
         published => (port.protocol, published, 0),
@@ -119,22 +132,28 @@ fn merge_ports(current: &[PortSpec], new: &[PortSpec]) -> Vec<PortSpec> {
         by_host.entry(host_key(port)).or_default().push(position);
         by_target.insert((port.protocol, port.target_port), position);
     }
+
     let merged = new.iter().flat_map(PortSpec::individual_ports).map(|port| {
-        let same = by_host.get_mut(&host_key(&port)).and_then(|same| {
+        let same_host_port = by_host.get_mut(&host_key(&port)).and_then(|unmatched| {
             // One host port can forward to different targets on different addresses.
-            let exact = same.iter().rposition(|old| current[*old].target_port == port.target_port);
-            Some(same.remove(exact.or(same.len().checked_sub(1))?))
+            let exact =
+                unmatched.iter().rposition(|old| current[*old].target_port == port.target_port);
+            let earliest = unmatched.len().checked_sub(1);
+            Some(unmatched.remove(exact.or(earliest)?))
         });
-        let Some(position) = same.or(by_target.get(&(port.protocol, port.target_port)).copied())
-        else {
+        let same_target = by_target.get(&(port.protocol, port.target_port)).copied();
+        let Some(position) = same_host_port.or(same_target) else {
+            // An added port sorts after the current ports.
             return (usize::MAX, port);
         };
+
         let PortSpec { name, target_port, published_port, mode, .. } = port;
         (
             position,
             PortSpec { name, target_port, published_port, mode, ..current[position].clone() },
         )
     });
+
     let mut merged: Vec<_> = merged.collect();
     merged.sort_by_key(|(position, _)| *position);
     coalesce(&merged.into_iter().map(|(_, port)| port).collect::<Vec<_>>())
@@ -211,7 +230,8 @@ impl<T: Merge + Clone + Default + PartialEq> Merge for Option<T> {
         let mut merged = self.clone().unwrap_or_default();
         merged.merge(base.as_ref().unwrap_or(&empty), new.as_ref().unwrap_or(&empty));
         if merged != *self.as_ref().unwrap_or(&empty) {
-            *self = Some(merged).filter(|merged| new.is_some() || *merged != empty);
+            let is_removed = new.is_none() && merged == empty;
+            *self = if is_removed { None } else { Some(merged) };
         }
     }
 }
@@ -221,16 +241,20 @@ impl<T: Merge + Keyed + Clone> Merge for Vec<T> {
         let current = std::mem::take(self);
         let [before, after] = [base, new]
             .map(|list| list.iter().map(|item| (item.key(), item)).collect::<BTreeMap<_, _>>());
+
         for item in &current {
             let mut merged = item.clone();
             match (before.get(&item.key()), after.get(&item.key())) {
                 (Some(base), Some(new)) => merged.merge(base, new),
+                // The client removed the item.
                 (Some(_), None) => continue,
                 (None, Some(new)) => merged.clone_from(new),
+                // The client never saw the item.
                 (None, None) => {}
             }
             self.push(merged);
         }
+
         let known: BTreeSet<_> = current.iter().map(Keyed::key).collect();
         self.extend(new.iter().filter(|item| !known.contains(&item.key())).cloned());
     }
