@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use shoal_docker::event::{self, is_all_local, matches_filters, parse_filter, scope};
+use shoal_docker::event::{self, matches_filters, parse_filter, scope, selects_only_containers};
 use shoal_docker::filter::Filter;
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::timestamp;
@@ -79,7 +79,7 @@ async fn show(client: &mut Client, args: &Events) -> anyhow::Result<()> {
     let mut containers = client.containers.clone();
 
     let cluster = async {
-        if is_all_local(&args.filter) {
+        if selects_only_containers(&args.filter) {
             return Ok(());
         }
         let watch = async |request: WatchHistoryRequest| {

@@ -40,8 +40,8 @@ pub fn parse_filter(text: &str) -> Result<Filter, FilterError> {
     Filter::parse(text, &KEYS)
 }
 
-/// Returns whether the filters match only node-local events.
-pub fn is_all_local(filters: &[Filter]) -> bool {
+/// Returns whether the filters match only container events, which need no request to the managers.
+pub fn selects_only_containers(filters: &[Filter]) -> bool {
     let mut types = filters.iter().filter(|filter| filter.key == "type").peekable();
     let is_container_type = |filter: &Filter| filter.value == "container";
     let has_only_container_type = types.peek().is_some() && types.all(is_container_type);
@@ -72,16 +72,22 @@ pub fn scope(entry: &HistoryEntry) -> &'static str {
     if is_local_network || is_local_object { "local" } else { "swarm" }
 }
 
-/// Returns whether `value` is the object's name, an image name without its tag, or an ID prefix.
+/// Returns whether `value` is the object's name, the task name of a container, an image name
+/// without its tag, or an ID prefix.
 fn matches_name(entry: &HistoryEntry, value: &str) -> bool {
     let digits = entry.id.strip_prefix("sha256:").unwrap_or(&entry.id);
-    let is_tag = |(name, _): (&str, &str)| entry.kind == "image" && name == value;
-    let task = attribute(entry, "com.docker.swarm.task.name");
-    entry.name == value
-        || task.rsplit_once('.').is_some_and(|(slot, _)| value == slot || value == task)
-        || entry.name.rsplit_once(':').is_some_and(is_tag)
-        || entry.id.starts_with(value)
-        || digits.starts_with(value)
+    let is_id_prefix = entry.id.starts_with(value) || digits.starts_with(value);
+
+    // A task is named SERVICE.SLOT.ID, and also matches as SERVICE.SLOT.
+    let task_name = attribute(entry, "com.docker.swarm.task.name");
+    let is_task_name = task_name
+        .rsplit_once('.')
+        .is_some_and(|(without_id, _id)| value == without_id || value == task_name);
+
+    let is_image_repository = entry.kind == "image"
+        && entry.name.rsplit_once(':').is_some_and(|(repository, _tag)| repository == value);
+
+    entry.name == value || is_task_name || is_image_repository || is_id_prefix
 }
 
 /// Returns whether an event passes the filters.
@@ -225,7 +231,9 @@ mod tests {
             assert!(!shows(text), "{text}");
         }
         let local = |texts: &[&str]| {
-            is_all_local(&texts.iter().map(|text| parse_filter(text).unwrap()).collect::<Vec<_>>())
+            selects_only_containers(
+                &texts.iter().map(|text| parse_filter(text).unwrap()).collect::<Vec<_>>(),
+            )
         };
         assert!(local(&["type=container"]) && local(&["container=web", "event=die"]));
         assert!(!local(&[]) && !local(&["type=container", "type=task"]) && !local(&["image=app"]));

@@ -31,7 +31,7 @@ pub(super) async fn events(State(mut api): State<Api>, query: Query) -> Result<R
     let local = api.client.containers.watch_node(request).await?.into_inner();
     let mut entries =
         local.filter_map(|entry| std::future::ready(entry.ok().map(with_docker_ids))).boxed();
-    if !event::is_all_local(&filters) {
+    if !event::selects_only_containers(&filters) {
         // The cluster's stream opens after the response has started, and must not miss anything.
         let request = WatchHistoryRequest { since: since.or(Some(timestamp(now))), ..request };
         let cluster = crate::swarm::events(&api, request);
