@@ -55,7 +55,8 @@ pub(crate) struct Tunnel {
     status: Option<NodeEncryption>,
     /// Whether the other nodes know this node's newest key.
     is_published: bool,
-    /// The peers with which a handshake is required, and whether each has its final key.
+    /// The peers with which a handshake is required, and whether each has its final key: a
+    /// published key that the peer does not still have to replace in a key rotation.
     required: BTreeMap<Ipv4Addr, bool>,
 }
 
@@ -206,8 +207,9 @@ impl Tunnel {
     }
 }
 
-/// Returns the peers with which a handshake is required, and whether each has its final key. A peer
-/// that cannot encrypt prevents turning encryption on, but not a key rotation.
+/// Returns the peers with which a handshake is required, and whether each has its final key (see
+/// `Tunnel::required`). A peer that cannot encrypt prevents turning encryption on, but not a key
+/// rotation.
 fn required_peers(wanted: &Encryption, overlay: Option<&Overlay>) -> BTreeMap<Ipv4Addr, bool> {
     let peers = overlay.into_iter().flat_map(|overlay| &overlay.peers);
     let ready = peers.filter(|(_, peer)| !peer.is_unresponsive);

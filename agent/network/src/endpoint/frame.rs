@@ -15,6 +15,8 @@ pub(super) const ARP_REPLY: u32 = 2;
 
 pub(super) const IPV4: u32 = 0x0800;
 pub(super) const IPV4_FRAGMENT: u32 = PAYLOAD + 6;
+/// The bits of the field at [`IPV4_FRAGMENT`] that hold the fragment's offset (RFC 791).
+pub(super) const FRAGMENT_OFFSET_MASK: u32 = 0x1fff;
 pub(super) const IPV4_PROTOCOL: u32 = PAYLOAD + 9;
 pub(super) const IPV4_SOURCE: u32 = PAYLOAD + 12;
 pub(super) const IPV4_DESTINATION: u32 = PAYLOAD + 16;

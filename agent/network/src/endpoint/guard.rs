@@ -18,8 +18,8 @@ use shoal_proto::net::NODE_SUBNET;
 
 use crate::endpoint::antispoof::LoadClassifier;
 use crate::endpoint::frame::{
-    ARP, ETHER_TYPE, ICMPV6, IPV4, IPV4_DESTINATION, IPV4_FRAGMENT, IPV4_PAYLOAD, IPV4_PROTOCOL,
-    IPV4_SOURCE, IPV6, IPV6_NEXT_HEADER, PAYLOAD, TCP,
+    ARP, ETHER_TYPE, FRAGMENT_OFFSET_MASK, ICMPV6, IPV4, IPV4_DESTINATION, IPV4_FRAGMENT,
+    IPV4_PAYLOAD, IPV4_PROTOCOL, IPV4_SOURCE, IPV6, IPV6_NEXT_HEADER, PAYLOAD, TCP,
 };
 use crate::endpoint::switch::is_within;
 use crate::error::NetworkError;
@@ -128,12 +128,13 @@ fn mark_unfiltered(p: &mut Program) {
 /// length before each load, because a failed load would skip the anti-spoofing filters.
 fn from_container(p: &mut Program) {
     let is_node = |at| is_within(at, NODE_SUBNET.into());
+    let is_first_fragment = Masked(Half(IPV4_FRAGMENT), FRAGMENT_OFFSET_MASK, 0);
     p.when(&[Is(Half(ETHER_TYPE), IPV4)], |p| {
         p.when(&[AtMost(Meta(Field::Length), IPV4_PAYLOAD - 1)], |p| p.exit(DROP));
         p.when(&is_node(IPV4_SOURCE), |p| p.exit(DROP));
         p.when(&[is_node(IPV4_DESTINATION), vec![Is(Byte(IPV4_PROTOCOL), TCP)]].concat(), |p| {
             p.when(&[IsNot(Byte(PAYLOAD), PLAIN_IPV4)], |p| p.exit(DROP));
-            p.when(&[Masked(Half(IPV4_FRAGMENT), 0x1fff, 0)], |p| {
+            p.when(&[is_first_fragment], |p| {
                 p.when(&[AtMost(Meta(Field::Length), TCP_FLAGS)], |p| p.exit(DROP));
                 p.when(&[Masked(Byte(TCP_FLAGS), SYN | ACK, SYN)], |p| p.exit(DROP));
             });
@@ -142,6 +143,7 @@ fn from_container(p: &mut Program) {
     mark_unfiltered(p);
 }
 
+/// Drops forwarded packets that the firewall has not seen.
 fn transmit(p: &mut Program) {
     p.when(&[Is(Meta(Field::Priority), FILTERED_PRIORITY)], |p| {
         // The encapsulating packet would inherit the priority.

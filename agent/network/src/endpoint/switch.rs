@@ -32,6 +32,9 @@ use crate::model::switch_port::Port;
 const PRIORITY: u16 = 3;
 /// Bit in the packet mark that restricts delivery to routers.
 const ROUTERS_ONLY: u32 = 1;
+/// Offset of the last four bytes of the destination MAC address. A neighbor's MAC address ends in
+/// its IPv4 address, or in a digest of its IPv6 address.
+const DESTINATION_MAC_SUFFIX: u32 = DESTINATION_MAC + 2;
 
 /// Installer of the switch's filters. `anchor` is always the index of the anchor interface.
 pub(crate) struct Switch {
@@ -81,19 +84,23 @@ fn delivery_filter(anchor: u32, port: &Port) -> Filter {
     Filter::egress(anchor, PRIORITY).with_handle(port.device)
 }
 
+/// Builds the anchor's filter that delivers a port's frames. It copies broadcast and multicast
+/// frames, which other ports need too, and redirects the frames whose next hop is the port.
 fn delivery_program(port: &Port) -> Vec<u64> {
-    let mask = if port.is_router { !ROUTERS_ONLY } else { !0 };
+    let mask = if port.is_router { !ROUTERS_ONLY } else { u32::MAX };
     let is_permitted = Masked(Meta(Field::Mark), mask, mark(&port.network));
     let link_local = port.network.subnet6.map(|_| link_local_address(port.mac).into());
-    let own = port.network.dual_stack(port.address).chain(link_local);
+    let own_addresses = port.network.dual_stack(port.address).chain(link_local);
     let device = Arg::Number(port.device);
+    let has_group_bit = Masked(Byte(DESTINATION_MAC), 1, 1);
+
     Program::build(|p| {
         p.when(&[is_permitted, IsNot(Meta(Field::IngressDevice), port.device)], |p| {
-            p.when(&[Masked(Byte(DESTINATION_MAC), 1, 1)], |p| {
+            p.when(&[has_group_bit], |p| {
                 p.call(Helper::CloneRedirect, &[Arg::Frame, device, Arg::Number(0)]);
                 p.exit(NEXT);
             });
-            for address in own.chain(port.floating.union(&port.vips).copied()) {
+            for address in own_addresses.chain(port.floating.union(&port.vips).copied()) {
                 p.when(&has_next_hop(address), |p| {
                     p.write(DESTINATION_MAC, &port.mac);
                     p.redirect(device);
@@ -111,8 +118,8 @@ fn mark(network: &Network) -> u32 {
 
 /// Matches the frames that are sent to the neighbor `address`.
 fn has_next_hop(address: IpAddr) -> [Test; 2] {
-    let (prefix, rest) = neighbor::mac(address);
-    [Is(Word(DESTINATION_MAC + 2), rest), Is(Half(DESTINATION_MAC), prefix.into())]
+    let (prefix, suffix) = neighbor::mac(address);
+    [Is(Word(DESTINATION_MAC_SUFFIX), suffix), Is(Half(DESTINATION_MAC), prefix.into())]
 }
 
 /// Matches the frames in which the address at offset `at` belongs to `subnet`.

@@ -56,7 +56,7 @@ impl Interface {
     /// Returns the address from which the host connects to `address`: the gateway, as with Docker.
     /// The host opens no connections over a DNS veth.
     fn host_source(&self, address: IpAddr) -> Option<IpAddr> {
-        self.network.gateway_for(address).filter(|_| self.network.id != DNS_NETWORK)
+        if self.network.id == DNS_NETWORK { None } else { self.network.gateway_for(address) }
     }
 }
 
@@ -74,11 +74,13 @@ pub(crate) async fn add_veth(
     let mut pair = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
         .name(interface.outer.clone());
     if let Some(mtu) = interface.mtu {
-        (inner, pair) = (inner.mtu(mtu), pair.mtu(mtu));
+        inner = inner.mtu(mtu);
+        pair = pair.mtu(mtu);
     }
     let pair = pair.set_info_data(InfoData::Veth(InfoVeth::Peer(inner.build()))).build();
     let what = format!("create interface {}", interface.outer);
     handle.link().add(pair).execute().await.map_err(NetworkError::netlink(what))?;
+
     let device = index(&interface.outer)?;
     tc::add_hooks(handle, device).await.map_err(NetworkError::Filter)?;
     if !interface.is_router {
@@ -87,6 +89,7 @@ pub(crate) async fn add_veth(
         let filtered = antispoof.allow_only(handle, device, interface.address, &ipv6).await;
         filtered.map_err(NetworkError::Filter)?;
     }
+
     // A DNS veth is not a switch port, so the repair of sysctls cannot tell that it has filters.
     let has_verified_source = !interface.is_router && interface.network.id != DNS_NETWORK;
     sysctl::Settings::of_veth(&interface.outer, has_verified_source).apply()
@@ -99,6 +102,7 @@ pub(crate) async fn activate(handle: &Handle, interface: &Interface) -> Result<(
     let ipv6 = interface.ipv6.map(|ipv6| ipv6.addr());
     let up = handle.link().set(LinkUnspec::new_with_index(device).up().build()).execute();
     up.await.map_err(NetworkError::netlink(format!("bring {} up", interface.outer)))?;
+
     let route_to =
         |address| add_host_route(handle, device, address, interface.host_source(address));
     route_to(interface.address.into()).await?;

@@ -60,7 +60,7 @@ impl Engine {
 
         let mut saved = self.shared.switch_state.lock().await;
         let mut state = saved.get().clone();
-        let anchor = self.follow_anchor(&mut state).await?;
+        let anchor = self.sync_anchor(&mut state).await?;
         self.displace_ports(&mut state, port.address).await?;
         state.ports.insert(interface.outer.clone(), port.clone());
         saved.set(state);
@@ -100,7 +100,7 @@ impl Engine {
     }
 
     /// Returns the index of the anchor. Installs all filters if the anchor has been recreated.
-    async fn follow_anchor(&self, state: &mut SwitchState) -> Result<u32, NetworkError> {
+    async fn sync_anchor(&self, state: &mut SwitchState) -> Result<u32, NetworkError> {
         let Shared { switch, names, .. } = &*self.shared;
         let anchor = link::index(&names.anchor())?;
         if state.anchor != anchor {
@@ -114,6 +114,8 @@ impl Engine {
         Ok(anchor)
     }
 
+    /// Reads the addresses that the routers have configured, and updates the ports accordingly.
+    /// `strict` caches the netlink connection that reads them.
     async fn update_switch(
         &self,
         strict: &mut Option<Handle>,
@@ -123,8 +125,11 @@ impl Engine {
         let mut saved = self.shared.switch_state.lock().await;
         let SwitchState { anchor, ports } = saved.get();
         let has_routers = ports.values().any(|port| port.is_router);
-        if ports.is_empty() || !has_routers && *anchor == link::index(&self.shared.names.anchor())?
-        {
+        if ports.is_empty() {
+            return Ok(());
+        }
+        // Without routers, only a recreated anchor requires an update.
+        if !has_routers && *anchor == link::index(&self.shared.names.anchor())? {
             return Ok(());
         }
 
@@ -133,7 +138,7 @@ impl Engine {
             None => &*strict.insert(link::connect_strict()?),
         };
         let mut state = saved.get().clone();
-        let anchor = self.follow_anchor(&mut state).await?;
+        let anchor = self.sync_anchor(&mut state).await?;
 
         let mut configured = BTreeMap::new();
         for (name, port) in &state.ports {
@@ -154,6 +159,7 @@ impl Engine {
         result
     }
 
+    /// Changes the filters and host routes of a port from `installed` to `port`.
     async fn update_port(
         &self,
         anchor: u32,

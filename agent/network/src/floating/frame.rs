@@ -71,6 +71,7 @@ pub(super) fn filter(address: IpAddr) -> Vec<Instruction> {
         IpAddr::V6(v6) => {
             fields.push((LOAD_BYTE, NEXT_HEADER, u32::from(ICMPV6)));
             fields.push((LOAD_BYTE, ICMP_TYPE, u32::from(ADVERTISEMENT)));
+            // Compare the target address in four 32-bit words.
             for at in [0_usize, 4, 8, 12] {
                 fields.push((LOAD_WORD, ICMP_TARGET + at, (v6.to_bits() >> (96 - 8 * at)) as u32));
             }
@@ -98,6 +99,7 @@ pub(super) fn probe(address: IpAddr, mac: Mac) -> Vec<u8> {
     match address {
         IpAddr::V4(v4) => arp(ARP_REQUEST, mac, Ipv4Addr::UNSPECIFIED, v4),
         IpAddr::V6(v6) => {
+            // The solicited-node group ends in the last 24 bits of the address (RFC 4291).
             let group = Ipv6Addr::from_bits(SOLICITED_NODES.to_bits() | (v6.to_bits() & 0xff_ffff));
             let message = join(&[&[SOLICITATION], &[0; 7], &v6.octets()]);
             icmp(mac, Ipv6Addr::UNSPECIFIED, group, message)
@@ -126,6 +128,7 @@ fn join(parts: &[&[u8]]) -> Vec<u8> {
     parts.concat()
 }
 
+/// Returns the generation, followed by the first 8 bytes of its HMAC.
 fn stamp(key: &str, generation: u64) -> Vec<u8> {
     let generation = generation.to_be_bytes();
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), &generation);
@@ -134,6 +137,7 @@ fn stamp(key: &str, generation: u64) -> Vec<u8> {
 
 fn arp(operation: u8, mac: Mac, sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
     let ethernet = join(&[&[0xff; 6], &mac, &ARP.to_be_bytes()]);
+    // Hardware type Ethernet, protocol IPv4, their address lengths, and the operation (RFC 826).
     let head = [0, 1, 8, 0, 6, 4, 0, operation];
     let target_mac = if operation == ARP_REPLY { mac } else { [0; 6] };
     join(&[&ethernet, &head, &mac, &sender.octets(), &target_mac, &target.octets()])
@@ -150,8 +154,12 @@ fn icmp(mac: Mac, source: Ipv6Addr, group: Ipv6Addr, mut message: Vec<u8>) -> Ve
         sum + u16::from(carry)
     });
     message[2..4].copy_from_slice(&(!sum).to_be_bytes());
+
+    // The MAC address of a group is 33:33 and its last four bytes (RFC 2464, section 7).
     let ethernet = join(&[&[0x33, 0x33], &group[12..], &mac, &IPV6.to_be_bytes()]);
-    join(&[&ethernet, &[0x60, 0, 0, 0, 0, length, ICMPV6, 255], &source, &group, &message])
+    // Version 6, no flow label, the payload length, the next header and the hop limit.
+    let ip_header = [0x60, 0, 0, 0, 0, length, ICMPV6, 255];
+    join(&[&ethernet, &ip_header, &source, &group, &message])
 }
 
 #[cfg(test)]

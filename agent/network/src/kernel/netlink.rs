@@ -92,6 +92,7 @@ pub(crate) fn receive(socket: &Socket) -> io::Result<Vec<u8>> {
 pub(crate) fn frames(mut datagram: &[u8]) -> impl Iterator<Item = Frame<'_>> {
     std::iter::from_fn(move || {
         let frame = NetlinkBuffer::new_checked(datagram).ok()?;
+        // Messages are aligned to four bytes.
         datagram =
             datagram.get((frame.length() as usize).next_multiple_of(4)..).unwrap_or_default();
         Some(frame)
@@ -104,6 +105,7 @@ pub(crate) fn count_acks(datagram: &[u8]) -> io::Result<usize> {
     acks.try_fold(0, |count, frame| check_ack(&frame).map(|()| count + 1))
 }
 
+/// Fails if an `NLMSG_ERROR` message holds an error, which is a negated errno.
 fn check_ack(frame: &Frame<'_>) -> io::Result<()> {
     let code = ErrorBuffer::new_checked(frame.payload()).map_err(io::Error::other)?.code();
     code.map_or(Ok(()), |code| Err(io::Error::from_raw_os_error(-code.get())))

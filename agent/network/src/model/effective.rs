@@ -104,10 +104,13 @@ impl Exclusions {
             && !self.is_on_lan(address)
     }
 
+    /// Returns the service without its unusable tasks, in canonical order. An unchanged service
+    /// keeps its `Arc`.
     fn apply(&self, desired: &Arc<Service>, routes: &Routes) -> Arc<Service> {
         let mut service = Service::clone(desired);
         let mut addresses =
             desired.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
+        // A service whose traffic all bypasses the host has no ports on the host.
         if !self.lans.is_empty()
             && !desired.endpoints.is_empty()
             && addresses.all(|address| self.is_on_lan(address))

@@ -65,6 +65,7 @@ impl DestinationIndex {
         let unresponsive_nodes: BTreeSet<Ipv4Addr> =
             peers.filter(|(_, peer)| peer.is_unresponsive).map(|(node, _)| *node).collect();
         if dual != self.dual || unresponsive_nodes != self.unresponsive_nodes {
+            // The derived sets depend on both values, so they are rebuilt from scratch.
             *self = Self { dual, unresponsive_nodes, ..Self::default() };
         }
 
@@ -77,7 +78,7 @@ impl DestinationIndex {
             let addresses = container
                 .attachments
                 .iter()
-                .flat_map(|attachment| both(&self.dual, attachment.address));
+                .flat_map(|attachment| dual_stack_addresses(&self.dual, attachment.address));
             addresses.map(|address| (address, container.id.clone()))
         });
 
@@ -107,7 +108,7 @@ impl DestinationIndex {
         for (_, service, is_added) in entry_changes(&self.services, &desired.services) {
             let addresses =
                 service.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
-            for to in addresses.flat_map(|address| both(&self.dual, *address)) {
+            for to in addresses.flat_map(|address| dual_stack_addresses(&self.dual, *address)) {
                 self.serving.count(to, is_added);
                 for port in &service.ports {
                     if port.protocol == Protocol::Udp {
@@ -127,7 +128,8 @@ impl DestinationIndex {
 
     fn update_addresses(&mut self, desired: &Desired, views: &[FirewallModel]) {
         for (address, is_added) in set_changes(&self.allocated, &desired.allocated) {
-            both(&self.dual, *address).for_each(|ip| self.containers.count(ip, is_added));
+            dual_stack_addresses(&self.dual, *address)
+                .for_each(|ip| self.containers.count(ip, is_added));
         }
         self.allocated = desired.allocated.clone();
 
@@ -150,7 +152,10 @@ impl DestinationIndex {
 }
 
 /// Returns an address, and its IPv6 address if it is on one of the `dual` networks.
-fn both(dual: &[Network], address: Ipv4Addr) -> impl Iterator<Item = IpAddr> + use<> {
+fn dual_stack_addresses(
+    dual: &[Network],
+    address: Ipv4Addr,
+) -> impl Iterator<Item = IpAddr> + use<> {
     let network = dual.iter().find(|network| network.subnet.contains(&address));
     let ipv6 = network.and_then(|network| network.ipv6_for(address));
     [IpAddr::V4(address)].into_iter().chain(ipv6.map(IpAddr::V6))

@@ -6,11 +6,11 @@
 
 use ipnet::IpNet;
 
-use super::{ROUTERS_ONLY, has_next_hop, is_within, mark, neighbor};
+use super::{DESTINATION_MAC_SUFFIX, ROUTERS_ONLY, has_next_hop, is_within, mark, neighbor};
 use crate::endpoint::frame::{
-    ARP, ARP_OPERATION, ARP_REQUEST, ARP_SENDER, ARP_TARGET, DESTINATION_MAC, ETHER_TYPE, ICMP,
-    ICMPV6, IPV4, IPV4_DESTINATION, IPV4_FRAGMENT, IPV4_PAYLOAD, IPV4_PROTOCOL, IPV4_SOURCE, IPV6,
-    IPV6_DESTINATION, IPV6_HOP_LIMIT, IPV6_NEXT_HEADER, IPV6_PAYLOAD, IPV6_SOURCE,
+    ARP, ARP_OPERATION, ARP_REQUEST, ARP_SENDER, ARP_TARGET, ETHER_TYPE, FRAGMENT_OFFSET_MASK,
+    ICMP, ICMPV6, IPV4, IPV4_DESTINATION, IPV4_FRAGMENT, IPV4_PAYLOAD, IPV4_PROTOCOL, IPV4_SOURCE,
+    IPV6, IPV6_DESTINATION, IPV6_HOP_LIMIT, IPV6_NEXT_HEADER, IPV6_PAYLOAD, IPV6_SOURCE,
     NEIGHBOR_SOLICITATION, TCP, UDP,
 };
 use crate::endpoint::guard;
@@ -28,10 +28,15 @@ const ICMPV6_REDIRECT: u32 = 137;
 /// Type of an echo request. The reply differs in the lowest bit.
 const ICMPV6_ECHO: u32 = 128;
 const FRAGMENT_HEADER: u32 = 44;
+/// The address 255.255.255.255.
+const LIMITED_BROADCAST: u32 = u32::MAX;
+/// The alternative to [`ROUTERS_ONLY`]: any port of the network may receive the frame.
+const ANY_PORT: u32 = 0;
 
 /// Builds the ingress filter for the host end of a port's veth pair.
 pub(super) fn program(anchor: u32, port: &Port) -> Vec<u64> {
     let mark = mark(&port.network);
+    // Hands the frame to the switch. `restriction` is `ANY_PORT` or `ROUTERS_ONLY`.
     let switch = |p: &mut Program, restriction: u32| {
         if port.network.policy.disable_icc {
             return p.exit(DROP);
@@ -78,10 +83,13 @@ fn arp(p: &mut Program, port: &Port) {
     pass_to_host(p);
 }
 
+/// Classifies an IPv4 frame: drops ICMP redirects, passes routed frames to the host, and switches
+/// the rest, unless they have a loopback address.
 fn ipv4(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Program, u32)) {
-    let is_first = Masked(Half(IPV4_FRAGMENT), 0x1fff, 0);
+    // Only the first fragment has the ICMP header.
+    let is_first_fragment = Masked(Half(IPV4_FRAGMENT), FRAGMENT_OFFSET_MASK, 0);
     let is_redirect =
-        [Is(Byte(IPV4_PROTOCOL), ICMP), is_first, Is(Byte(IPV4_PAYLOAD), ICMP_REDIRECT)];
+        [Is(Byte(IPV4_PROTOCOL), ICMP), is_first_fragment, Is(Byte(IPV4_PAYLOAD), ICMP_REDIRECT)];
     p.when(&is_redirect, |p| p.exit(DROP));
 
     let destination = Word(IPV4_DESTINATION);
@@ -91,17 +99,19 @@ fn ipv4(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Progr
         p.when(&[Is(Byte(address), 127)], |p| p.exit(DROP));
     }
     if port.is_router {
-        return switch(p, 0);
+        return switch(p, ANY_PORT);
     }
 
     let is_multicast = Masked(Byte(IPV4_DESTINATION), 0xf0, 0xe0);
     let broadcast = port.network.subnet.broadcast().into();
-    for is_group in [is_multicast, Is(destination, broadcast), Is(destination, !0)] {
-        p.when(&[is_group], |p| switch(p, 0));
+    for is_group in [is_multicast, Is(destination, broadcast), Is(destination, LIMITED_BROADCAST)] {
+        p.when(&[is_group], |p| switch(p, ANY_PORT));
     }
     switch(p, ROUTERS_ONLY);
 }
 
+/// Classifies an IPv6 frame: responds to neighbor solicitations, drops redirects, passes routed
+/// frames to the host, and switches the rest. Only a router may send advertisements.
 fn ipv6(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Program, u32)) {
     let protocol = Byte(IPV6_NEXT_HEADER);
     let first_byte = Byte(IPV6_PAYLOAD);
@@ -112,19 +122,21 @@ fn ipv6(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Progr
 
     pass_routed(p, gateway, [IPV6_SOURCE, IPV6_DESTINATION], Digest(IPV6_DESTINATION));
     if port.is_router {
-        return switch(p, 0);
+        return switch(p, ANY_PORT);
     }
 
-    let data: [&[_]; 4] = [
+    // These packets cannot contain a router or neighbor advertisement. They may therefore go to
+    // link-local and multicast addresses, and are exempt from the hop limit check below.
+    let data_protocols: [&[_]; 4] = [
         &[Is(protocol, UDP)],
         &[Is(protocol, TCP)],
         &[Is(protocol, FRAGMENT_HEADER), Is(first_byte, UDP)],
         &[Is(protocol, ICMPV6), Masked(first_byte, !1, ICMPV6_ECHO)],
     ];
-    for is_data in data {
+    for is_data in data_protocols {
         p.when(is_data, |p| {
             // fe00::/7 holds the link-local and multicast addresses.
-            p.when(&[Masked(Byte(IPV6_DESTINATION), 0xfe, 0xfe)], |p| switch(p, 0));
+            p.when(&[Masked(Byte(IPV6_DESTINATION), 0xfe, 0xfe)], |p| switch(p, ANY_PORT));
             switch(p, ROUTERS_ONLY);
         });
     }
@@ -136,11 +148,14 @@ fn ipv6(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Progr
 }
 
 /// Passes the frames that the host routes. `addresses` are the offsets of the source and destination
-/// addresses, and `direct_mac` is the end of the MAC address that the destination resolves to.
-fn pass_routed(p: &mut Program, gateway: IpNet, addresses: [u32; 2], direct_mac: Value) {
+/// addresses. `mac_suffix` is the end of the MAC address that the destination resolves to: its
+/// IPv4 address, or a digest of its IPv6 address.
+fn pass_routed(p: &mut Program, gateway: IpNet, addresses: [u32; 2], mac_suffix: Value) {
     p.when(&has_next_hop(gateway.addr()), pass_to_host);
-    p.save(direct_mac);
-    let mut is_direct = vec![IsSaved(Word(DESTINATION_MAC + 2))];
+
+    // A frame is direct if its next hop is its destination, and both addresses are in the subnet.
+    p.save(mac_suffix);
+    let mut is_direct = vec![IsSaved(Word(DESTINATION_MAC_SUFFIX))];
     is_direct.extend(addresses.into_iter().flat_map(|at| is_within(at, gateway)));
     p.when(&is_direct, pass_to_host);
 }

@@ -27,6 +27,7 @@ pub(crate) struct Echo {
     /// Total packet size in bytes.
     pub(crate) size: u32,
     pub(crate) attempts: u16,
+    /// Time to wait for replies after each attempt.
     pub(crate) pause: Duration,
 }
 
@@ -77,6 +78,7 @@ impl Echo {
         // A raw socket uses the same datagram calls as a UDP socket.
         let socket = UdpSocket::from_std(socket.into())?;
 
+        // A random ID distinguishes the replies to this probe from other ICMP traffic.
         let id = (RandomState::new().hash_one(0) as u16).to_be_bytes();
         let mut sent = BTreeMap::new();
 
@@ -98,7 +100,7 @@ impl Echo {
                 }
             }
 
-            let all = async {
+            let all_replies = async {
                 while replied.len() < hosts.len() {
                     let host = reply(&socket, id).await;
                     if let Some(start) = sent.get(&host) {
@@ -106,7 +108,7 @@ impl Echo {
                     }
                 }
             };
-            if timeout(self.pause, all).await.is_ok() {
+            if timeout(self.pause, all_replies).await.is_ok() {
                 break;
             }
         }
@@ -128,10 +130,13 @@ async fn reply(socket: &UdpSocket, id: [u8; 2]) -> Ipv4Addr {
     }
 }
 
+/// Builds an echo request that is padded to an IP packet of `size` bytes.
 fn request(id: [u8; 2], number: u16, size: u32) -> Vec<u8> {
     let [high, low] = number.to_be_bytes();
     let mut packet = vec![REQUEST, 0, 0, 0, id[0], id[1], high, low];
     packet.resize((size as usize).saturating_sub(HEADERS) + packet.len(), 0);
+
+    // The checksum is the inverted one's complement sum of the 16-bit words (RFC 1071).
     let words = packet
         .chunks(2)
         .map(|word| u32::from(word[0]) << 8 | u32::from(word.get(1).copied().unwrap_or_default()));
@@ -145,6 +150,7 @@ fn request(id: [u8; 2], number: u16, size: u32) -> Vec<u8> {
 /// Returns whether `packet`, which starts with an IP header (raw(7)), is an echo reply with this
 /// ID.
 fn is_reply(packet: &[u8], id: [u8; 2]) -> bool {
+    // The low four bits of the first byte hold the length of the IP header in 32-bit words.
     let header = packet.first().map_or(0, |first| usize::from(first & 0x0f) * 4);
     matches!(packet.get(header..), Some([REPLY, 0, _, _, a, b, ..]) if [*a, *b] == id)
 }

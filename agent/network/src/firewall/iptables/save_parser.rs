@@ -76,19 +76,20 @@ impl Listing {
     /// Returns whether the chain names and rule counts match `rules` and each jump exists once.
     /// Rule text cannot be compared because `iptables-save` normalizes it.
     pub(super) fn matches_shape(&self, own: &Chains, rules: &Rules) -> bool {
-        let nothing = TableListing::default();
-        let none = BTreeMap::new();
+        let empty_table = TableListing::default();
+        let no_chains = BTreeMap::new();
         Table::ALL.iter().all(|table| {
-            let found = self.tables.get(table).unwrap_or(&nothing);
-            let wanted = rules.tables.get(table).unwrap_or(&none);
+            let found = self.tables.get(table).unwrap_or(&empty_table);
+            let wanted = rules.tables.get(table).unwrap_or(&no_chains);
             let count = |(chain, rules): (&String, &Vec<String>)| (chain.clone(), rules.len());
-            let is_there = |hook: &&str| {
+            let has_expected_jumps = |hook: &&str| {
                 let chain = own.named(hook);
                 let times = found.jumps.iter().filter(|jump| jump.to == chain).count();
-                times == usize::from(wanted.contains_key(&chain))
+                let expected = usize::from(wanted.contains_key(&chain));
+                times == expected
             };
             found.chains.iter().map(count).eq(wanted.iter().map(count))
-                && HOOKS.iter().all(is_there)
+                && HOOKS.iter().all(has_expected_jumps)
         })
     }
 }

@@ -45,6 +45,7 @@ impl Field {
             Self::Address(IpAddr::V4(address)) => address.octets().to_vec(),
             Self::Address(IpAddr::V6(address)) => address.octets().to_vec(),
             Self::Subnet(subnet) => Self::Address(subnet.network()).bytes(),
+            // The IP protocol numbers.
             Self::Protocol(Protocol::Tcp) => vec![6],
             Self::Protocol(Protocol::Udp) => vec![17],
             Self::Protocol(Protocol::Sctp) => vec![132],

@@ -98,6 +98,7 @@ impl Zones {
         })
     }
 
+    /// Resolves `name` on `networks`, preferring the names of the client's own stack.
     fn lookup_on(
         &self,
         client: &Client,
@@ -105,24 +106,29 @@ impl Zones {
         name: &str,
     ) -> Option<Addresses> {
         let name = client.links.get(name).map_or(name, String::as_str);
-        let own = client.stack.as_ref().and_then(|own| self.lookup_in(Some(own), networks, name));
-        own.or_else(|| {
-            let found = self.lookup_in(None, networks, name)?;
-            let is_lost = self.is_lost(client, name);
-            if client.stack.is_none() && !is_lost {
-                return Some(found);
-            }
-            // Also prefer hostnames and standalone containers on networks not shared with another
-            // stack.
-            let own = networks.iter().filter(|network| !self.is_shared(network, client));
-            let others = if is_lost { Addresses::default() } else { found };
-            Some(self.lookup_in(None, own, name).unwrap_or(others))
-        })
+        if let Some(stack) = &client.stack
+            && let Some(found) = self.lookup_in(Some(stack), networks, name)
+        {
+            return Some(found);
+        }
+
+        let found = self.lookup_in(None, networks, name)?;
+        let is_lost = self.is_lost(client, name);
+        if client.stack.is_none() && !is_lost {
+            return Some(found);
+        }
+
+        // Also prefer hostnames and standalone containers on networks not shared with another
+        // stack.
+        let unshared = networks.iter().filter(|network| !self.is_shared(network, client));
+        // A name that the client's stack has lost must not resolve to another stack.
+        let fallback = if is_lost { Addresses::default() } else { found };
+        Some(self.lookup_in(None, unshared, name).unwrap_or(fallback))
     }
 
     /// Returns whether the client once had `name` in its stack.
     fn is_lost(&self, client: &Client, name: &str) -> bool {
-        let former = client.last_stack.as_ref().filter(|_| client.stack.is_none());
+        let former = if client.stack.is_none() { client.last_stack.as_ref() } else { None };
         let mut zones = client.networks.iter().filter_map(|network| self.by_network.get(network));
         client.removed_names.contains(name)
             || former.is_some_and(|stack| zones.any(|zone| zone.has_short_name(stack, name)))

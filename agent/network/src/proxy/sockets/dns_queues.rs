@@ -37,7 +37,7 @@ const DISCARD: u16 = 9;
 /// Returns an error if any other socket is bound there, even one that allows reuse.
 pub(super) fn open(listen_addr: ListenAddr) -> io::Result<Vec<Socket>> {
     let owner = shoal_proxy_process::random_uid();
-    let listen = |joins: bool| {
+    let listen = |reuse_port: bool| {
         listen_addr.listen(|socket| {
             listen_addr.set_freebind(socket)?;
             // If the host is itself a container, this may not be permitted and the default size
@@ -45,18 +45,22 @@ pub(super) fn open(listen_addr: ListenAddr) -> io::Result<Vec<Socket>> {
             let _ = set_socket_recv_buffer_size_force(socket, RECV_BUFFER_SIZE);
             // The UID may likewise be unmapped.
             let _ = fchown(socket, Some(owner), None);
-            set_socket_reuseport(socket, joins)
+            set_socket_reuseport(socket, reuse_port)
         })
     };
+
+    // Without `SO_REUSEPORT`, the first bind fails if any other socket has the address.
     let first = listen(false)?;
     // Connect before others join, or the kernel would give this socket's group index to the last
     // one.
     let first_parked = park(&first, listen_addr);
     set_socket_reuseport(&first, true)?;
+
     let queues = (0..QUEUES).map(|_| listen(true)).collect::<io::Result<Vec<Socket>>>()?;
     let last = listen(true)?;
     // Without steering support, each client's queries are spread over all queues.
     let _ = reuseport::steer_by_source(&first, listen_addr.address, QUEUES);
+
     let last_parked = park(&last, listen_addr);
     for (guard, parked) in [(&first, first_parked), (&last, last_parked)] {
         match parked {

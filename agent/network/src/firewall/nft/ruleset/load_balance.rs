@@ -82,17 +82,17 @@ impl Balance {
         let mut have_ranges_changed = false;
 
         for (key, old, new) in map_changes(old, new) {
-            let mut kept = None;
+            let mut reused_slot = None;
             let mut range = None;
             if let Some((old, slot)) = old.zip(self.slots.remove(key)) {
                 change.record(elements(old, slot), false);
                 match new.is_some_and(|new| selector(new) == selector(old)) {
-                    true => kept = Some(slot),
+                    true => reused_slot = Some(slot),
                     false => vacated.push(slot),
                 }
             }
             if let Some(new) = new {
-                let slot = kept.unwrap_or_else(|| self.pools.acquire(selector(new), change));
+                let slot = reused_slot.unwrap_or_else(|| self.pools.acquire(selector(new), change));
                 self.slots.insert(*key, slot);
                 change.record(elements(new, slot), true);
                 range = Range::of(new.frontend, slot);
@@ -139,6 +139,7 @@ fn elements(balancer: &LoadBalancer, slot: Class) -> Vec<Element> {
         let endpoint = [Field::Address(address)].into_iter().chain(port.map(Field::Port));
         Element::new(map, [Field::Class(Class(class))]).with(Vec::from_iter(endpoint))
     });
+    // A port range reaches its slot through a rule, and needs no map element.
     endpoints.chain(range.is_none().then(|| frontend.with([Field::Class(slot)]))).collect()
 }
 

@@ -83,19 +83,22 @@ impl ZoneUpdate {
     }
 
     fn change_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
-        let (old_names, new_names) = (old.map(ServiceNames::new), new.map(ServiceNames::new));
-        let (removed, added) = match old.zip(new).filter(|_| old_names == new_names) {
+        let old_names = old.map(ServiceNames::new);
+        let new_names = new.map(ServiceNames::new);
+        // The records of all tasks depend on the names, so new names replace all of them.
+        let with_same_names = if old_names == new_names { old.zip(new) } else { None };
+        let (removed, added) = match with_same_names {
             Some((old, new)) if old.endpoints == new.endpoints && old.unready == new.unready => {
                 return;
             }
             Some((old, new)) => {
-                let ready =
+                let (removed_ready, added_ready) =
                     differences(&old.endpoints, &new.endpoints, |endpoint| endpoint.task.as_str());
-                let unready =
+                let (removed_unready, added_unready) =
                     differences(&old.unready, &new.unready, |endpoint| endpoint.task.as_str());
                 (
-                    Tasks { ready: ready.0, unready: unready.0 },
-                    Tasks { ready: ready.1, unready: unready.1 },
+                    Tasks { ready: removed_ready, unready: removed_unready },
+                    Tasks { ready: added_ready, unready: added_unready },
                 )
             }
             None => {
