@@ -43,10 +43,13 @@ fn path(query: &Query) -> Result<String> {
             name => names.push(name),
         }
     }
-    names.extend(path.rsplit('/').next().filter(|last| matches!(*last, "" | ".")));
+    if let Some(last @ ("" | ".")) = path.rsplit('/').next() {
+        names.push(last);
+    }
     Ok(format!("/{}", names.join("/")))
 }
 
+/// Rewords a `NotFound` that names no object as Docker's error for a missing file.
 fn path_error(status: Status, container: &str, path: &str) -> ApiError {
     if status.code() != Code::NotFound || status.error_info().is_some() {
         return status.into();
@@ -90,7 +93,9 @@ fn go_file_mode(mode: u32) -> u32 {
         0o140_000 => 1 << 24,            // socket
         _ => 0,
     };
-    let (set_id, sticky) = ((mode & 0o6000) << 12, (mode & 0o1000) << 11);
+    // Go has setuid in bit 23, setgid in bit 22 and the sticky flag in bit 20.
+    let set_id = (mode & 0o6000) << 12;
+    let sticky = (mode & 0o1000) << 11;
     kind | set_id | sticky | (mode & 0o777)
 }
 

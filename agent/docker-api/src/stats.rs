@@ -55,6 +55,7 @@ async fn stats(
         }
         return Ok(Json(document(&container, &previous, &current)).into_response());
     }
+
     Ok(json_lines(async_stream::stream! {
         loop {
             yield Ok(document(&container, &previous, &current));
@@ -76,7 +77,8 @@ fn document(container: &v1::ContainerSummary, previous: &Counters, current: &Cou
         sample.time.as_ref().map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), rfc3339)
     };
     // The host's traffic is not the container's.
-    let networks = current.interfaces.iter().filter(|_| container.network_mode != "host");
+    let has_own_network = container.network_mode != "host";
+    let networks = current.interfaces.iter().filter(|_| has_own_network);
     let networks = networks.map(|(name, io)| (name.clone(), traffic(io)));
     let document = json!({
         "id": shoal_proto::docker_id(&container.id),

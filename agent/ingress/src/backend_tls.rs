@@ -100,6 +100,7 @@ impl TlsClient {
             None if spec.unverified => Arc::new(Verifier::Unverified),
             None => Arc::new(Verifier::System),
         };
+
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
         let config = builder.with_safe_default_protocol_versions().ok().map(|builder| {
             let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
@@ -107,6 +108,8 @@ impl TlsClient {
             config.resumption = Resumption::in_memory_sessions(MAX_SESSIONS);
             config
         });
+
+        // The ID is the first 8 bytes of a digest of the settings.
         let name = spec.name(host);
         let settings = format!("{name} {} {} {}", spec.unverified, ca.is_some(), ca.unwrap_or(""));
         let hash = digest(&SHA256, settings.as_bytes());
@@ -128,7 +131,8 @@ impl TlsClient {
         let connector = TlsConnector::from(Arc::new(config));
         let mut stream =
             connector.connect(name, stream).await.map_err(|error| TlsFailure::of(&error))?;
-        stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
+        let (_socket, session) = stream.get_mut();
+        session.set_buffer_limit(Some(SEND_BUFFER_BYTES));
         Ok(stream)
     }
 }

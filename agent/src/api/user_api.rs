@@ -64,7 +64,8 @@ impl UserApi {
     pub(crate) fn bearer(&self, address: IpAddr) -> Transport {
         let api = self.clone();
         Transport::from_fn(move |request| {
-            let (api, (head, body)) = (api.clone(), request.into_parts());
+            let api = api.clone();
+            let (head, body) = request.into_parts();
             let trace = RequestTrace::of_call(head.uri.path(), None);
             let call = api.metrics().start(head.uri.path()).measure(async move {
                 let user =
@@ -126,6 +127,7 @@ impl UserApi {
         Ok(trace.serve(Box::pin(timer.measure(self.check_and_route(principal, request)))).await)
     }
 
+    /// Validates the request and routes it, through the manager's [`Gate`] if this node runs one.
     async fn check_and_route(
         self,
         principal: Principal,
@@ -135,7 +137,8 @@ impl UserApi {
         let user = user.ok_or_else(|| Status::unauthenticated("the caller is not a user"))?;
         let mut request = shoal_rpc::newer_client::check(request).await?;
 
-        // Any other call is denied and audited below, whatever its message contains.
+        // Only a permitted call has its lists checked. Any other call is denied and audited below,
+        // whatever its message contains.
         let is_permitted = authorize(&mut request, principal.clone(), &self.managers).is_ok();
         if is_permitted {
             request = shoal_rpc::limit::lists::check_request(request).await?;

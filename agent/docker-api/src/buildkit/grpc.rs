@@ -145,6 +145,7 @@ fn respond(reply: Result<Reply, Status>) -> Response {
                 Some(Err(status)) => break Status::new(status.code(), status.message()),
                 None => break Status::ok(""),
             };
+            // A message starts with a compression flag, which is 0, and its length.
             let length = (message.len() as u32).to_be_bytes();
             yield Ok(Frame::data(Bytes::from([&[0u8][..], &length[..], &message[..]].concat())));
         };

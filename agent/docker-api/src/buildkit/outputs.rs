@@ -89,12 +89,14 @@ impl Output {
             _ => Err(invalid(key, value)),
         };
         let option = format!("--output {key}={value}");
+        let is_multi_platform = spec.platforms.len() > 1;
 
         match key {
             "name" => {
                 let names = value.split(',').filter(|name| !name.is_empty());
                 self.names = names.map(str::to_owned).collect();
             }
+            // Only an image can be pushed. Other outputs accept `push=false`.
             "push" if self.kind == Kind::Image || !flag()? => self.push = flag()?,
             "push-by-digest" => self.by_digest = flag()?,
             "source-date-epoch" => {
@@ -105,9 +107,10 @@ impl Output {
             // Images are always stored, unpacked and known by their digest, and SOURCE_DATE_EPOCH
             // always applies to files.
             "store" | "unpack" | "name-canonical" | "rewrite-timestamp" => {}
+            // These values ask for what the build does anyway.
             "tar" | "oci-mediatypes" if flag()? => {}
             "force-compression" | "oci-artifact" | "registry.insecure" if !flag()? => {}
-            "platform-split" if flag()? == (spec.platforms.len() > 1) => {}
+            "platform-split" if flag()? == is_multi_platform => {}
             "oci-mediatypes" | "compression" | "compression-level" | "force-compression" => {
                 warnings.push(format!(
                     "{option} has no effect: images use OCI media types, and a push compresses \

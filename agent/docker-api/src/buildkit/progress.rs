@@ -30,6 +30,7 @@ struct Channel {
     solve_id: String,
     next_id: AtomicU32,
     sender: mpsc::Sender<StatusResponse>,
+    /// The receiving end, until a client subscribes.
     unclaimed: Mutex<Option<mpsc::Receiver<StatusResponse>>>,
 }
 
@@ -40,7 +41,8 @@ fn now() -> Option<Timestamp> {
 impl Reporter {
     pub(super) fn new(solve_id: &str) -> Self {
         let (sender, receiver) = mpsc::channel(BACKLOG);
-        let (next_id, unclaimed) = (AtomicU32::new(0), Mutex::new(Some(receiver)));
+        let next_id = AtomicU32::new(0);
+        let unclaimed = Mutex::new(Some(receiver));
         Self(Arc::new(Channel { solve_id: solve_id.to_owned(), next_id, sender, unclaimed }))
     }
 
@@ -110,7 +112,7 @@ impl Step {
     }
 
     pub(super) async fn transfer(&self, id: String, current: u64, total: u64, is_done: bool) {
-        let completed = now().filter(|_| is_done);
+        let completed = if is_done { now() } else { None };
         let statuses = vec![VertexStatus { id, completed, ..status(&self.vertex, current, total) }];
         self.reporter.send(StatusResponse { statuses, ..Default::default() }).await;
     }
@@ -162,7 +164,9 @@ impl NativeSteps {
     }
 
     pub(super) async fn log(&self, log: BuildLog) {
-        let (vertex, stream) = (self.digest(log.step), if log.is_stderr { 2 } else { 1 });
+        let vertex = self.digest(log.step);
+        // Streams are numbered like file descriptors.
+        let stream = if log.is_stderr { 2 } else { 1 };
         let logs = vec![VertexLog { vertex, timestamp: now(), stream, data: log.data }];
         self.reporter.send(StatusResponse { logs, ..Default::default() }).await;
     }

@@ -20,26 +20,33 @@ pub(super) async fn create(
     body: Document,
 ) -> Result<(StatusCode, Json<Value>)> {
     let mut request = CreateRequest::parse(&body.0)?;
-    let (image, mut warnings) = (request.image().to_owned(), request.warnings());
+    let image = request.image().to_owned();
+    let mut warnings = request.warnings();
+
     if request.needs_image_command() {
-        request
-            .use_image_command(&api.client.image_config(image.clone()).await.unwrap_or_default());
+        let image_config = api.client.image_config(image.clone()).await.unwrap_or_default();
+        request.use_image_command(&image_config);
     }
+
+    // Look up the other containers that the request refers to.
     for reference in request.take_references() {
-        let other =
+        let inspect =
             InspectContainerRequest { container: reference.container.clone(), sizes: false };
-        let other = api.client.containers.inspect_container(other).await;
-        request.resolve(reference, other.map_err(|status| create_error(status, ""))?.into_inner());
+        let response = api.client.containers.inspect_container(inspect).await;
+        let container = response.map_err(|status| create_error(status, ""))?.into_inner();
+        request.resolve(reference, container);
     }
+
     let networks = api.client.node_networks().await?;
-    let request = CreateContainerRequest {
+    let native_request = CreateContainerRequest {
         config: Some(request.into_config(query.string("name"), &networks)?),
         pull: "never".to_owned(),
         platform: parse_platform(&query)?,
         registry_auth: None,
     };
-    let created = api.client.containers.create_container(request).await;
-    let created = created.map_err(|status| create_error(status, &image))?.into_inner();
+    let response = api.client.containers.create_container(native_request).await;
+    let created = response.map_err(|status| create_error(status, &image))?.into_inner();
+
     warnings.extend(created.warnings);
     Ok((StatusCode::CREATED, Json(json!({ "Id": docker_id(&created.id), "Warnings": warnings }))))
 }

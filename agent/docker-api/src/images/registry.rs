@@ -35,6 +35,7 @@ pub(super) async fn pull(mut api: Api, query: &Query, headers: &HeaderMap) -> Re
     let Some(version) = version(&name) else {
         return Err(ApiError::unsupported("pulling all tags of a repository", "specify a tag"));
     };
+
     let repository = image_name::repository(&name);
     let path = image_name::split_registry(&repository).1;
     let header = json!({ "status": format!("Pulling from {path}"), "id": version });
@@ -44,8 +45,10 @@ pub(super) async fn pull(mut api: Api, query: &Query, headers: &HeaderMap) -> Re
         registry_auth: registry_auth(headers, &name)?,
         reader: None,
     };
+
     let old = api.client.images.inspect_image(InspectImageRequest { image: name.clone() }).await;
     let old_id = old.ok().and_then(|old| old.into_inner().image).map(|image| image.id);
+
     let updates = started(api.client.images.pull_image(request).await).await;
     let mut updates = updates.map_err(|status| pull_error(status, &name))?;
     Ok(progress(async_stream::try_stream! {
@@ -120,7 +123,8 @@ pub(super) async fn push(
     headers: &HeaderMap,
 ) -> Result<Response> {
     refuse_platform(query)?;
-    let (name, registry_auth) = (with_tag(name, query), registry_auth(headers, name)?);
+    let registry_auth = registry_auth(headers, name)?;
+    let name = with_tag(name, query);
     let repository = image_name::repository(&name);
     let names = match version(&name) {
         Some(_) => vec![name],

@@ -63,6 +63,7 @@ pub(super) async fn create(
     if request.enable_ipv4 == Some(false) {
         return Err(ApiError::unsupported("networks without IPv4", "use a dual-stack network"));
     }
+
     let mut spec = NetworkSpec {
         name: request.name,
         labels: request.labels,
@@ -74,6 +75,7 @@ pub(super) async fn create(
     request.ipam.apply(&mut spec)?;
     let warning = set_driver(&mut spec, &request.driver, &request.options)?;
     spec.docker_options = request.options;
+
     let id = if request.driver == "overlay" || request.scope == "swarm" {
         let created =
             api.client.control.create_network(CreateNetworkRequest { spec: Some(spec) }).await?;
@@ -90,6 +92,7 @@ impl Ipam {
         if !matches!(self.driver.as_str(), "" | "default") {
             return Err(ApiError::unsupported("IPAM plugins", "use the default driver"));
         }
+
         let (mut ipv6, mut ipv4): (Vec<Pool>, Vec<Pool>) =
             self.config.into_iter().partition(|pool| pool.subnet.contains(':'));
         if ipv4.len() > 1 || ipv6.len() > 1 {
@@ -98,12 +101,20 @@ impl Ipam {
                 "use one larger subnet",
             ));
         }
+
         let pool = ipv4.pop().unwrap_or_default();
-        (spec.subnet, spec.gateway) = (pool.subnet, pool.gateway);
-        (spec.ip_range, spec.aux_addresses) = (pool.ip_range, pool.auxiliary_addresses);
+        spec.subnet = pool.subnet;
+        spec.gateway = pool.gateway;
+        spec.ip_range = pool.ip_range;
+        spec.aux_addresses = pool.auxiliary_addresses;
+
         // As in Docker, an IPv6 subnet has no effect unless IPv6 is enabled.
-        let Some(pool) = ipv6.pop().filter(|_| spec.enable_ipv6) else { return Ok(()) };
-        (spec.ip_range6, spec.aux_addresses6) = (pool.ip_range, pool.auxiliary_addresses);
+        if !spec.enable_ipv6 {
+            return Ok(());
+        }
+        let Some(pool) = ipv6.pop() else { return Ok(()) };
+        spec.ip_range6 = pool.ip_range;
+        spec.aux_addresses6 = pool.auxiliary_addresses;
         spec.subnet6 = pool.subnet;
         if !pool.gateway.is_empty() {
             dual_stack::set_gateway(spec, &pool.gateway).map_err(ApiError::bad_request)?;
@@ -123,11 +134,13 @@ fn set_driver(
         let feature = format!("the network driver {driver:?}");
         return Err(ApiError::unsupported(&feature, "use bridge, overlay, macvlan or ipvlan"));
     }
+
     let mut ignored = Vec::new();
     for (name, value) in options {
         if lan.as_mut().is_some_and(|lan| lan.set_option(name, value)) {
             continue;
         }
+        // Try the option as the encryption setting, then as the MTU, then as a bridge option.
         match (encrypted_option(name, value), mtu::from_option(name, value, spec.enable_ipv6)) {
             (Some(encrypted), _) => spec.encrypted = encrypted,
             (None, Err(MtuError::Unknown { .. })) => {
@@ -138,7 +151,10 @@ fn set_driver(
             (None, mtu) => spec.mtu = mtu.map_err(ApiError::bad_request)?,
         }
     }
-    lan.map_or(Ok(()), |lan| lan.apply_to(spec)).map_err(ApiError::bad_request)?;
+
+    if let Some(lan) = lan {
+        lan.apply_to(spec).map_err(ApiError::bad_request)?;
+    }
     Ok(ignored.join("; "))
 }
 

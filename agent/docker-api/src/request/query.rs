@@ -87,6 +87,7 @@ impl Query {
             serde_json::from_str(self.get("filters").unwrap_or("null")).map_err(|_| {
                 ApiError::bad_request(r#"invalid filter: expected JSON such as {"label":["a=b"]}"#)
             })?;
+
         let mut filters = Vec::new();
         for (key, values) in keys.unwrap_or_default() {
             let values: Vec<String> = match values {
@@ -138,8 +139,11 @@ pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
     if let Ok(seconds) = seconds.parse()
         && fraction.bytes().all(|digit| digit.is_ascii_digit())
     {
-        return Some(Timestamp { seconds, nanos: format!("{fraction:0<9.9}").parse().ok()? });
+        // Pad or truncate the fraction to nine digits.
+        let nanos = format!("{fraction:0<9.9}").parse().ok()?;
+        return Some(Timestamp { seconds, nanos });
     }
+
     let time = text
         .parse::<jiff::Timestamp>()
         .or_else(|_| jiff::tz::Offset::UTC.to_timestamp(text.parse()?))

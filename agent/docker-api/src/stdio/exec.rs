@@ -54,6 +54,7 @@ pub(super) async fn create(
     Path(name): Path<String>,
     Json(config): Json<ExecConfig>,
 ) -> Result<(StatusCode, Json<Value>)> {
+    // Reject invalid keys now. They are parsed again when the exec starts.
     super::detach_keys(&config.detach_keys)?;
     let exec = v1::ExecHeader {
         container: shoal_proto::docker_id(&api.container(&name).await?.0.id),
@@ -86,7 +87,8 @@ pub(super) async fn start(
     let config = find(&mut api, &id).await?.config.unwrap_or_default();
     let exec = config.exec.unwrap_or_default();
     let detach_keys = super::detach_keys(&config.detach_keys)?;
-    if let size @ Some(_) = start.console_size.map(console_size) {
+    let size = start.console_size.map(console_size);
+    if size.is_some() {
         api.client.containers.resize_exec(v1::ResizeExecRequest { id: id.clone(), size }).await?;
     }
 

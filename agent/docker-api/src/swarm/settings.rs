@@ -102,6 +102,7 @@ async fn unlock_key(State(mut api): State<Api>) -> Result<Json<Value>> {
 async fn update(State(mut api): State<Api>, query: Query, body: Document) -> Result<()> {
     let swarm = describe(&mut api.client).await?;
     let version = swarm["Version"]["Index"].as_u64().unwrap_or_default();
+    // Fails if the client's update is based on another version.
     current_version(&query, Some(Meta { version, ..Meta::default() }))?;
 
     let mut request = UpdateClusterRequest::default();

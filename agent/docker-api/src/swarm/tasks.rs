@@ -41,16 +41,19 @@ pub(super) async fn list(State(mut api): State<Api>, query: Query) -> Result<Jso
             service = Some(found);
         }
     }
-    let only =
+
+    // The request takes one value per key. With several values, only `matches` below filters.
+    let single_value =
         |key| <[String; 1]>::try_from(values(&filters, key)).map(|[only]| only).unwrap_or_default();
     let request = ListTasksRequest {
-        service: only("service"),
-        node: only("node"),
-        id_prefix: only("id"),
+        service: single_value("service"),
+        node: single_value("node"),
+        id_prefix: single_value("id"),
         labels: values(&filters, "label"),
         ..Default::default()
     };
     let service = service.filter(|service| service.id == request.service);
+
     let mut tasks = api.client.list(request).await?;
     tasks.retain(|task| passes_filters(&filters, |filter| matches(task, filter)));
     if filters.iter().any(|filter| filter.key == UP_TO_DATE) {
@@ -59,6 +62,7 @@ pub(super) async fn list(State(mut api): State<Api>, query: Query) -> Result<Jso
         })?;
         tasks = tasks.into_iter().filter_map(|task| for_progress(&service, task)).collect();
     }
+
     let networks = api.client.list(v1::ListNetworksRequest::default()).await?;
     Ok(Json(tasks.iter().map(|task| api_json::task(task, &networks)).collect()))
 }

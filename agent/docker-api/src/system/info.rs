@@ -122,6 +122,7 @@ fn limits(findings: &[Finding]) -> Value {
         ("PidsLimit", HostFeature::PidsLimits),
     ];
 
+    // A finding about a feature means that the host lacks it.
     let has = |feature: HostFeature| findings.iter().all(|finding| finding.feature() != feature);
     let warnings: Value = findings
         .iter()

@@ -149,8 +149,8 @@ impl NodeDir {
     pub(crate) fn finish_bootstrap(&self) {
         let ca = fs::remove_dir_all(self.ca_dir());
         let restore = fs::remove_file(self.restore_file());
-        let alone = fs::remove_file(self.path.join("going-alone"));
-        for error in [ca, restore, alone].into_iter().filter_map(Result::err) {
+        let force_marker = fs::remove_file(self.path.join("going-alone"));
+        for error in [ca, restore, force_marker].into_iter().filter_map(Result::err) {
             if error.kind() != ErrorKind::NotFound {
                 tracing::warn!(%error, "cannot remove the cluster bootstrap files");
             }

@@ -62,11 +62,13 @@ impl RequestContext<'_> {
                 self.size_of(digest).await?.ok_or_else(|| RegistryError::NoBlob(digest.clone()))?;
             return Ok(blob_response(StatusCode::OK, digest, size, Body::empty()));
         }
+
         let range = request.headers().get(RANGE);
         let Some((mut file, size)) = self.registry.shared.blobs.open(digest).await? else {
             let found = self.fetch_from_managers(Method::GET, digest, range).await;
             return found.ok_or_else(|| RegistryError::NoBlob(digest.clone()));
         };
+
         // Ignore ranges for an empty blob.
         let range = range.filter(|_| size > 0);
         let wanted = range.and_then(|range| parse_range(range.to_str().ok()?, size));
@@ -74,12 +76,14 @@ impl RequestContext<'_> {
         if wanted.is_some() && from >= to {
             return Err(RegistryError::InvalidRange);
         }
+
         file.seek(SeekFrom::Start(from)).map_err(|_| RegistryError::InvalidRange)?;
         let bytes = tokio::fs::File::from_std(file).take(to - from);
         let body = Body::from_stream(ReaderStream::with_capacity(bytes, CHUNK_SIZE));
-        let Some((from, to)) = wanted else {
+        if wanted.is_none() {
             return Ok(blob_response(StatusCode::OK, digest, size, body));
-        };
+        }
+
         let mut response = blob_response(StatusCode::PARTIAL_CONTENT, digest, to - from, body);
         if let Ok(range) = format!("bytes {from}-{}/{size}", to - 1).parse() {
             response.headers_mut().insert(CONTENT_RANGE, range);

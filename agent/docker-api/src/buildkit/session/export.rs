@@ -93,6 +93,8 @@ impl DirectorySender {
                 self.serve_buffered(MAX_BUFFERED_FILES)?;
                 continue;
             }
+
+            // A large file is streamed from the archive, so wait until the client requests it.
             loop {
                 match self.next_request()? {
                     requested if requested == id => break,
@@ -105,6 +107,7 @@ impl DirectorySender {
             })?;
             self.send(Packet::chunk(id, &[]));
         }
+
         // With `mode=delete`, the end of the listing makes the client remove all other files.
         archive.drain().map_err(io::Error::from)?;
         self.send(Packet::listing(None));

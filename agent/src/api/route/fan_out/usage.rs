@@ -28,9 +28,9 @@ impl Call {
         resolve_names(&store, &request.stack, &mut request.service)?;
         let mut services = selected_services(&store, &request);
         let mut selection = self.select_in(&store, &request.node)?;
-        if let Selection::Several(nodes) = &mut selection
-            && !(request.stack.is_empty() && request.service.is_empty())
-        {
+        let is_filtered = !request.stack.is_empty() || !request.service.is_empty();
+        if is_filtered && let Selection::Several(nodes) = &mut selection {
+            // Query only the nodes that have a task of a selected service.
             nodes.retain(|node| services.values().any(|(_, hosts)| hosts.contains(&node.id)));
         }
 
@@ -55,9 +55,9 @@ impl Call {
             .filter(|service| service.tasks > 0)
             .collect();
         let mut total = ResourceUsage::default();
-        services
-            .iter()
-            .for_each(|service| add_usage(&mut total, service.usage.unwrap_or_default()));
+        for service in &services {
+            add_usage(&mut total, service.usage.unwrap_or_default());
+        }
         Ok(v1::GetUsageResponse { services, nodes, total: Some(total), node_errors })
     }
 
