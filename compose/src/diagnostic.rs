@@ -50,12 +50,12 @@ impl Log {
     /// Charges `weight` nodes against the project size limit. Returns `None` if the limit is
     /// exceeded, and reports an error the first time.
     pub(crate) fn charge(&mut self, location: SourceLocation, weight: usize) -> Option<()> {
-        let was_full = self.is_too_large();
+        let was_too_large = self.is_too_large();
         self.weight = self.weight.saturating_add(weight);
         if self.weight <= MAX_WEIGHT {
             return Some(());
         }
-        if !was_full {
+        if !was_too_large {
             let rule = "the compose file is too large";
             let count = format!("more than {MAX_WEIGHT} values");
             let with = "counting expanded aliases, ranges and variables";
@@ -136,13 +136,16 @@ impl Log {
             let reported = reported.iter().take(MAX_DIAGNOSTICS);
             reported.map(|(location, message)| log.diagnostic(*location, message.clone())).collect()
         };
+
         self.errors.sort_by_key(|(location, _)| *location);
         let mut warnings = group::merge(&self.warnings);
         if let Some((location, _)) = self.unset.first() {
             let names: Vec<&str> = self.unset.iter().map(|(_, name)| name.as_str()).collect();
             warnings.insert(0, (*location, truncate(group::unset_variables(&names))));
         }
-        let (errors, warnings) = (show(self, &self.errors), show(self, &warnings));
+        let errors = show(self, &self.errors);
+        let warnings = show(self, &warnings);
+
         self.unset.clear();
         self.errors.clear();
         self.warnings.clear();

@@ -55,6 +55,7 @@ impl Environments {
     /// Returns the environment of the project that defined a service, secret or config.
     pub(crate) fn for_node(&self, node: &Node) -> &Environment {
         let included = match node.origin {
+            // Index 0 is the root project, for which the lookup finds nothing.
             Origin::Environment(number) => self.included.get(number.wrapping_sub(1)),
             Origin::Any | Origin::Project => None,
         };
@@ -109,7 +110,7 @@ impl<'a> Loader<'a> {
     /// and returns `None`.
     fn open(&mut self, location: SourceLocation, at: &str, path: &str) -> Option<u32> {
         if let Some(file) = self.file_indexes.get(path).copied() {
-            // The file is parsed again.
+            // The file is parsed again, so it counts against the size budget again.
             self.log.charge(location, weight_of(self.log.source(file).text.len()))?;
             return Some(file);
         }
@@ -144,6 +145,7 @@ impl<'a> Loader<'a> {
             project = merge(&TOP_LEVEL, project, document);
         }
         strip_resets(&mut project);
+
         let services = project.get("services").and_then(Node::as_map).map_or(0, Map::len);
         if self.log.charge(location, services * SERVICE_DEFAULTS_WEIGHT).is_none() {
             return project;
@@ -160,6 +162,7 @@ impl<'a> Loader<'a> {
         {
             self.log.error(node.location, "services: expected a mapping, found nothing");
         }
+
         let lookup = |name: &str| scope.environment.get(name).cloned();
         interpolate::interpolate(&mut document, &lookup, &mut self.log);
         let mut reader = Reader {
@@ -169,6 +172,7 @@ impl<'a> Loader<'a> {
             path: String::new(),
         };
         reader.read(&TOP_LEVEL, &mut document);
+
         let version = document.as_map_mut().and_then(|entries| entries.swap_remove("version"));
         if let Some(version) = version {
             let rule = "version: is obsolete and has no effect; it can be removed";

@@ -66,12 +66,8 @@ pub(crate) fn check(project: &Node, inactive: &Map, log: &mut Log) {
 
     let checker = Checker { project, inactive };
     for kind in ["services", "networks", "volumes", "secrets", "configs"] {
-        for key in checker
-            .section(kind)
-            .into_iter()
-            .flat_map(Map::keys)
-            .filter(|key| !is_valid_key(&key.name))
-        {
+        let keys = checker.section(kind).into_iter().flat_map(Map::keys);
+        for key in keys.filter(|key| !is_valid_key(&key.name)) {
             let singular = kind.trim_end_matches('s');
             let rule =
                 format!("a {singular} name may contain only letters, digits, '.', '_' and '-'");

@@ -67,6 +67,7 @@ fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
             path if path.starts_with('/') => relative(options.working_dir, path),
             path => path.rsplit('/').next().unwrap_or(path).to_owned(),
         };
+        // Rename the file if a different file already has its name.
         while texts.get(&name).is_some_and(|other| **other != *file.text) {
             name.insert(0, '_');
         }
@@ -78,6 +79,7 @@ fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
     let name = |file: &SourceFile| relative(options.working_dir, &file.path);
     texts.extend(sources.iter().map(|file| (name(file), file.text.to_string())));
     let mut env_files: Vec<String> = sources.iter().map(name).collect();
+    // An empty list stands for the default file.
     if env_files == [ENV_FILE] {
         env_files.clear();
     }
@@ -89,6 +91,7 @@ fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
         executable: false,
     });
     let mut files: Vec<ProjectFile> = files.collect();
+    // The compose files come first, in merge order.
     files.sort_by_key(|file| {
         compose_files.iter().position(|name| *name == file.path).unwrap_or(usize::MAX)
     });
@@ -144,7 +147,8 @@ pub fn absolute(dir: &str, path: &str) -> String {
 pub fn shorten_paths(dir: &str, message: &str) -> String {
     let mut short = String::new();
     let mut copied = 0;
-    let is_boundary = |next: Option<char>, all: &str| next.is_none_or(|next| all.contains(next));
+    let is_boundary =
+        |next: Option<char>, delimiters: &str| next.is_none_or(|next| delimiters.contains(next));
     for (start, _) in message.match_indices(dir).filter(|_| dir.len() > 1) {
         let end = start + dir.len();
         if is_boundary(message[..start].chars().next_back(), " \n\"(")

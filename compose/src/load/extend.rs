@@ -57,7 +57,7 @@ impl Loader<'_> {
             None => self.resolve_base(services, extends.location, &at, file, &base, scope, chain),
         };
         chain.pop();
-        let Some(mut found) = found else {
+        let Some(mut base_service) = found else {
             // Suppress a follow-on error about the image, which the base service might have
             // supplied.
             if let Some(service) = services.get_mut(name).and_then(Node::as_map_mut) {
@@ -68,15 +68,15 @@ impl Loader<'_> {
             return;
         };
 
-        strip_resets(&mut found);
+        strip_resets(&mut base_service);
         // One line of input copies an entire service, so charge the copy twice.
-        if self.log.charge(extends.location, 2 * found.weight()).is_none() {
+        if self.log.charge(extends.location, 2 * base_service.weight()).is_none() {
             return;
         }
         if let Some(own) = services.get_mut(name) {
             let service = std::mem::replace(own, Node::new(extends.location, Value::Null));
             let kind = TOP_LEVEL.child("services").and_then(|kind| kind.child(name));
-            *own = merge(kind.unwrap_or(&Kind::Any), found, service);
+            *own = merge(kind.unwrap_or(&Kind::Any), base_service, service);
         }
     }
 
@@ -131,6 +131,7 @@ impl Loader<'_> {
     ) -> Option<Node> {
         let scope = Scope { dir: path::parent(file).to_owned(), ..scope.clone() };
         let key = (scope.env_index, file.to_owned());
+        // The cached document is taken out while it is modified, and put back below.
         let mut document = match self.bases.remove(&key) {
             Some(document) => document,
             None => {

@@ -117,23 +117,23 @@ pub(super) fn words(section: &mut Section<'_>, key: &str) -> Option<Vec<String>>
 /// image sets it.
 pub(super) fn environment(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
     let path = section.key_path("environment");
-    let mut set = Vec::new();
+    let mut variables = Vec::new();
     for (key, value) in section.pairs("environment") {
         let name = &key.name;
         match value {
             _ if name.is_empty() => {
                 log.error(key.location, format!("{path}: variable name is empty"));
             }
-            Some(value) => set.push(format!("{name}={value}")),
-            None => set.push(name.clone()),
+            Some(value) => variables.push(format!("{name}={value}")),
+            None => variables.push(name.clone()),
         }
     }
-    set
+    variables
 }
 
 pub(crate) fn ulimits(section: &mut Section<'_>, log: &mut Log) -> Vec<Ulimit> {
     let Some(limits) = section.subsection("ulimits") else { return Vec::new() };
-    let mut read = Vec::new();
+    let mut ulimits = Vec::new();
     for (name, node) in limits.entries() {
         let mut ulimit = Ulimit { name: name.to_owned(), ..Ulimit::default() };
         if let Value::Map(_) = node.value {
@@ -145,9 +145,9 @@ pub(crate) fn ulimits(section: &mut Section<'_>, log: &mut Log) -> Vec<Ulimit> {
             ulimit.soft = limit;
             ulimit.hard = limit;
         }
-        read.push(ulimit);
+        ulimits.push(ulimit);
     }
-    read
+    ulimits
 }
 
 /// Converts `extra_hosts:` to `NAME=ADDRESS` strings. `host-gateway` is resolved later by the

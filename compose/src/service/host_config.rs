@@ -27,17 +27,19 @@ pub(super) fn read(
     spec.ipc_mode =
         namespace::read(names, name, service, "ipc", &["private", "shareable", "host"], log);
     spec.pid_mode = namespace::read(names, name, service, "pid", &["private", "host"], log);
-    let host = |key: &str, hint: &'static str, service: &mut Section<'_>, log: &mut Log| {
+
+    let host_mode = |key: &str, hint: &'static str, service: &mut Section<'_>, log: &mut Log| {
         let mode = service.parsed(key, log, |text| match text {
             "host" => Ok(text.to_owned()),
             _ => Err(format!("invalid value {text:?}: expected host, {hint}")),
         });
         mode.unwrap_or_default()
     };
-    spec.uts_mode = host("uts", "or omit it for a private UTS namespace", service, log);
+    spec.uts_mode = host_mode("uts", "or omit it for a private UTS namespace", service, log);
     let rule = "keep-id applies only to rootless Podman";
     service.warn_no_effect_if("userns_mode", |text| text.starts_with("keep-id"), rule, log);
-    spec.userns_mode = host("userns_mode", "or omit it to use the node's default", service, log);
+    spec.userns_mode =
+        host_mode("userns_mode", "or omit it to use the node's default", service, log);
 
     // Swarm's name for `cgroup`. The schema has already validated the value.
     let cgroup = service.text("cgroupns_mode");
@@ -70,10 +72,10 @@ fn runtime(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mut Log) {
         return;
     }
 
-    let mut chosen =
+    let mut settings =
         spec.env.iter().filter_map(|entry| entry.strip_prefix("NVIDIA_VISIBLE_DEVICES="));
-    let chosen = chosen.next_back().unwrap_or("all").split(',');
-    let chosen = chosen.filter(|device| !["", "none", "void"].contains(device));
+    let visible_devices = settings.next_back().unwrap_or("all");
+    let chosen = visible_devices.split(',').filter(|device| !["", "none", "void"].contains(device));
     spec.cdi_devices = chosen.map(|device| format!("nvidia.com/gpu={device}")).collect();
 }
 
@@ -94,6 +96,7 @@ fn security(
                 spec.no_new_privileges = true;
                 continue;
             }
+            // These are the defaults.
             ("no-new-privileges", "0" | "false" | "False" | "FALSE") | ("seccomp", "builtin") => {
                 continue;
             }
@@ -116,7 +119,7 @@ fn security(
         };
 
         match option {
-            // Each service holds its own copy of the profile.
+            // Each service holds its own copy of a seccomp profile, which counts against the budget.
             Ok(option) => {
                 if log.charge(item.location, weight_of(option.len())).is_some() {
                     spec.security.push(option);
@@ -139,13 +142,16 @@ fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {
 
     let path = section.key_path("options");
     for (key, value) in section.pairs("options") {
-        let (name, value) = (&key.name, value.unwrap_or_default());
+        let name = &key.name;
+        let value = value.unwrap_or_default();
         if let Some(reason) = logs::no_effect_reason(&driver.name, name) {
             log.warn(key.location, format!("{path}.{name}: has no effect: {reason}"));
             continue;
         }
         match logs::validate_option(&driver.name, name, value) {
-            Ok(()) => drop(driver.options.insert(name.clone(), value.to_owned())),
+            Ok(()) => {
+                driver.options.insert(name.clone(), value.to_owned());
+            }
             Err(logs::LogConfigError::UnknownOption) => {
                 log.warn(key.location, format!("{path}.{name}: has no effect: unknown log option"));
             }

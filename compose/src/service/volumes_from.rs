@@ -23,6 +23,7 @@ pub(super) fn read(
     inherit_mounts(names, service, mounts, &[], log)
 }
 
+/// Implements [`read`] recursively. `chain` lists the services whose mounts are being collected.
 fn inherit_mounts(
     names: &ProjectIndex<'_>,
     service: &mut Section<'_>,
@@ -70,15 +71,15 @@ fn inherit_mounts(
         let transitive =
             inherit_mounts(names, &mut other, &mut inherited, &[chain, &[name]].concat(), log);
         let is_scheduled = names.is_scheduled(name);
-        if let Some(rule) = scheduled_job_error(&inherited).filter(|_| is_scheduled) {
+        if is_scheduled && let Some(rule) = scheduled_job_error(&inherited) {
             log.error(item.location, format!("{path}: {text:?}: {rule}"));
         }
 
         add_mounts(mounts, inherited, read_only);
-        let own = VolumesFrom { service: names.qualified_name(name), read_only: false };
+        let owner = VolumesFrom { service: names.qualified_name(name), read_only: false };
         // Do not make the service wait for a scheduled job's next run.
-        let own = (!is_scheduled).then_some(own);
-        add_owners(&mut owners, own.into_iter().chain(transitive), read_only);
+        let direct = if is_scheduled { None } else { Some(owner) };
+        add_owners(&mut owners, direct.into_iter().chain(transitive), read_only);
     }
     owners
 }

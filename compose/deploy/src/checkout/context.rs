@@ -66,6 +66,7 @@ pub(super) fn open_job(tree: &Tree, build: &ServiceBuild) -> io::Result<Job<Cont
         io::Error::other("invalid SOURCE_DATE_EPOCH: expected a Unix timestamp in seconds")
     })?;
 
+    // The main context has the empty name.
     let mut contexts = BTreeMap::from([(String::new(), main)]);
     for (name, context) in &build.additional_contexts {
         if !context.starts_with("service:") {
@@ -136,7 +137,8 @@ pub(super) fn list(tree: &Tree, dir: &Path, rules: &str) -> io::Result<Vec<Liste
     let ignore = Ignore::parse(".dockerignore", rules).map_err(io::Error::other)?;
     let mut files = Vec::new();
 
-    // An ignored directory is listed only when one of its entries is.
+    // An ignored directory is listed only when one of its entries is. Each ancestor therefore
+    // holds its matching rules, and its entry until that has been listed.
     let mut ancestors: Vec<(Matches, Option<(&Path, &Node)>)> = vec![(Matches::default(), None)];
     for (name, node) in tree.walk(dir).skip(1) {
         tree.visit()?;
@@ -167,6 +169,7 @@ fn describe(tree: &Tree, dir: &Path, name: &Path, node: &Node) -> io::Result<Lis
         hasher.0.update(target.as_os_str().as_bytes());
     }
 
-    let (path, version) = (name.as_os_str().as_bytes().to_vec(), hasher.0.finalize().to_vec());
+    let path = name.as_os_str().as_bytes().to_vec();
+    let version = hasher.0.finalize().to_vec();
     Ok(ListedFile { path, version, is_dir: matches!(node, Node::Dir) })
 }

@@ -40,7 +40,8 @@ pub(crate) fn read(
             return None;
         }
         let path = relative(dir, &absolute(path, &name));
-        files.push(ProjectFile { path, content, executable: entry.mode & 0o100 != 0 });
+        let executable = entry.mode & 0o100 != 0;
+        files.push(ProjectFile { path, content, executable });
     }
 
     files.sort_by(|left, right| left.path.cmp(&right.path));
@@ -108,9 +109,9 @@ pub(crate) fn store(source: &impl ProjectSource, stack: &Stack, stored: &mut Sta
     for path in paths {
         // Paths such as ~/.ssh and ~/.aws hold the user's credentials.
         let is_private = below(&dir, &path).is_none() && path.contains("/.");
-        let is_allowed = !is_private
-            && omitted.iter().all(|outer| below(outer, &path).is_none())
-            && secrets.iter().all(|secret| below(&path, secret).is_none());
+        let is_in_omitted = omitted.iter().any(|outer| below(outer, &path).is_some());
+        let contains_secret = secrets.iter().any(|secret| below(&path, secret).is_some());
+        let is_allowed = !is_private && !is_in_omitted && !contains_secret;
         let files = if is_allowed { read(source, stack, &path) } else { None };
         let is_added = files.is_some_and(|files| selection.try_add(&path, files));
         if !is_added {
@@ -121,6 +122,7 @@ pub(crate) fn store(source: &impl ProjectSource, stack: &Stack, stored: &mut Sta
     for mount in &mut stored.mounts {
         mount.stored_digest = selection.digests.get(&path_of(mount)).cloned().unwrap_or_default();
     }
+    // A file that is already stored with the project is not stored a second time.
     for text in stored.project.iter_mut().flat_map(|project| &mut project.files) {
         text.executable = selection.files.remove(&text.path).is_some_and(|file| file.executable);
     }

@@ -25,19 +25,24 @@ impl Environment {
         project: &ComposeProject,
         read: ReadFile<'_>,
     ) -> Result<Self, DeployError> {
-        let switch = project.variables.get(DISABLE_ENV_FILE).map(String::as_str);
-        let is_default = project.env_files.is_empty() && !matches!(switch, Some("1" | "true"));
-        let names =
-            project.env_files.iter().map(String::as_str).chain(is_default.then_some(ENV_FILE));
+        let disable_setting = project.variables.get(DISABLE_ENV_FILE).map(String::as_str);
+        let is_default_file_disabled = matches!(disable_setting, Some("1" | "true"));
+        let uses_default_file = project.env_files.is_empty() && !is_default_file_disabled;
+        let names: Vec<&str> = if uses_default_file {
+            vec![ENV_FILE]
+        } else {
+            project.env_files.iter().map(String::as_str).collect()
+        };
         let is_absent = |error: &std::io::Error| {
             matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory)
         };
 
         let mut variables = BTreeMap::new();
         let mut files = Vec::new();
-        for path in names.map(|name| absolute(dir, name)) {
+        for path in names.into_iter().map(|name| absolute(dir, name)) {
             let text = match read(&path) {
-                Err(error) if is_default && is_absent(&error) => continue,
+                // The default file is optional, unlike a file that the project names.
+                Err(error) if uses_default_file && is_absent(&error) => continue,
                 text => text.map_err(|error| invalid(&path, 1, error))?,
             };
             dotenv::parse(&text, &mut variables, &|name| project.variables.get(name).cloned())
@@ -47,7 +52,9 @@ impl Environment {
         variables.extend(project.variables.clone());
 
         let mut profiles = project.profiles.clone();
-        if let Some(list) = variables.get("COMPOSE_PROFILES").filter(|_| profiles.is_empty()) {
+        if profiles.is_empty()
+            && let Some(list) = variables.get("COMPOSE_PROFILES")
+        {
             let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
             limits::check_profiles(names.clone().count())?;
             profiles = names.map(str::to_owned).collect();
