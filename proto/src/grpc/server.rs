@@ -64,6 +64,8 @@ impl Call {
         })))
     }
 
+    /// Runs tonic's framing for [`Self::with_message`]. It is a separate function without type
+    /// parameters so that it is compiled once, and not again for each method.
     fn with_encoded_message(self, handler: Handler<Encoded>) -> HttpReply {
         let mut grpc = self.grpc::<Encoded>();
         Box::pin(async move { Ok(grpc.server_streaming(handler, self.request).await) })

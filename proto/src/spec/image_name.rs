@@ -72,7 +72,9 @@ pub fn without_digest(name: &str) -> &str {
 pub fn repository(name: &str) -> String {
     let (registry, path) = split_registry(name.split('@').next().unwrap_or_default());
     let path = path.split(':').next().unwrap_or_default();
-    if registry != DOCKER_HUB || split_registry(path) != (DOCKER_HUB, path) {
+    // `docker.io/` must stay if the path alone would be read as naming a registry.
+    let path_names_registry = split_registry(path) != (DOCKER_HUB, path);
+    if registry != DOCKER_HUB || path_names_registry {
         return format!("{registry}/{path}");
     }
     path.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(path).to_owned()

@@ -93,10 +93,14 @@ impl BearerToken {
     /// Returns the hash that the cluster stores. The key is random, so a fast hash is sufficient.
     #[must_use]
     pub fn hash(&self) -> Vec<u8> {
-        match self.key.split_at_checked(HEX_LEN / 2).filter(|_| self.prefix == CLI_PREFIX) {
-            Some((first, second)) => sha256(&format!("{first}{}", hex(&sha256(second)))),
-            None => sha256(&self.key),
+        if self.prefix == CLI_PREFIX
+            && let Some((cluster_half, cli_half)) = self.key.split_at_checked(HEX_LEN / 2)
+        {
+            // At login, the cluster sees only the digest of `ctl`'s half.
+            let challenge = hex(&sha256(cli_half));
+            return sha256(&format!("{cluster_half}{challenge}"));
         }
+        sha256(&self.key)
     }
 }
 

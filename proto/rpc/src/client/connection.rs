@@ -59,6 +59,7 @@ impl Connection {
         let words = ["ctl", "dial-stdio", path];
         let words = if path.is_empty() { &words[..2] } else { &words[..] };
         let ssh = target.command(&["-o", "ClearAllForwardings=yes"], words);
+
         // `ssh` stays in the foreground process group, so that it can prompt. It must survive
         // Ctrl-C, which the client may want to forward to a container.
         let mut child = Command::new("sh")
@@ -72,6 +73,7 @@ impl Connection {
             .map_err(failed)?;
         let (input, output) = child.stdin.take().zip(child.stdout.take()).expect("both are piped");
         let mut output = BufReader::new(output);
+
         // The agent starts with a SETTINGS frame (RFC 9113, section 3.4), whose first byte is 0.
         let first = output.fill_buf().await.map_err(failed)?.first().copied();
         match first {
@@ -97,6 +99,7 @@ impl Connection {
             let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
             auth.connector.connect(name, stream).await
         };
+
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, handshake).await;
         let stream = stream.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|cause| {
             let host = host.to_string();
@@ -148,6 +151,7 @@ impl Connection {
         if let Some(authorization) = self.authorization {
             head.headers.entry(AUTHORIZATION).or_insert(authorization);
         }
+
         let host = self.host;
         let lost = move |error: hyper::Error| {
             Status::unavailable(format!("lost the connection to {host}: {}", root_cause(&error)))

@@ -95,9 +95,12 @@ impl Connection {
     ) -> Poll<io::Result<T>> {
         self.check(context)?;
         let written = step(self.stream.as_mut(), context);
-        let Some(timeout) = self.write_timeout.filter(|_| written.is_pending()) else {
-            self.stalled = None;
-            return written;
+        let timeout = match self.write_timeout {
+            Some(timeout) if written.is_pending() => timeout,
+            _ => {
+                self.stalled = None;
+                return written;
+            }
         };
         let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(timeout)));
         stalled.poll_unpin(context).map(|()| Err(ErrorKind::TimedOut.into()))

@@ -67,13 +67,11 @@ impl PortMapping {
     ///
     /// Returns an error if there are several targets and a different number of host ports.
     pub fn check_lengths(&self) -> Result<(), PortError> {
-        let extra = |ports: &RangeInclusive<u32>| ports.end() - ports.start();
-        match &self.published {
-            Some(ports) if ![0, extra(ports)].contains(&extra(&self.targets)) => {
-                Err(PortError::RangeLengths)
-            }
-            _ => Ok(()),
-        }
+        let Some(published) = &self.published else { return Ok(()) };
+        let span = |ports: &RangeInclusive<u32>| ports.end() - ports.start();
+        let has_single_target = span(&self.targets) == 0;
+        let has_same_length = span(published) == span(&self.targets);
+        if has_single_target || has_same_length { Ok(()) } else { Err(PortError::RangeLengths) }
     }
 
     /// Returns the host ports for `target`, which must be one of the targets. A single target gets
@@ -153,7 +151,8 @@ pub fn range(text: &str, min: u32) -> Result<RangeInclusive<u32>, PortError> {
         _ => Err(PortError::Number(text.to_owned())),
     };
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (number(first)?, number(last)?);
+    let first = number(first)?;
+    let last = number(last)?;
     if first > last {
         return Err(PortError::ReversedRange(text.to_owned()));
     }

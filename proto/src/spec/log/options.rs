@@ -84,7 +84,10 @@ fn value_type(name: &str) -> Option<Value> {
 /// Returns an error if the driver does not support the option or the value is invalid.
 pub fn validate_option(driver: &str, name: &str, text: &str) -> Result<(), LogConfigError> {
     let prefix = name.split('-').next().unwrap_or_default();
-    let value = value_type(name).filter(|_| !is_remote(prefix) || prefix == driver);
+    // An option such as `syslog-address` is valid only for the driver that it is named after.
+    let is_for_other_driver = is_remote(prefix) && prefix != driver;
+    let value = if is_for_other_driver { None } else { value_type(name) };
+
     let expect = |is_valid: bool, expected| match is_valid {
         true => Ok(()),
         false => Err(LogConfigError::invalid(text, expected)),

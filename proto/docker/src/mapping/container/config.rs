@@ -93,10 +93,10 @@ pub(super) fn strings(list: &Json) -> Vec<String> {
 /// Returns the container's variables, followed by the image's variables that they do not override.
 fn environment(own: &[String], image: Vec<String>) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
-    let taken: Vec<String> = own.iter().map(|entry| name(entry)).collect();
+    let overridden: Vec<String> = own.iter().map(|entry| name(entry)).collect();
     // A bare name unsets the image's variable.
     let set = own.iter().filter(|entry| entry.contains('=')).cloned();
-    set.chain(image.into_iter().filter(|entry| !taken.contains(&name(entry)))).collect()
+    set.chain(image.into_iter().filter(|entry| !overridden.contains(&name(entry)))).collect()
 }
 
 fn read_env(env: Vec<String>) -> Result<Vec<String>> {

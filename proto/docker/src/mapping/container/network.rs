@@ -67,10 +67,10 @@ impl NetworkingConfig {
             .map(|(name, endpoint)| (name_of(&name), endpoint))
             .collect();
 
-        let first = name_of(mode);
-        let is_exclusive = NamespaceMode::parse(&first).replaces_networks();
+        let primary = name_of(mode);
+        let is_exclusive = NamespaceMode::parse(&primary).replaces_networks();
         if endpoints.is_empty() || is_exclusive {
-            endpoints.entry(first.clone()).or_default();
+            endpoints.entry(primary.clone()).or_default();
         }
 
         let count = endpoints.len();
@@ -86,10 +86,11 @@ impl NetworkingConfig {
             }
         }
 
-        networks.sort_by_key(|network| network.network != first);
+        // Move the primary network to the front.
+        networks.sort_by_key(|network| network.network != primary);
         config.networks = networks;
         if !is_exclusive && !matches!(mode, "" | "default") {
-            config.primary_network = first;
+            config.primary_network = primary;
         }
         Ok(())
     }
@@ -124,7 +125,9 @@ impl Endpoint {
             match interface::set(&mut interface, &name, &value) {
                 Ok(()) => {}
                 // Docker's built-in drivers also ignore the options of other drivers.
-                Err(InterfaceError::UnknownOption) => drop(unused_options.insert(name, value)),
+                Err(InterfaceError::UnknownOption) => {
+                    unused_options.insert(name, value);
+                }
                 Err(error) => return Err(RequestError::invalid(format!("{name}: {error}"))),
             }
         }
@@ -164,7 +167,8 @@ pub(crate) fn show(
 
     let aliases = wanted.aliases.iter().filter(|alias| **alias != container.name);
     let names = [&container.name].into_iter().chain(aliases).map(String::as_str);
-    let mut names: Vec<&str> = names.chain(container.id.get(..12)).collect();
+    let short_id = container.id.get(..12);
+    let mut names: Vec<&str> = names.chain(short_id).collect();
     if !hostname.is_empty() && !names.contains(&hostname) {
         names.push(hostname);
     }

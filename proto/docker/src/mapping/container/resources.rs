@@ -84,6 +84,7 @@ fn show_swappiness(swappiness: Option<u32>) -> Value {
     swappiness.map_or(Value::NIL, Value::from)
 }
 
+/// Treats a value out of range, such as Docker's -1, as unset.
 fn read_swappiness(swappiness: Option<i64>) -> Result<Option<u32>> {
     Ok(swappiness.and_then(|value| value.try_into().ok()))
 }
@@ -92,6 +93,7 @@ fn show_pids(pids: i64) -> Value {
     if pids == 0 { Value::NIL } else { pids.into() }
 }
 
+/// Returns 0 if the request has no limit field, and -1 if it removes the limit.
 fn read_pids(pids: Option<i64>) -> Result<i64> {
     Ok(pids.map_or(0, |pids| if pids > 0 { pids } else { -1 }))
 }
