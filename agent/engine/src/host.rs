@@ -57,9 +57,9 @@ pub(crate) fn describe(
 
 /// Returns the host platform with the highest variant that the CPU supports.
 pub(crate) fn platform() -> Platform {
-    let own = Platform::host();
-    let variant = variant(&own.architecture, &read_lossy("/proc/cpuinfo"));
-    Platform { variant: variant.or(own.variant), ..own }
+    let host = Platform::host();
+    let variant = variant(&host.architecture, &read_lossy("/proc/cpuinfo"));
+    Platform { variant: variant.or(host.variant), ..host }
 }
 
 /// Describes the mismatch if this node's CPU cannot run images for `image`.
@@ -89,7 +89,11 @@ fn variant(architecture: &str, cpuinfo: &str) -> Option<String> {
             let flags: BTreeSet<&str> = value("flags")?.split_whitespace().collect();
             let has = |level: &&&[&str]| level.iter().all(|flag| flags.contains(flag));
             let levels = AMD64_LEVELS.iter().take_while(has).count();
-            (levels > 0).then(|| (levels + 1).to_string())?
+            if levels == 0 {
+                return None;
+            }
+            // The baseline is v1, so the first level is v2.
+            (levels + 1).to_string()
         }
         "arm" => {
             // Early Raspberry Pis wrongly report architecture 7, but their model name is correct.

@@ -90,7 +90,7 @@ impl VolumeSteps {
     }
 
     async fn run(self) {
-        let own = self.node().id.to_string();
+        let node_id = self.node().id.to_string();
         let mut assigned = self.node().volume_steps.subscribe();
         assigned.mark_changed();
         let _cleanup =
@@ -99,9 +99,11 @@ impl VolumeSteps {
         while assigned.changed().await.is_ok() {
             let steps = assigned.borrow_and_update().clone().unwrap_or_default();
             self.states.lock().retain(|id, _| steps.contains_key(id));
+
+            // Steps that remain in `previous` are no longer assigned. Dropping them cancels them.
             let mut previous = std::mem::take(&mut running);
             let jobs = steps.into_values().map(|step| self.job(step));
-            for job in jobs.filter(|job| job.operation.acting_node() == Some(&own)) {
+            for job in jobs.filter(|job| job.operation.acting_node() == Some(&node_id)) {
                 let key = (job.operation.id.clone(), job.operation.phase);
                 let start = || AbortOnDropHandle::new(shoal_spawn::task(run::run(job)));
                 let task = previous.remove(&key).unwrap_or_else(start);

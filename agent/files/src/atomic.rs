@@ -24,7 +24,7 @@ fn error(path: &Path) -> impl FnOnce(io::Error) -> FileError + '_ {
     move |source| FileError { path: path.to_owned(), source }
 }
 
-/// The file's text; none when it is not there.
+/// Returns the file's contents, or `None` if it does not exist.
 ///
 /// # Errors
 ///

@@ -79,13 +79,14 @@ impl FreeSpaceGuard {
             return Ok(());
         }
         self.written = 0;
-        let mut reclaimed = true;
+
+        let mut may_reclaim_more = true;
         while !has_free_space(&rustix::fs::fstatvfs(&fd)?) {
-            if !reclaimed {
+            if !may_reclaim_more {
                 return Err(Errno::NOSPC.into());
             }
             // Check again even if this frees nothing, because another thread may have freed space.
-            reclaimed = self.reclaimer.as_ref().is_some_and(|reclaimer| reclaimer());
+            may_reclaim_more = self.reclaimer.as_ref().is_some_and(|reclaimer| reclaimer());
         }
         Ok(())
     }
@@ -103,7 +104,7 @@ pub fn shortfall(dir: &Path) -> io::Result<u64> {
     let bytes = wanted.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize));
     // An inode shortage cannot be expressed in bytes. Report one byte so that images are evicted
     // one at a time.
-    Ok(bytes.max(u64::from(!has_free_space(&disk))))
+    Ok(if has_free_space(&disk) { bytes } else { bytes.max(1) })
 }
 
 /// Returns how many bytes can be written to the filesystem of `dir` before it has a [`shortfall`].
@@ -124,11 +125,11 @@ fn reserve(disk: &StatVfs) -> u64 {
 /// Returns whether the filesystem has at least the reserved bytes and inodes available.
 #[must_use]
 pub fn has_free_space(disk: &StatVfs) -> bool {
-    let reserve = reserve(disk);
+    let has_bytes = disk.f_bavail.saturating_mul(disk.f_frsize) >= reserve(disk);
+    let reserved_inodes = (disk.f_files / RESERVE_DIVISOR).min(MAX_RESERVED_INODES);
     // Filesystems that allocate inodes dynamically report zero inodes.
-    disk.f_bavail.saturating_mul(disk.f_frsize) >= reserve
-        && (disk.f_files == 0
-            || disk.f_favail >= (disk.f_files / RESERVE_DIVISOR).min(MAX_RESERVED_INODES))
+    let has_inodes = disk.f_files == 0 || disk.f_favail >= reserved_inodes;
+    has_bytes && has_inodes
 }
 
 #[cfg(test)]

@@ -52,6 +52,8 @@ use upkeep::Upkeep;
 /// How long killed processes may take to release the filesystem.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_INTERVAL: Duration = Duration::from_millis(200);
+/// A write can have one flush before its data and one after it.
+const MAX_FLUSHES_PER_WRITE: usize = 2;
 
 /// One copy of a mirror. Dropping it leaves the device as it is.
 pub struct Drbd {
@@ -148,10 +150,11 @@ impl Drbd {
             return Ok(());
         }
 
-        // DRBD also counts writes that it holds back until it resumes. The loop devices may not count
-        // flushes, of which a write can have one before and one after its data.
+        // DRBD's count includes writes that it holds back until it resumes, so check the loop
+        // devices instead. Their count may omit flushes, so also wait for each flush that a write
+        // can have.
         let devices = loop_device::find(&self.dir)?;
-        for _ in 0..2 {
+        for _ in 0..MAX_FLUSHES_PER_WRITE {
             std::thread::sleep(RELEASE_INTERVAL);
             if loop_device::requests(&devices).in_flight > 0 {
                 return Err(Error::DiskBusy);
@@ -229,7 +232,7 @@ impl Driver for Drbd {
 
     fn attach(&mut self) -> Result<(), Error> {
         self.prepare_attachment()?;
-        self.position.allocate();
+        self.position.create_if_missing();
         self.attach_as(&resource::new_attachment_id()?)
     }
 
@@ -372,7 +375,8 @@ impl Driver for Drbd {
                 }
                 Err(error) if !device.is_attached() => {
                     // The standby cannot take over from a failed disk while it is connected.
-                    return self.resource.disconnect().and(Err(error));
+                    self.resource.disconnect()?;
+                    return Err(error);
                 }
                 result => result?,
             }

@@ -105,7 +105,9 @@ impl Plan {
                 .with_context(|| format!("cannot read {}", path.display()))?;
             let mut env = process.env().clone().unwrap_or_default();
             for entry in entries.split_terminator('\0') {
-                env.retain(|own| own.split('=').next() != entry.split('=').next());
+                // A secret replaces any variable of the same name.
+                let name = entry.split('=').next();
+                env.retain(|existing| existing.split('=').next() != name);
                 env.push(entry.to_owned());
             }
             process.set_env(Some(env));

@@ -107,6 +107,7 @@ fn parse(status: &str, minor: u32) -> DeviceState {
         [_, roles, disks, .., flags]
             if roles.starts_with("ro:Primary/") && disks.contains("UpToDate") =>
         {
+            // The first flag is `r` for running I/O, or `s` for suspended I/O.
             if flags.starts_with('r') { DeviceState::Serving } else { DeviceState::Suspended }
         }
         _ => DeviceState::Lost,

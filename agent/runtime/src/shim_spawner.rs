@@ -71,7 +71,8 @@ impl Spawner {
         let request =
             |server: &UnixStream| sys::send_descriptor(server, shim_protocol::OK, shim.as_fd());
         let mut server = self.server.lock();
-        if server.as_ref().is_none_or(|server| request(server).is_err()) {
+        let is_requested = server.as_ref().is_some_and(|server| request(server).is_ok());
+        if !is_requested {
             request(server.insert(self.start_server()?)).map_err(system("start the shim"))?;
         }
         Ok(own)
@@ -120,6 +121,7 @@ fn read_response(
                 }
                 return shim_protocol::read_frame(&mut shim);
             }
+            // Any other byte is the start of the response, so put it back in front of the rest.
             Ok((kind, _)) => return shim_protocol::read_frame(&mut kind.as_slice().chain(shim)),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),

@@ -50,7 +50,8 @@ pub(crate) async fn load(
     staged: Staged,
     dump: File,
 ) -> Result<Option<String>, BackupError> {
-    let (volume, command) = (staged.target.clone(), policy.load.clone().unwrap_or_default());
+    let volume = staged.target.clone();
+    let command = policy.load.clone().unwrap_or_default();
     let dir = staged.dirs.get(&volume).cloned().unwrap_or_default();
     let limit = policy.timeout.as_ref().map_or(DEFAULT_TIMEOUT, std_duration);
     let work = async {
@@ -68,13 +69,16 @@ pub(crate) async fn load(
     Ok((!errors.is_empty()).then(|| format!("the load command succeeded, but reported:\n{errors}")))
 }
 
+/// Loads the dump once the database is ready, and stops the database. Returns the end of the load
+/// command's error output.
 async fn run(
     database: &Database,
     output: ConsoleReader,
     command: &BackupDump,
     dump: File,
 ) -> anyhow::Result<String> {
-    let mut exited = std::pin::pin!(wait(database, output, true));
+    let with_stdout = true;
+    let mut exited = std::pin::pin!(wait(database, output, with_stdout));
     let loaded = async {
         readiness::wait(database).await;
         execute(database, command, dump).await
@@ -87,6 +91,7 @@ async fn run(
         }
         loaded = loaded => loaded?,
     };
+
     // A placeholder such as `sleep` has nothing to write out, and as PID 1 it would never stop.
     let (number, grace) = database.stop;
     let signal = if database.handles(number) { number } else { nix::libc::SIGKILL };
@@ -94,6 +99,7 @@ async fn run(
     let stopped = timeout(grace.max(STOP_TIMEOUT), exited).await;
     let (code, output) =
         stopped.map_err(|_| anyhow!("the database did not stop; check its stop_signal"))??;
+    // A process that a signal has terminated reports 128 plus its number.
     ensure!(
         [0, 128 + signal].contains(&code),
         "the database stopped with {}",
@@ -112,8 +118,9 @@ async fn execute(database: &Database, command: &BackupDump, dump: File) -> anyho
         ..ExecRequest::default()
     };
     let (_, output, mut input) = database.node.runtime.exec_attached(&database.id, request).await?;
+    let with_stdout = false;
     let (code, errors) = tokio::select! {
-        exit = wait(database, output, false) => exit?,
+        exit = wait(database, output, with_stdout) => exit?,
         Err(error) = feed(dump, &mut input) => return Err(error).context("cannot read the dump"),
     };
     ensure!(code == 0, "the load command ended with {}", failure(code, &errors));

@@ -27,13 +27,13 @@ pub(super) fn expired(
             && !snapshot.id.starts_with(&new.id)
     });
     // The new snapshot comes first even if the clock was set back.
-    let own: Vec<&VolumeSnapshot> = [new].into_iter().chain(older).collect();
+    let candidates: Vec<&VolumeSnapshot> = [new].into_iter().chain(older).collect();
     let consistent: Vec<_> =
-        own.iter().copied().filter(|snapshot| !snapshot.inconsistent).collect();
+        candidates.iter().copied().filter(|snapshot| !snapshot.inconsistent).collect();
 
     let zone = TimeZone::get(&policy.time_zone).unwrap_or(TimeZone::UTC);
     let mut kept = BTreeSet::new();
-    for snapshots in [&own, &consistent] {
+    for snapshots in [&candidates, &consistent] {
         kept.extend(newest_by(snapshots, |snapshot| snapshot.history.clone()));
         for (rule, count) in &policy.keep {
             let newest = newest_by(snapshots, |snapshot| period(rule, snapshot, &zone));
@@ -41,7 +41,7 @@ pub(super) fn expired(
         }
     }
 
-    let expired = own.iter().rev().filter(|snapshot| {
+    let expired = candidates.iter().rev().filter(|snapshot| {
         !kept.contains(snapshot.id.as_str()) && !keep_runs.contains(&snapshot.run_id)
     });
     expired.map(|snapshot| snapshot.id.clone()).collect()

@@ -83,12 +83,12 @@ pub(super) async fn delete(restic: &Restic<'_>, ids: &[String]) -> Result<(), Ba
 fn parse(output: &str) -> Result<Vec<VolumeSnapshot>, BackupError> {
     let listed: Option<Vec<Listed>> = serde_json::from_str(output)?;
     // Restoring a snapshot of other paths would produce an empty volume.
-    let own = listed.into_iter().flatten().filter(|snapshot| {
+    let restorable = listed.into_iter().flatten().filter(|snapshot| {
         snapshot.paths == [FILES_DIR]
             || snapshot.paths == [FILES_DIR, super::METADATA_DIR]
             || snapshot.paths == [DUMP_DIR]
     });
-    let mut snapshots: Vec<_> = own.map(convert).collect();
+    let mut snapshots: Vec<_> = restorable.map(convert).collect();
     snapshots.sort_by_key(|snapshot| snapshot.created_at.map(|time| (time.seconds, time.nanos)));
     Ok(snapshots)
 }

@@ -127,7 +127,10 @@ fn controller(name: &str) -> Finding {
 pub(super) async fn mirrors() -> Option<Finding> {
     let missing = shoal_spawn::blocking(missing_capability).await.ok()?;
     let new = to_capability(missing.as_ref());
-    MIRROR_CAPABILITY.modify_if(|known| known.replace(new) != *known);
+    MIRROR_CAPABILITY.modify_if(|known| {
+        let previous = known.replace(new);
+        previous != *known
+    });
     missing
 }
 

@@ -86,6 +86,7 @@ fn apply_overrides(
     Ok(())
 }
 
+/// Merges `entries` into the map `name` in `run`, which is created if necessary.
 fn add(run: &mut Map<String, Value>, name: &str, entries: Vec<(String, Value)>) {
     if entries.is_empty() {
         return;
@@ -100,10 +101,10 @@ fn add(run: &mut Map<String, Value>, name: &str, entries: Vec<(String, Value)>) 
 fn environment(run: &Map<String, Value>, env: &[String]) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     // A name without a value unsets the variable.
-    let is_inherited = |old: &&str| env.iter().all(|own| name(own) != name(old));
+    let is_inherited = |old: &&str| env.iter().all(|entry| name(entry) != name(old));
     let image = run.get("Env").and_then(Value::as_array).into_iter().flatten();
     let image = image.filter_map(Value::as_str).filter(is_inherited).map(str::to_owned);
-    env.iter().filter(|own| own.contains('=')).cloned().chain(image).collect()
+    env.iter().filter(|entry| entry.contains('=')).cloned().chain(image).collect()
 }
 
 fn health_check(check: &HealthCheck) -> Value {

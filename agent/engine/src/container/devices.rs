@@ -31,10 +31,10 @@ pub(super) fn resolve(
         container_path: node.path.clone(),
         access: node.permissions.clone(),
     });
-    let all =
+    let all_of_host =
         spec.privileged.then(|| v1::Device { host_path: "/dev".into(), ..Default::default() });
     let mut devices = Vec::new();
-    for wanted in spec.devices.iter().cloned().chain(cdi_devices).chain(all) {
+    for wanted in spec.devices.iter().cloned().chain(cdi_devices).chain(all_of_host) {
         let source = sources.check_path(Path::new(&wanted.host_path));
         let source = source.map_err(|message| anyhow!("device: {message}"))?;
         devices.extend(expand(&wanted, &source)?);
@@ -105,14 +105,14 @@ fn is_device(found: &Stat) -> bool {
 /// Lists the devices under the directory opened from `path`, without following symlinks. Skips
 /// terminals and the mounts in /dev, which each container has itself.
 fn list_devices(dir: &OwnedFd, path: &Path) -> std::io::Result<Vec<(PathBuf, Stat)>> {
-    let own = ["pts", "shm", "fd", "mqueue"].map(|name| Path::new("/dev").join(name));
+    let per_container = ["pts", "shm", "fd", "mqueue"].map(|name| Path::new("/dev").join(name));
     let dir = SafeDir::from_path(Path::new(&format!("/proc/self/fd/{}", dir.as_raw_fd())))?;
     let mut walk = Walk::new(&dir);
     let mut devices = Vec::new();
     while let Some(entry) = walk.next().transpose() {
         // Skip unreadable directories.
         let Ok(entry) = entry else { continue };
-        if own.contains(&path.join(&entry.path)) {
+        if per_container.contains(&path.join(&entry.path)) {
             walk.skip_dir();
         } else if is_device(&entry.stat) && entry.name != "console" {
             devices.push((entry.path, entry.stat));

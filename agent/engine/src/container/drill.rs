@@ -55,7 +55,8 @@ fn may_be_shared(node: &Node, mount: &Mount) -> bool {
     match mount.r#type() {
         MountType::Bind => !mount.read_only && mount.docker_socket_role().is_none(),
         MountType::Volume => {
-            let declared = mount.volume.as_ref().and_then(|own| volume::source(&own.options).ok());
+            let declared =
+                mount.volume.as_ref().and_then(|declared| volume::source(&declared.options).ok());
             let existing = node.volumes.source(&mount.source).ok();
             declared.into_iter().chain(existing).any(|source| !source.is_private())
         }
@@ -68,6 +69,7 @@ fn is_data_path(mount: &Mount) -> bool {
     Mount { disposable: false, shared_storage: false, ..mount.clone() }.is_node_local()
 }
 
+/// Returns the isolated substitute for `mount`, or `None` to leave it as it is.
 fn replacement(node: &Node, mount: &Mount) -> Option<Mount> {
     let local = |source: String, subpath: &str| Mount {
         r#type: MountType::Volume.into(),

@@ -53,6 +53,7 @@ pub(super) fn prepare(
         max_files: option("max-file").map_or(Ok(MAX_FILES), log::max_file)?,
         ..LogConfig::default()
     };
+
     let (context, env) = describe(node, params);
     let mut source = None;
     match driver.name.as_str() {
@@ -93,7 +94,7 @@ fn journal_fields(
     let more = log::attributes(&driver.options, &container.labels, env).into_iter();
     let more = more.map(|(name, value)| (journal_name(&name), value));
     let more: Vec<(String, String)> = more.filter(|(name, _)| !name.is_empty()).collect();
-    let own = [
+    let standard = [
         ("CONTAINER_ID", short.as_str()),
         ("CONTAINER_ID_FULL", &container.id),
         ("CONTAINER_NAME", &container.name),
@@ -101,7 +102,7 @@ fn journal_fields(
         ("SYSLOG_IDENTIFIER", &tag),
         ("IMAGE_NAME", &container.image),
     ];
-    Ok(own
+    Ok(standard
         .into_iter()
         .chain(more.iter().map(|(name, value)| (name.as_str(), value.as_str())))
         .map(|(name, value)| format!("{name}={}\n", value.replace('\n', " ")))

@@ -405,8 +405,8 @@ pub(crate) fn origins(
     let binds = spec.mounts.iter().filter(|mount| mount.r#type() == MountType::Bind);
     let unconfined =
         binds.filter(|_| !node.strict_mounts).map(|mount| PathBuf::from(&mount.target));
-    let list = node.writable_dirs.copy_path().to_owned();
-    shoal_runtime::MountSources { list, mounts, unconfined: unconfined.collect() }
+    let writable_dirs_file = node.writable_dirs.copy_path().to_owned();
+    shoal_runtime::MountSources { writable_dirs_file, mounts, unconfined: unconfined.collect() }
 }
 
 /// Normalizes an absolute path lexically. As in Docker, `project/deploy/..` is `project` even if

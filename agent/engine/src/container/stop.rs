@@ -25,8 +25,8 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the stop signal from the spec or the image. Defaults to SIGTERM.
 pub(crate) fn stop_signal(spec: &ContainerSpec, image: Option<&str>) -> i32 {
-    let own = Some(spec.stop_signal.as_str()).filter(|text| !text.is_empty());
-    own.or(image).and_then(signal::parse).unwrap_or(Signal::SIGTERM as i32)
+    let from_spec = Some(spec.stop_signal.as_str()).filter(|text| !text.is_empty());
+    from_spec.or(image).and_then(signal::parse).unwrap_or(Signal::SIGTERM as i32)
 }
 
 /// Returns the grace period between the stop signal and SIGKILL.
@@ -61,6 +61,7 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
         if grace.is_zero() || signal == Signal::SIGKILL as i32 {
             return false;
         }
+
         let (runtime, id) = (node.runtime.clone(), id.to_owned());
         let signaled = blocking(move || {
             runtime.signal(&id, signal)?;
@@ -70,6 +71,7 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
         let signaled = tokio::time::timeout(grace.max(SIGNAL_TIMEOUT), signaled).await;
         matches!(signaled, Ok(Ok(()))) && tokio::time::timeout(grace, exited()).await.is_ok()
     };
+
     let has_exited = tokio::select! {
         has_exited = graceful => has_exited,
         never = keep_resuming(&node.runtime, id) => match never {},

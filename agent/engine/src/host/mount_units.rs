@@ -54,14 +54,22 @@ impl MountUnit {
 
     fn parse(properties: &str) -> Option<Self> {
         let value = |key: &str| properties.lines().find_map(|line| line.strip_prefix(key));
-        value("LoadState=").filter(|state| *state == "loaded")?;
+        if value("LoadState=")? != "loaded" {
+            return None;
+        }
+
         let is_active = value("ActiveState=")? == "active";
         // The unit of a manual mount can stay loaded after the unmount, but cannot be started.
-        value("FragmentPath=").filter(|file| is_active || !file.is_empty())?;
+        let has_unit_file = !value("FragmentPath=")?.is_empty();
+        if !is_active && !has_unit_file {
+            return None;
+        }
+
         let mut after = value("After=").unwrap_or_default().split(' ');
         let is_wanted = ["WantedBy=", "RequiredBy="]
             .into_iter()
             .any(|key| value(key).is_some_and(|units| units.contains(".target")));
+        // The result is also "no" while the conditions have never been checked.
         let is_skipped = value("ConditionResult=") == Some("no")
             && value("ConditionTimestampMonotonic=") != Some("0");
         Some(Self {
@@ -86,7 +94,11 @@ impl MountUnit {
     /// Keeps the filesystem mounted at shutdown until the agent has stopped. A failure becomes a
     /// warning about the node.
     pub async fn outlive_agent(&self) {
-        let Some(service) = own_service().filter(|_| !self.follows_agent) else { return };
+        let Some(service) = own_service() else { return };
+        if self.follows_agent {
+            return;
+        }
+
         let Self { name, path, .. } = self;
         let finding = self.order_before(service).await.err().map(|error| {
             HostCheck::Disk.warning(

@@ -25,7 +25,7 @@ pub(super) fn fields(
     args: &[String],
     mut extra: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
-    let own = [
+    let standard = [
         ("container_id", container.id.clone()),
         ("container_name", container.name.clone()),
         ("image_id", container.image_id.clone()),
@@ -33,7 +33,7 @@ pub(super) fn fields(
         ("command", args.join(" ")),
         ("tag", tag.to_owned()),
     ];
-    extra.extend(own.map(|(name, value)| (name.to_owned(), value)));
+    extra.extend(standard.map(|(name, value)| (name.to_owned(), value)));
     let prefixed = |name: String| format!("_{}", name.trim_start_matches('_'));
     extra.into_iter().map(|(name, value)| (prefixed(name), value)).collect()
 }
@@ -98,11 +98,13 @@ impl Format for Gelf {
             level: line.severity(),
             fields: &self.fields,
         })?;
+
         if self.scheme != Scheme::Udp {
             batch.bytes.extend(json);
             batch.bytes.push(0);
             return Ok(());
         }
+
         let message = self.compress(json)?;
         let count = message.len().div_ceil(CHUNK_SIZE);
         if count > MAX_CHUNKS {

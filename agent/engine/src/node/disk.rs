@@ -32,27 +32,27 @@ pub(crate) async fn watch(node: &Node, has_stuck_log: &(dyn Fn() -> bool + Sync)
         check.tick().await;
         update_warning(node);
         let was_full = node.unschedulable_reason.borrow().is_some();
-        let now = match has_stuck_log() {
-            true => Some(NodeCondition::RaftLogUnwritable.with_message(format!(
+        let reason = if has_stuck_log() {
+            Some(NodeCondition::RaftLogUnwritable.with_message(format!(
                 "cannot write to {}; free space or repair the disk",
                 node.data_dir.display()
-            ))),
-            false => full_reason(
-                &node.data_dir,
-                if was_full { RESUME_THRESHOLD } else { FULL_THRESHOLD },
-            ),
+            )))
+        } else {
+            let min_free = if was_full { RESUME_THRESHOLD } else { FULL_THRESHOLD };
+            full_reason(&node.data_dir, min_free)
         };
+
         node.unschedulable_reason.modify_if(|before| {
             // Report only transitions, not changes in the amount of free space.
-            let changed = before.is_some() != now.is_some();
+            let changed = before.is_some() != reason.is_some();
             if changed {
-                match &now {
+                match &reason {
                     None => tracing::info!("the disk is writable again"),
                     Some(reason) => {
                         tracing::error!(%reason, "this node is not accepting new tasks")
                     }
                 }
-                *before = now;
+                *before = reason;
             }
             changed
         });

@@ -92,7 +92,10 @@ fn busy_connection(line: &str) -> Option<(u16, Ipv4Addr)> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (_, port) = fields.next()?.split_once(':')?;
     let (remote, _) = fields.next()?.split_once(':')?;
-    fields.next().filter(|state| BUSY_STATES.contains(state))?;
+    if !BUSY_STATES.contains(&fields.next()?) {
+        return None;
+    }
+
     // The last word of an IPv4-mapped address is the IPv4 address.
     let word = u128::from_str_radix(remote, 16).ok()? as u32;
     Some((u16::from_str_radix(port, 16).ok()?, word.to_ne_bytes().into()))

@@ -29,7 +29,7 @@ struct State {
 }
 
 impl WritableDirStore {
-    /// Loads the list and publishes its copy. `own` lists the agent's directories that hold
+    /// Loads the list and publishes its copy. `agent_dirs` lists the agent's directories that hold
     /// container and image files.
     ///
     /// # Errors
@@ -38,14 +38,14 @@ impl WritableDirStore {
     pub(crate) fn open(
         file: PathBuf,
         copy: PathBuf,
-        own: impl IntoIterator<Item = PathBuf>,
+        agent_dirs: impl IntoIterator<Item = PathBuf>,
     ) -> io::Result<Self> {
         let mut written = WritableDirs::read(&file)?;
         // The directory may not exist yet.
         let by_parent =
             |dir: &Path| Some(dir.parent()?.canonicalize().ok()?.join(dir.file_name()?));
         let real = |dir: PathBuf| dir.canonicalize().ok().or_else(|| by_parent(&dir));
-        written.dirs.extend(own.into_iter().filter_map(real));
+        written.dirs.extend(agent_dirs.into_iter().filter_map(real));
         publish(&copy, &written)?;
         let state = State { prune_at: PRUNE_THRESHOLD.max(2 * written.count()), written };
         Ok(Self { file, copy, state: Mutex::new(state) })

@@ -77,7 +77,8 @@ impl UsageMonitor {
     }
 
     async fn record(&self) {
-        let (mut previous, mut saved_at) = (None::<Arc<Sample>>, Instant::now());
+        let mut previous: Option<Arc<Sample>> = None;
+        let mut saved_at = Instant::now();
         loop {
             if let Ok((sample, _)) = self.refresh().await
                 && let Some(previous) = previous.replace(Arc::clone(&sample))
@@ -116,6 +117,8 @@ impl UsageMonitor {
         Ok(shoal_spawn::blocking(move || Sample::read(&standalone, volumes)).await?)
     }
 
+    /// Returns a sample and the usage since the one before. Takes a new sample unless the last is
+    /// recent.
     async fn refresh(&self) -> Result<(Arc<Sample>, v1::GetUsageResponse), OpError> {
         let mut latest = self.0.latest.lock().await;
         if let Some(recent) = latest.as_ref()

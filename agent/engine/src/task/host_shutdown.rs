@@ -39,7 +39,7 @@ impl Tasks {
             node.volume_steps.send_replace(None);
             Progress { handover_ends: now + HANDOVER_TIMEOUT, deadlines: BTreeMap::new() }
         });
-        let deadline = now.max(progress.handover_ends) + WITHDRAW_TIMEOUT;
+        let new_deadline = now.max(progress.handover_ends) + WITHDRAW_TIMEOUT;
 
         let is_stuck = |task: &Task, since: Instant| {
             let limit = max_stop_duration(task.spec().container());
@@ -61,7 +61,7 @@ impl Tasks {
             if has_process && needed.contains(task.service_name.as_str()) {
                 continue;
             }
-            let deadline = *progress.deadlines.entry(task.id.clone()).or_insert(deadline);
+            let deadline = *progress.deadlines.entry(task.id.clone()).or_insert(new_deadline);
 
             // The managers do not answer for a task that they must not replace.
             let is_final =
@@ -72,7 +72,9 @@ impl Tasks {
                 false => HostShutdownStep::Stop,
             };
             steps.insert(task.id.clone(), step);
-            forced.extend(self.workers.get(&task.id).filter(|_| !may_wait));
+            if !may_wait && let Some(worker) = self.workers.get(&task.id) {
+                forced.push(worker);
+            }
         }
 
         if node.host_shutdown.borrow().as_ref() != Some(&steps) {

@@ -100,7 +100,7 @@ impl TaskContext<'_> {
         let container = self.task.spec.as_ref().and_then(|spec| spec.container.as_ref());
         let env = container.map(|container| container.env.as_slice()).unwrap_or_default();
         let mut pairs = env.iter().filter_map(|pair| pair.split_once('='));
-        pairs.rfind(|(own, _)| *own == name).map(|(_, value)| value.to_owned()).unwrap_or_default()
+        pairs.rfind(|(key, _)| *key == name).map(|(_, value)| value.to_owned()).unwrap_or_default()
     }
 }
 

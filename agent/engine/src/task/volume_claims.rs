@@ -31,6 +31,7 @@ fn claim_of<'a>(task: &'a Task, mount: &Mount) -> Option<&'a VolumeClaim> {
 /// task expects data.
 pub(super) fn bind_mounts(node: &Node, task: &Task, container: &mut ContainerSpec) {
     let mut earlier = task.predecessors.iter().filter(|predecessor| predecessor.same_spec);
+    // A predecessor that this node has no status for is taken to have run on another node.
     let is_failover = earlier
         .next()
         .is_some_and(|predecessor| node.statuses.status(&predecessor.task_id).is_none());
@@ -81,7 +82,8 @@ pub(super) async fn fulfill(
         let spec = spec.clone();
         let mount = mount.clone();
         let work = span::spawn_blocking(move || provide(&node, &id, &spec, mount, &record));
-        if work.await.map_err(|error| TaskError::Rejected(error.to_string()))?? {
+        let holds_data = work.await.map_err(|error| TaskError::Rejected(error.to_string()))??;
+        if holds_data {
             provided.push(claim);
         }
     }

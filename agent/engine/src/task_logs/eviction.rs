@@ -54,10 +54,10 @@ impl TaskLogs {
             if let Err(error) = files::trim(&dir, bytes) {
                 tracing::warn!(task.id = task, %error, "cannot evict the log");
             }
-            let left = files::size(&dir);
+            let remaining_bytes = files::size(&dir);
             let mut state = self.state.lock();
             match state.logs.get_mut(&task) {
-                Some(log) if bytes > 0 => log.bytes = left,
+                Some(log) if bytes > 0 => log.bytes = remaining_bytes,
                 _ => _ = state.logs.remove(&task),
             }
         }
@@ -74,6 +74,8 @@ impl TaskLogs {
     }
 }
 
+/// Decides which logs to delete because they have expired, and which to trim to fit in `total`
+/// bytes.
 fn plan(state: &State, total: u64, now: SystemTime) -> Plan {
     let mut by_service: BTreeMap<&str, Vec<(&String, &TaskLog)>> = BTreeMap::new();
     for (task, log) in &state.logs {
@@ -118,9 +120,11 @@ fn time_left(newest: &TaskLog, removed_at: SystemTime, is_held: bool, now: Syste
     let age = now.duration_since(removed_at).unwrap_or_default();
     let discarded_after = |at: SystemTime| at.duration_since(removed_at).unwrap_or_default();
     let kept_for = newest.discarded_at.map_or(newest.retention_time, discarded_after);
-    match is_held {
-        true => kept_for.saturating_add(READERS_TIMEOUT).saturating_sub(age),
-        false if newest.discarded_at.is_some() => Duration::ZERO,
-        false => kept_for.saturating_sub(age),
+    if is_held {
+        kept_for.saturating_add(READERS_TIMEOUT).saturating_sub(age)
+    } else if newest.discarded_at.is_some() {
+        Duration::ZERO
+    } else {
+        kept_for.saturating_sub(age)
     }
 }

@@ -137,12 +137,14 @@ pub(super) fn detach(files: &Path) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel();
     let path = files.to_owned();
     let unmount = move || {
-        let disk = is_on_device(&path).then(|| fs::File::open(&path).ok()).flatten();
+        let disk = if is_on_device(&path) { fs::File::open(&path).ok() } else { None };
         let flags = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
         let unmounted = umount2(&path, flags);
         // Sync explicitly, because the disk may move to another node and any local user can pin the
         // mount through a container's /proc/PID/mountinfo.
-        let _ = disk.map(rustix::fs::syncfs);
+        if let Some(disk) = disk {
+            let _ = rustix::fs::syncfs(disk);
+        }
         // The caller may have timed out.
         let _ = sender.send(unmounted);
     };

@@ -82,7 +82,9 @@ impl LocalCopies {
 
     /// Keeps a copy for `period`, while its volume is on this node and the disk has room.
     pub(crate) fn keep(&self, volumes: &Volumes, copy_id: &str, copy: LocalCopy, period: Duration) {
-        let (all, id, records) = (self.clone(), copy_id.to_owned(), volumes.records());
+        let all = self.clone();
+        let id = copy_id.to_owned();
+        let records = volumes.records();
         let started = Instant::now();
         let evict = async move {
             while started.elapsed() < period

@@ -51,7 +51,9 @@ impl Volumes {
         if old.copy_id.is_empty() || old.stale {
             return Ok(());
         }
-        let (source, mut new) = (self.source(name)?, Identity::new(name, &old.copy_id));
+
+        let source = self.source(name)?;
+        let mut new = Identity::new(name, &old.copy_id);
         let mut checked = Ok(());
         match source.kind {
             Kind::Dir => {
@@ -70,6 +72,8 @@ impl Volumes {
             }
             Kind::Memory | Kind::Shared | Kind::Device => {}
         }
+
+        // After a failure, keep the old location, so that later checks compare with it too.
         if checked.is_err() {
             new = Identity { displaced: true, ..old.clone() };
         }
@@ -87,8 +91,11 @@ impl Volumes {
         let file = self.dir.join(MOUNT_POINTS).join(file_name(name));
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let (old, new) = (fs::read_link(&file).ok(), mount_point_of(&path));
+        if old == new {
+            return Ok(());
+        }
+
         match &old {
-            _ if old == new => return Ok(()),
             Some(old)
                 if path.starts_with(old)
                     && !is_mounted(old)

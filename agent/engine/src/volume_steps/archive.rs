@@ -54,13 +54,15 @@ impl VolumeSteps {
     pub(crate) async fn export(&self, request: ExportVolumeRequest) -> Result<Chunks, StepError> {
         let (path, guard) = self.open_copy(request.name, request.copy_id).await?;
         let archive = chunks::produce(move |output| {
-            let (root, top) = (SafeDir::from_path(&path)?, Path::new(""));
+            let root = SafeDir::from_path(&path)?;
+            let top = Path::new("");
             let mut packer = Packer::with_policy(output, XattrPolicy::VolumeData);
             packer.add(top, &root.stat()?, Source::Dir(root.open_dir_nofollow(top)?))?;
             let mut walk = Walk::new(&root);
             while let Some(entry) = walk.next()? {
                 packer.add_entry(&entry.path, &entry)?;
             }
+
             // The walk skips deleted files, so the archive of a removed volume would look complete.
             let inode = SafeDir::from_path(&path).and_then(|now| now.stat()).map(|now| now.st_ino);
             if inode.ok() != Some(root.stat()?.st_ino) {
@@ -96,6 +98,7 @@ impl VolumeSteps {
         let (done, dropped) = oneshot::channel();
         *state.upload.lock().await = Some(Upload { chunks, done });
         state.upload_arrived.notify_one();
+        // Holding the state would keep an unread upload alive after the operation has ended.
         drop(state);
         let _ = dropped.await;
         Ok(())

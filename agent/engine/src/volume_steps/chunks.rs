@@ -25,7 +25,7 @@ pub(super) fn produce(
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
     shoal_spawn::blocking(move || {
         let mut writer = ChunkWriter { sender, buffer: Vec::new() };
-        if let Err(error) = write(&mut writer).and_then(|()| writer.send(true)) {
+        if let Err(error) = write(&mut writer).and_then(|()| writer.send_last()) {
             // The receiver may be gone.
             let _ = writer.sender.blocking_send(Err(error));
         }
@@ -48,6 +48,7 @@ pub(super) fn until_revoked(mut chunks: Chunks, mut guard: ReadGuard) -> Chunks 
             () = forward => false,
             () = guard.revoked() => true,
         };
+        // Release the mirror first, because the send below waits for the client.
         drop((chunks, guard));
         if is_revoked {
             let error = io::Error::other("the mirrored volume was unmounted on this node");
@@ -79,6 +80,11 @@ struct ChunkWriter {
 }
 
 impl ChunkWriter {
+    /// Sends the buffered bytes as the chunk that completes the stream.
+    fn send_last(&mut self) -> io::Result<()> {
+        self.send(true)
+    }
+
     fn send(&mut self, last: bool) -> io::Result<()> {
         let data = std::mem::take(&mut self.buffer).into();
         let chunk = VolumeChunk { data, last, ..VolumeChunk::default() };

@@ -111,30 +111,36 @@ impl Job {
             spec.mounts.iter().any(|mount| !mount.read_only && reaches(mount))
         };
 
+        // Expand the templates of the unfinished tasks, because mount sources can contain them.
         let mut tasks = task::all(node);
         tasks.retain_mut(|task| {
             node.statuses.status(&task.id).is_some_and(|status| !status.state().is_terminal())
                 && task::expand_templates(node, task).is_ok()
         });
 
-        let mounts = |task: &Task| {
+        let mounts_directly = |task: &Task| {
             task.spec.iter().flat_map(|spec| &spec.container).any(writes)
                 || task.volume_claims.iter().any(|claim| !is_path && claim.name == name)
         };
         let inherits = |task: &Task| {
             let mut providers = task.spec.iter().flat_map(|spec| &spec.volumes_from);
             providers.any(|from| {
-                tasks
-                    .iter()
-                    .any(|provider| provider.service_name == from.service && mounts(provider))
+                tasks.iter().any(|provider| {
+                    provider.service_name == from.service && mounts_directly(provider)
+                })
             })
         };
 
         let standalone = self.standalone.all().into_iter().filter(|container| {
             container.may_run()
-                && container.record().config.and_then(|own| own.spec).as_ref().is_some_and(writes)
+                && container
+                    .record()
+                    .config
+                    .and_then(|config| config.spec)
+                    .as_ref()
+                    .is_some_and(writes)
         });
-        let writing = tasks.iter().filter(|task| mounts(task) || inherits(task));
+        let writing = tasks.iter().filter(|task| mounts_directly(task) || inherits(task));
         writing
             .map(|task| task.id.clone())
             .chain(standalone.map(|container| container.id.clone()))

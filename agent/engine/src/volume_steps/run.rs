@@ -27,6 +27,7 @@ pub(super) async fn run(job: Job) {
                 other => other,
             }),
         };
+        // A committed operation cannot be abandoned.
         let must_retry = result.is_err() && job.operation.phase() == VolumePhase::Committed;
 
         report(&job, result).await;
@@ -124,6 +125,7 @@ pub(super) async fn clean_up(node: Node) {
     while assigned.changed().await.is_ok() {
         let node = node.clone();
         let removed = shoal_spawn::blocking(move || {
+            // While the assignments are unknown (`None`), no operation counts as ended.
             let has_ended =
                 |id: &str| node.volume_steps.borrow().iter().any(|steps| !steps.contains_key(id));
             node.volumes.remove_staging(node.id, has_ended)

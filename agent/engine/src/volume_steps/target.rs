@@ -41,6 +41,7 @@ pub(super) async fn copy(job: &Job) -> Result<(), StepError> {
         return pass(job, &source).await;
     }
     pull_images(job).await;
+
     let mut previous = Duration::MAX;
     loop {
         let started = Instant::now();
@@ -110,12 +111,15 @@ async fn copy_volume(
     let (operation_id, volume) = (job.operation.id.clone(), name.clone());
     let header = VolumeChunk { operation_id, volume, ..VolumeChunk::default() };
     let mut changes = start_reading(source, header, index).await.map_err(failed)?;
+    // The first chunk describes the volume, and the changes follow it.
     let first = changes.message().await.map_err(failed)?.unwrap_or_default();
+
     let progress = Arc::clone(&job.progress);
     let changes = changes.map_err(|status| io::Error::other(failed(status)));
     let (mut changes, _feed) = chunks::reader(changes.inspect_ok(move |chunk| {
         progress.fetch_add(chunk.data.len() as u64, Ordering::Relaxed);
     }));
+
     job.blocking(move |job| {
         let (volumes, id) = (&job.node().volumes, &job.operation.id);
         volumes.set_staged_labels(id, &name, &first.labels)?;
@@ -159,14 +163,15 @@ fn request(
     index: chunks::Chunks,
 ) -> impl stream::Stream<Item = VolumeChunk> + Send {
     async_stream::stream! {
-        yield header;
-        let mut index = index;
-        while let Some(Ok(chunk)) = index.next().await {
-            yield chunk;
+            yield header;
+    let mut index = index;
+            while let Some(Ok(chunk)) = index.next().await {
+                yield chunk;
+            }
         }
-    }
 }
 
+/// Converts a failed call. A status has an underlying error only if the transport has failed.
 fn failed(status: Status) -> StepError {
     StepError::Source(match std::error::Error::source(&status) {
         Some(_) => "the connection was lost".to_owned(),

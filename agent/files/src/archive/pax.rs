@@ -50,6 +50,7 @@ impl ExtendedHeaders {
     }
 
     fn set(&mut self, key: &[u8], value: &[u8]) -> Result<(), TarError> {
+        // An empty value unsets the field.
         let text = || (!value.is_empty()).then(|| value.to_vec());
         let number = || if value.is_empty() { Ok(None) } else { decimal(value).map(Some) };
         match key {
@@ -79,6 +80,8 @@ impl ExtendedHeaders {
     }
 }
 
+/// Returns the first record's `KEY=VALUE` and the bytes after that record. `LENGTH` counts the
+/// whole record, including itself and the newline.
 fn split_record(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let space = bytes.iter().position(|b| *b == b' ')?;
     let length = usize::try_from(decimal(&bytes[..space]).ok()?).ok()?;
@@ -103,6 +106,8 @@ fn time(text: &[u8]) -> Result<(i64, u32), TarError> {
     if !fraction.bytes().all(|b| b.is_ascii_digit()) {
         return Err(TarError::Pax);
     }
+
+    // Pad or truncate the fraction to nine digits.
     let nanos = fraction
         .bytes()
         .chain(std::iter::repeat(b'0'))

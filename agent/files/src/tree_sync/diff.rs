@@ -52,6 +52,7 @@ pub(super) fn diff(
         links: HardLinks::new(),
         xattrs: XattrReader::with_policy(XattrPolicy::VolumeData),
     };
+
     diff.read_index()?;
     let mut walk = Walk::new(root);
     while let Some(entry) = walk.next()? {
@@ -60,6 +61,8 @@ pub(super) fn diff(
         let change = diff.entry(&entry, stamp).map_err(at(&entry.path))?;
         diff.emit(&entry.path, change)?;
     }
+
+    // Report the rest of the index as removed, then end all open directories, the root last.
     diff.advance_index(None)?;
     diff.leave_dirs(Path::new(""))?;
     diff.end_dir()
@@ -104,7 +107,7 @@ impl Diff<'_> {
                 return Ok(stamp);
             }
             self.leave_dirs(&path)?;
-            // Otherwise the path was removed together with an ancestor.
+            // Report only the top of a removed tree, whose parent still exists.
             if path.parent() == Some(&self.dir) {
                 self.emit(&path, Change::Removed)?;
             }
@@ -130,6 +133,7 @@ impl Diff<'_> {
         self.emit(&path, Change::DirEnd(Attributes::new(&dir.stat()?, xattrs)))
     }
 
+    /// Returns the change for `entry`. Also enters a directory, and records a file with hard links.
     fn entry(&mut self, entry: &Entry, old_stamp: Vec<u8>) -> io::Result<Change> {
         let Entry { path, stat, .. } = entry;
         if kind(stat) == FileType::Directory {
@@ -139,6 +143,7 @@ impl Diff<'_> {
         if let Some(first) = self.links.find(stat) {
             return Ok(Change::HardLink(first));
         }
+
         let change = if old_stamp == stamp::from_metadata(stat) {
             Change::Unchanged(old_stamp)
         } else {
@@ -161,6 +166,7 @@ impl Diff<'_> {
                 Source::Dir(_) | Source::Vanished => return Ok(Change::Removed),
             }
         };
+
         if stat.st_nlink > 1 {
             self.links.add(stat, path)?;
         }

@@ -77,9 +77,12 @@ impl Sender<'_> {
             output.attributes(attributes)?;
             write_contents(file, stat, &mut self.buffer, &mut output)
         };
+
+        // A stamp of this length is a hash of the file, so hash it again to detect a change.
         if old_stamp.len() == HASH_LEN && stamp::hash(&mut io::sink(), &mut write)? == *old_stamp {
             return self.unchanged(path, old_stamp);
         }
+
         self.output.record(Tag::File, path)?;
         let stamp = if self.pass.is_final() || has_reliable_ctime(file)? {
             write(self.output.0)?;
@@ -91,6 +94,7 @@ impl Sender<'_> {
     }
 }
 
+/// Writes the file's size, its extents without the holes, and the zero length that ends them.
 fn write_contents(
     file: &File,
     stat: &Stat,

@@ -31,8 +31,11 @@ pub(crate) const PEEK_LEN: usize = 512;
 impl Compression {
     /// Detects the compression format from its magic number. Fails on unsupported formats.
     pub(super) fn detect(start: &[u8]) -> Result<Self, LayerError> {
+        // A tar archive starts with a file name, which can look like a magic number.
+        if has_tar_header(start) {
+            return Ok(Self::None);
+        }
         match start {
-            _ if has_tar_header(start) => Ok(Self::None),
             [0x1f, 0x8b, ..] => Ok(Self::Gzip),
             // A frame, or a skippable frame before it (RFC 8878, 3.1).
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Ok(Self::Zstd),
@@ -75,8 +78,10 @@ pub(crate) enum ArchiveCompression {
 
 impl ArchiveCompression {
     pub(crate) fn detect(start: &[u8]) -> Option<Self> {
+        if has_tar_header(start) {
+            return None;
+        }
         match start {
-            _ if has_tar_header(start) => None,
             [b'B', b'Z', b'h', ..] => Some(Self::Bzip2),
             [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Self::Xz),
             _ => None,
@@ -97,11 +102,13 @@ pub fn decompress<'a>(mut source: impl Read + 'a) -> Result<Box<dyn Read + 'a>, 
     let mut start = Vec::new();
     let peeked = source.by_ref().take(PEEK_LEN as u64).read_to_end(&mut start);
     peeked.map_err(failed(Compression::None))?;
+
     let archive_format = ArchiveCompression::detect(&start);
     let compression = match archive_format {
         None => Compression::detect(&start)?,
         Some(_) => Compression::None,
     };
+
     let plain =
         LimitedDecoder::new(io::Cursor::new(start).chain(source), ARCHIVE_ALLOWANCE, |packed| {
             let whole = BufReader::with_capacity(64 << 10, packed);

@@ -45,7 +45,8 @@ impl Inner {
         // Serialize evictions so that a second caller sees the space that the first freed.
         let _guard = self.evictions.lock().await;
 
-        let inspect = move |store: &Arc<Self>| {
+        // Returns the bytes to free, the bytes freed, and the idle images if those are too few.
+        let evict_caches = move |store: &Arc<Self>| {
             if store.content.has_expired_layers() {
                 store.collect_garbage();
             }
@@ -69,10 +70,12 @@ impl Inner {
             Ok((target, freed, if freed < target { store.idle() } else { Vec::new() }))
         };
 
-        let (target, freed, mut idle) = self.blocking(SUBJECT, inspect).await?;
+        let (target, freed, mut idle) = self.blocking(SUBJECT, evict_caches).await?;
         if target == 0 {
             return Ok(Pruned::default());
         }
+
+        // Without a manager, any image may be needed, so none is evicted.
         let needed = self.needed(idle.iter().map(|(_, id)| id.clone()).collect()).await;
         idle.retain(|(_, id)| needed.as_ref().is_some_and(|needed| !needed.contains(id)));
         self.blocking(SUBJECT, move |store| store.remove_idle(target, freed, idle)).await
@@ -101,7 +104,10 @@ impl Inner {
     /// Returns the images among `ids` that services need this node to keep, or `None` if no manager
     /// is reachable.
     pub(crate) async fn needed(&self, ids: Vec<Digest>) -> Option<BTreeSet<Digest>> {
-        let Some(peers) = self.peers.get().filter(|_| !ids.is_empty()) else {
+        if ids.is_empty() {
+            return Some(BTreeSet::new());
+        }
+        let Some(peers) = self.peers.get() else {
             return Some(BTreeSet::new());
         };
         let index = self.catalog.current();

@@ -68,9 +68,9 @@ impl ManifestRefs {
         }
 
         let sent = content_type.map(|text| text.split(';').next().unwrap_or_default().trim());
-        let own = fields.media_type.filter(|own| !own.is_empty());
-        if let (Some(own), Some(sent)) = (&own, sent)
-            && own != sent
+        let declared = fields.media_type.filter(|declared| !declared.is_empty());
+        if let (Some(declared), Some(sent)) = (&declared, sent)
+            && declared != sent
         {
             return Err(ManifestError::Type(excerpt(sent)));
         }
@@ -79,11 +79,12 @@ impl ManifestRefs {
         }
 
         let fallback = if is_index { OCI_INDEX } else { OCI_MANIFEST };
-        let media_type = own.or(sent.map(str::to_owned)).unwrap_or_else(|| fallback.to_owned());
+        let media_type =
+            declared.or(sent.map(str::to_owned)).unwrap_or_else(|| fallback.to_owned());
         // Without `artifactType`, use the config's media type (distribution-spec, "Listing
         // Referrers").
         let kind = fields.config.as_ref().and_then(|config| config.media_type.clone());
-        let artifact_type = fields.artifact_type.filter(|own| !own.is_empty()).or(kind);
+        let artifact_type = fields.artifact_type.filter(|name| !name.is_empty()).or(kind);
 
         // Foreign layers, which have URLs, are not stored in the registry.
         let is_local = |descriptor: &Descriptor| descriptor.urls.as_ref().is_none_or(Vec::is_empty);

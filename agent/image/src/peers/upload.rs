@@ -42,7 +42,10 @@ impl ImageStore {
     /// is a diff ID and any local blob of that layer is acceptable.
     #[must_use]
     pub fn resolve_peer_blob(&self, digest: Digest, any_form: bool) -> Digest {
-        let layer = self.inner.content.layer_blob(&digest).filter(|_| any_form);
+        if !any_form {
+            return digest;
+        }
+        let layer = self.inner.content.layer_blob(&digest);
         layer.map_or(digest, |layer| layer.digest)
     }
 
@@ -96,10 +99,9 @@ impl ImageStore {
             }
         };
 
-        let turn = timeout_at(deadline, permit).await.ok();
-        if turn.is_none() {
+        let Ok(permit) = timeout_at(deadline, permit).await else {
             return Ok(Some(ServedPart::default()));
-        }
+        };
 
         let chunks: Vec<_> = open
             .read(at, length)
@@ -108,7 +110,7 @@ impl ImageStore {
             .map_err(|error| ImageError::io("read", &content.layout().blob(blob), error))?;
         let data = if let [whole] = &chunks[..] { whole.clone() } else { chunks.concat().into() };
         let owners = self.inner.owners(blob).to_proto();
-        Ok(Some(ServedPart { part: BlobPart { data, size, owners }, permit: turn }))
+        Ok(Some(ServedPart { part: BlobPart { data, size, owners }, permit: Some(permit) }))
     }
 }
 

@@ -94,7 +94,7 @@ impl RegistryConfig {
 
     /// Returns the Unix socket if `host` is the built-in registry.
     pub(super) fn socket(&self, host: &str) -> Option<&Path> {
-        self.socket.as_deref().filter(|_| host == CLUSTER)
+        if host == CLUSTER { self.socket.as_deref() } else { None }
     }
 
     /// Collects the certificate files for `host` in a stable order. Reads `certs_dir`.
@@ -129,6 +129,8 @@ impl RegistryConfig {
     }
 }
 
+/// Returns the sorted paths in `dir` with the extension `kind`. A missing directory counts as
+/// empty.
 fn files_in(dir: &Path, kind: &str) -> std::io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,

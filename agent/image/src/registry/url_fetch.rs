@@ -69,14 +69,17 @@ async fn follow(
         let response = response.map_err(|error| FetchError::Request(error.without_url()))?;
         ssrf_guard.check_peer(response.remote_addr())?;
 
-        let location = response.headers().get(LOCATION).filter(|_| is_redirect(&response));
-        let Some(location) = location else { return Ok(response) };
+        if !is_redirect(&response) {
+            return Ok(response);
+        }
+        let Some(location) = response.headers().get(LOCATION) else { return Ok(response) };
         let next = at.join(&String::from_utf8_lossy(location.as_bytes()));
         let mut next = next.map_err(FetchError::InvalidRedirect)?;
         if at.scheme() == "https" && next.scheme() != "https" {
             return Err(FetchError::InsecureRedirect);
         }
 
+        // Keep the original credentials only until a redirect leaves the origin.
         left_origin |= next.origin() != url.origin();
         if !left_origin && next.username().is_empty() {
             // These calls fail only for a URL without a host.

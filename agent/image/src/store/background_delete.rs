@@ -100,6 +100,7 @@ fn work(queue: &Receiver<Job>, gc_requested: &AtomicBool) {
             true => queue.recv().map_err(RecvTimeoutError::from),
             false => queue.recv_timeout(next_retry.saturating_duration_since(Instant::now())),
         };
+        // Also retry before a notification, because its receiver waits for the disk space.
         if matches!(job, Err(RecvTimeoutError::Timeout) | Ok(Job::Notify(_))) {
             failed.retain(|path| delete(path).is_err());
             next_retry = Instant::now() + RETRY_INTERVAL;

@@ -58,7 +58,12 @@ impl Content {
         let root = self.layout().layer_files(layer.number);
         let blob = &layer.blob.digest;
 
-        for path in self.has_blob(blob).then(|| self.layout().blob(blob)).iter().chain([&root]) {
+        let mut paths = Vec::new();
+        if self.has_blob(blob) {
+            paths.push(self.layout().blob(blob));
+        }
+        paths.push(root.clone());
+        for path in paths {
             let file = fs::metadata(path)?;
             if (file.ctime(), i128::from(file.ctime_nsec())) > intact {
                 return Ok(true);

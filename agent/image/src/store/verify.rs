@@ -121,13 +121,14 @@ impl Inner {
             }
         };
 
+        // Compare the stored files with those that were just unpacked from the archive.
         let digest = |root| {
             let packed =
                 pack_without_dir_times(root, HashingWriter(Hasher::new(Algorithm::Sha256), stop));
             packed.map(|hashed| hashed.0.finish())
         };
         match (digest(&root), digest(&unpacked.root())) {
-            (Ok(own), Ok(new)) if own == new => Ok(None),
+            (Ok(stored), Ok(fresh)) if stored == fresh => Ok(None),
             (Err(error), _) => Ok(Some(format!("the files of layer {diff_id}: {error}"))),
             _ => Ok(Some(format!("the files of layer {diff_id} do not match its archive"))),
         }

@@ -46,7 +46,7 @@ impl ImageStore {
         }
 
         let pulled = index.pulled(reference);
-        if let Some(id) = index.by_reference(reference).filter(|_| is_local) {
+        if is_local && let Some(id) = index.by_reference(reference) {
             let name = reference.familiar();
             let reference = reference.clone();
             let find = move |store: &Arc<Inner>| match store.pinned_before(&reference, &id) {
@@ -61,13 +61,15 @@ impl ImageStore {
 
         let resolved = self.resolve_remote(reference, credentials).await;
         resolved.map(known).or_else(|error| {
-            // The image may have been built on another node and never pushed.
-            let is_only_here = pulled == Some(SystemTime::UNIX_EPOCH);
-            let last = index
-                .digest_at_registry(reference)
-                .filter(|_| error.is_unavailable() || is_only_here);
-            let is_local = is_only_here && !error.is_unavailable();
-            let digest = last.ok_or(error)?;
+            // The epoch marks a tag that arrived with a service's image. That image may have been
+            // built on another node and never pushed.
+            let came_with_service = pulled == Some(SystemTime::UNIX_EPOCH);
+            if !error.is_unavailable() && !came_with_service {
+                return Err(error);
+            }
+
+            let is_local = came_with_service && !error.is_unavailable();
+            let digest = index.digest_at_registry(reference).ok_or(error)?;
             Ok(Pinned { digest, is_cached: true, is_local })
         })
     }
@@ -144,17 +146,21 @@ impl Inner {
     /// digest and cause tasks to be replaced.
     pub(crate) fn pinned_before(&self, name: &Reference, id: &Digest) -> Option<Digest> {
         let index = self.catalog.current();
-        let top =
-            index.top_digest(name).filter(|_| index.by_reference(name).as_ref() == Some(id))?;
+        if index.by_reference(name).as_ref() != Some(id) {
+            return None;
+        }
+
+        let top = index.top_digest(name)?;
         let bytes = self.content.read_blob(&top).ok()?;
-        let Ok(Document::Manifest(own)) = manifest::read(None, &bytes) else { return None };
+        let Ok(Document::Manifest(pinned)) = manifest::read(None, &bytes) else { return None };
         let layers = &index.images.get(id)?.layers;
         let is_available = |(blob, layer): (&Blob, &Digest)| match self.content.layer_blob(layer) {
             Some(stored) if stored.digest == blob.digest => stored.size == blob.size,
             _ => blob.digest == *layer && self.content.is_built_locally(layer),
         };
-        (own.layers.len() == layers.len() && own.layers.iter().zip(layers).all(is_available))
-            .then_some(top)
+        let is_servable = pinned.layers.len() == layers.len()
+            && pinned.layers.iter().zip(layers).all(is_available);
+        is_servable.then_some(top)
     }
 
     /// Returns the digest of a manifest for the image whose blobs are all available locally.

@@ -57,21 +57,24 @@ impl Runner {
     ) -> Result<String, Error> {
         let deadline = Instant::now() + self.timeout;
         let lock = self.lock(program, deadline)?;
-        self.check(program, deadline)?;
+        self.ensure_worth_waiting(program, deadline)?;
+
         let mut command = command(program, lock);
         command.args(before).args(path).args(after);
         let (sender, receiver) = mpsc::channel();
         // The thread reaps the process even if nothing waits for the result anymore.
         let wait = move || {
             let output = command.output();
+            // Close this process's copy of the lock file before the next command can start.
             drop(command);
             let _ = sender.send(output);
         };
         std::thread::Builder::new().name(program.to_owned()).spawn(wait).map_err(at(program))?;
+
         loop {
             match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok(output) => return result(program, &output.map_err(at(program))?),
-                Err(_) => self.check(program, deadline)?,
+                Err(_) => self.ensure_worth_waiting(program, deadline)?,
             }
         }
     }
@@ -102,14 +105,14 @@ impl Runner {
             |_| File::options().read(true).append(true).create(true).mode(0o600).open(path);
         let Ok(file) = File::open(path).or_else(create) else { return Ok(None) };
         while let Err(TryLockError::WouldBlock) = file.try_lock() {
-            self.check(program, deadline)?;
+            self.ensure_worth_waiting(program, deadline)?;
             std::thread::sleep(POLL_INTERVAL);
         }
         Ok(Some(file))
     }
 
-    /// Fails if there is no point in waiting any longer.
-    fn check(&self, program: &'static str, deadline: Instant) -> Result<(), Error> {
+    /// Fails if the device is suspended or the deadline has passed.
+    fn ensure_worth_waiting(&self, program: &'static str, deadline: Instant) -> Result<(), Error> {
         self.minor.map_or(Ok(()), status::ensure_running)?;
         if Instant::now() < deadline { Ok(()) } else { Err(Error::Timeout(program)) }
     }

@@ -127,7 +127,10 @@ impl Filesystem {
         fs::create_dir_all(&data)
             .and_then(|()| fs::set_permissions(&data, Permissions::from_mode(0o755)))
             .map_err(at(&data))?;
-        let (options, device) = ([&FORMAT_OPTIONS[..], &["-d"]].concat(), self.device());
+
+        // With -d, the new filesystem starts with the contents of the template directory.
+        let options = [&FORMAT_OPTIONS[..], &["-d"]].concat();
+        let device = self.device();
         self.runner.run_with_path("mkfs.ext4", &options, Some(&template), &[&device])?;
         fs::remove_dir_all(&template).map_err(at(&template))
     }

@@ -68,6 +68,7 @@ impl Fsck {
     /// Starts or continues a check. Fails with [`Error::Checking`] until it has finished.
     pub(super) fn run(&mut self, filesystem: &Filesystem, repair: Repair) -> Result<(), Error> {
         match self.state {
+            // A full repair replaces a safe check. A later call starts it.
             State::Running(Repair::Safe, _) if repair == Repair::All => {
                 self.cancel();
                 return Err(Error::Checking);
@@ -92,6 +93,7 @@ impl Fsck {
     }
 
     fn start(&mut self, filesystem: &Filesystem, repair: Repair) -> Result<(), Error> {
+        // -f checks even a clean filesystem, -p makes only safe repairs, and -y makes all.
         let options = if repair == Repair::Safe { "-fp" } else { "-fy" };
         // A pipe would end the check when the agent exits. A full disk costs only the log.
         let open_log =
@@ -105,7 +107,8 @@ impl Fsck {
 
     fn wait(&mut self) -> Result<(), Error> {
         let State::Running(repair, child) = &mut self.state else { return Ok(()) };
-        let (repair, deadline) = (*repair, Instant::now() + WAIT_TIMEOUT);
+        let repair = *repair;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let status = loop {
             match child.try_wait().map_err(at(PROGRAM))? {
                 Some(status) => break status,

@@ -45,7 +45,14 @@ pub fn missing_capability() -> Option<Finding> {
 pub(super) fn may_have_devices() -> bool {
     let is_usable = loaded_version().is_some_and(|version| is_supported(&version))
         && find_program("drbdsetup").is_some();
-    is_usable || !status::all().is_ok_and(|devices| devices.is_empty())
+    if is_usable {
+        return true;
+    }
+
+    match status::all() {
+        Ok(devices) => !devices.is_empty(),
+        Err(_) => true,
+    }
 }
 
 /// Returns whether the driver can use the module with this version.

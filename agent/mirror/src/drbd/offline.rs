@@ -71,13 +71,15 @@ impl Drbd {
         self.storage.close()
     }
 
+    /// Returns whether a filesystem is on the mount point that does not come from a DRBD device.
     fn is_mounted_offline(&self) -> bool {
         let both = fs::metadata(mount_point(&self.dir)).ok().zip(fs::metadata(&self.dir).ok());
         both.is_some_and(|(root, dir)| root.dev() != dir.dev()) && !is_mounted(&self.dir)
     }
 
     fn run_offline(&self, program: &'static str, args: &[&str]) -> Result<(), Error> {
-        let (runner, path) = (Runner::for_device(&self.dir), mount_point(&self.dir));
+        let runner = Runner::for_device(&self.dir);
+        let path = mount_point(&self.dir);
         runner.run_with_path(program, args, Some(&path), &[]).map(drop)
     }
 }

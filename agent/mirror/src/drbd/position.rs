@@ -50,7 +50,7 @@ impl PositionFile {
     }
 
     /// Creates the file for a copy from release 0.2.0, so that later writes need no disk space.
-    pub(super) fn allocate(&mut self) {
+    pub(super) fn create_if_missing(&mut self) {
         if matches!(self.path.try_exists(), Ok(false)) {
             // The copy is usable without the file, and `save` tries again.
             let _ = self.reset();

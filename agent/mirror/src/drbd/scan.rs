@@ -50,8 +50,12 @@ impl Scan {
         start: impl FnOnce() -> Result<(), Error>,
         marked_blocks: impl FnOnce() -> Option<Vec<u64>>,
     ) -> Result<(), Error> {
+        if self.report.finished {
+            return Ok(());
+        }
+
         match (self.phase, activity.replication) {
-            _ if self.report.finished => {}
+            // The copies have not stayed in sync, so the scan starts over.
             (_, Replication::OutOfSync) => *self = Self::new(self.report.run),
             (Phase::Waiting, Replication::Verifying) => {}
             (Phase::Waiting, Replication::InSync) => {
@@ -59,12 +63,14 @@ impl Scan {
                 self.phase = Phase::Scanning;
             }
             (Phase::Scanning, Replication::Verifying) => {
+                // Only `collect` reports 100%.
                 let percent = activity.verified_percent.min(99);
                 self.report.percent = percent - percent % PROGRESS_STEP;
             }
             (Phase::Scanning, Replication::InSync) => {
                 self.phase = Phase::Collecting(now + BITMAP_TIMEOUT);
-                self.collect(activity, false, marked_blocks);
+                let is_overdue = false;
+                self.collect(activity, is_overdue, marked_blocks);
             }
             (Phase::Collecting(deadline), _) => {
                 self.collect(activity, now >= deadline, marked_blocks);

@@ -36,10 +36,12 @@ impl<D: Driver> Replica<'_, D> {
         self.attach()?;
 
         if !self.device.primary {
-            let promotion = match is_usable(&self.device) {
-                true => Promotion::Alone,
-                false if mirror.forced => Promotion::Forced,
-                false => return Err(Error::Unusable),
+            let promotion = if is_usable(&self.device) {
+                Promotion::Alone
+            } else if mirror.forced {
+                Promotion::Forced
+            } else {
+                return Err(Error::Unusable);
             };
             self.act(|driver| driver.promote(promotion))?;
         }
@@ -86,7 +88,8 @@ impl<D: Driver> Replica<'_, D> {
         }
         // A verification shows whether a filesystem that cannot be mounted is intact on the standby.
         let mounted = self.mount();
-        mounted.and(self.stay_in_sync())
+        let synced = self.stay_in_sync();
+        mounted.and(synced)
     }
 
     /// Returns whether the primary's copy is known to have every acknowledged write. The disk state
@@ -99,10 +102,14 @@ impl<D: Driver> Replica<'_, D> {
         device.is_up_to_date() && (device.primary || is_recorded || is_sync_source)
     }
 
+    /// Returns whether the primary has to continue without its standby.
     fn needs_exclusion(&self) -> bool {
         let (device, mirror) = (&self.device, self.assignment.mirror);
+        if mirror.excluding || device.suspended {
+            return true;
+        }
+
         match mirror.state() {
-            _ if mirror.excluding || device.suspended => true,
             MirrorState::FailingOver => true,
             MirrorState::Syncing if device.primary => device.peer_disk() == MirrorDisk::Diskless,
             _ => !device.has_current_peer(),

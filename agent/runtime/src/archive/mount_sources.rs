@@ -12,7 +12,8 @@ use shoal_files::writable_dirs::WritableDirs;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct MountSources {
     /// The path of the node's record of container-writable directories ([`WritableDirs`]).
-    pub list: PathBuf,
+    #[serde(rename = "list")]
+    pub writable_dirs_file: PathBuf,
     /// The mounts as `(container path, host directory)` pairs.
     pub mounts: Vec<(PathBuf, PathBuf)>,
     /// The container paths of the mounts whose symlinks may point anywhere in the container.
@@ -23,11 +24,17 @@ impl MountSources {
     /// Returns each mount target with the record's entries relative to its source. Must be called
     /// before the chroot.
     pub(super) fn writable_dirs(&self) -> io::Result<Vec<(PathBuf, WritableDirs)>> {
-        let all = WritableDirs::read(&self.list)?;
+        let all = WritableDirs::read(&self.writable_dirs_file)?;
         let of_mount = |(target, source): &(PathBuf, PathBuf)| {
+            // A source that no longer resolves cannot be looked up in the record, so its mount is
+            // left out. `PathResolver` then checks its symlinks without knowing its writable
+            // directories.
             let source = source.canonicalize().ok()?;
             let mut parts = all.within(&source);
-            parts.dirs.extend(all.dirs.contains(&source).then(PathBuf::new));
+            // `within` omits the source itself. The empty path marks the whole mount as writable.
+            if all.dirs.contains(&source) {
+                parts.dirs.insert(PathBuf::new());
+            }
             Some((target.clone(), parts))
         };
         Ok(self.mounts.iter().filter_map(of_mount).collect())

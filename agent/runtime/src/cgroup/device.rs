@@ -75,6 +75,7 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
             break;
         }
 
+        // Each check is a register and the value that it must have.
         let mut checks: Vec<(u8, i32)> = Vec::new();
         match rule.typ() {
             Some(LinuxDeviceType::B) => checks.push((TYPE, 1)),
@@ -93,10 +94,10 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
 
         // The rule's length in instructions, including two for the verdict.
         let length = checks.len() + if some_access.is_some() { 3 } else { 0 } + 2;
-        let mut left = length as u16;
+        let mut to_next_rule = length as u16;
         for (register, value) in checks {
-            left -= 1;
-            code.push(instruction(0x55, register, 0, left, value)); // if r != value, next rule
+            to_next_rule -= 1;
+            code.push(instruction(0x55, register, 0, to_next_rule, value)); // if r != value, jump
         }
         if let Some(allowed) = some_access {
             // The rule does not match if access beyond `allowed` is requested.
@@ -105,10 +106,11 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<u64> {
             code.push(instruction(0x55, 0, 0, 2, 0)); // if r0 != 0, next rule
         }
 
-        code.push(instruction(0xb7, 0, 0, 0, rule.allow().into()));
-        code.push(instruction(0x95, 0, 0, 0, 0));
+        code.push(instruction(0xb7, 0, 0, 0, rule.allow().into())); // r0 = verdict
+        code.push(instruction(0x95, 0, 0, 0, 0)); // exit
     }
 
+    // Deny access that no rule matches.
     if !decided {
         code.push(instruction(0xb7, 0, 0, 0, 0));
         code.push(instruction(0x95, 0, 0, 0, 0));

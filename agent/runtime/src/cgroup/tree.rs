@@ -53,7 +53,9 @@ pub(crate) fn kill(paths: &[&Path]) -> io::Result<()> {
         ),
         None => {
             // Freeze first so that a process cannot escape by forking continuously.
-            let _ = freezer.as_ref().map(|state| fs::write(state, "FROZEN"));
+            if let Some(state) = &freezer {
+                let _ = fs::write(state, "FROZEN");
+            }
             paths.iter().try_for_each(|path| kill_all(path))
         }
     };
@@ -83,8 +85,8 @@ pub(super) fn kill_all(path: &Path) -> io::Result<()> {
     }
     // Check membership again after opening the pidfds, because a host process may have reused a
     // PID.
-    let still = processes(path);
-    for process in found.iter().filter(|process| still.contains(&Pid::from_raw(process.pid()))) {
+    let members = processes(path);
+    for process in found.iter().filter(|process| members.contains(&Pid::from_raw(process.pid()))) {
         match process.signal(libc::SIGKILL) {
             Err(error) if !gone(&error) => return Err(error),
             _ => {}

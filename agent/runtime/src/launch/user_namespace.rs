@@ -39,6 +39,7 @@ pub(crate) fn create(range: IdRange, namespaces: u64) -> Result<UserNamespace, S
         |error: std::io::Error| SetupError::during("cannot create a user namespace", error);
     let (mut parent_end, child_end) = UnixStream::pair().map_err(describe)?;
     let owners = [IdRange::NAMESPACE_OWNERS, range].map(random_uid);
+
     let child = match sys::fork().map_err(describe)? {
         Forked::Child => {
             drop(parent_end);
@@ -47,6 +48,7 @@ pub(crate) fn create(range: IdRange, namespaces: u64) -> Result<UserNamespace, S
         Forked::Parent(pid) => pid,
     };
     drop(child_end);
+
     let result = collect(&mut parent_end, child, range, namespaces);
     // The child is waiting to be killed or has already exited.
     let _ = sys::send_signal(child, libc::SIGKILL);
@@ -68,6 +70,8 @@ fn run_child(mut parent: UnixStream, [owner, spare]: [u32; 2], namespaces: u64) 
         owned => owned,
     };
     report(&mut parent, owned.and_then(|()| unshare(CloneFlags::CLONE_NEWUSER)));
+
+    // Wait until the parent has written the ID maps.
     let mut word = [0];
     if parent.read_exact(&mut word).is_err() {
         sys::exit_now(1);
@@ -100,6 +104,8 @@ fn become_owner(uid: u32) -> nix::Result<()> {
     sys::set_capabilities(all, all, 0).map_err(system)
 }
 
+/// Runs in the parent. Writes the ID maps, lets the child create the other namespaces, and opens
+/// them.
 fn collect(
     child: &mut UnixStream,
     pid: libc::pid_t,
@@ -114,6 +120,7 @@ fn collect(
             code => Err(SetupError::during(context, std::io::Error::from_raw_os_error(code))),
         }
     };
+
     read_status(child, "cannot create a user namespace")?;
     for (file, first) in [("uid_map", range.uid), ("gid_map", range.gid)] {
         fs::write(format!("/proc/{pid}/{file}"), format!("0 {first} {}\n", range.count))
@@ -121,6 +128,7 @@ fn collect(
     }
     child.write_all(&[1]).context("cannot create a user namespace")?;
     read_status(child, "cannot create namespaces in a user namespace")?;
+
     let open = |name: &str| {
         let path = format!("/proc/{pid}/ns/{name}");
         File::open(&path).with_context(|| format!("cannot open {path}"))

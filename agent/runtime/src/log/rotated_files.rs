@@ -73,7 +73,7 @@ pub(super) fn end(path: &Path) -> io::Result<Option<Position>> {
 }
 
 /// Retries `scan` until it gives a definite result, so that a rotation is never mistaken for the
-/// end of the log.
+/// end of the log. `scan` returns `None` to be retried, so `Some(None)` is a definite "no file".
 fn retry_until_stable<T>(scan: impl Fn() -> io::Result<Option<T>>) -> io::Result<T> {
     for _ in 0..MAX_ATTEMPTS {
         if let Some(found) = scan()? {
@@ -115,18 +115,21 @@ impl LogFile {
             // Both the scan and renames move toward higher numbers, so a file may be seen twice but
             // is never missed.
             let files = files(path)?;
-            let own = files.iter().position(|(_, inode)| *inode == self.inode);
-            let (next, missed) = match own {
+            let current = files.iter().position(|(_, inode)| *inode == self.inode);
+            let ((age, inode), missed) = match current {
+                // This is the newest file.
                 Some(0) => return Ok(Some(None)),
-                Some(own) => (files[own - 1], false),
+                Some(current) => (files[current - 1], false),
+                // The file still exists, but the scan did not see it. Scan again.
                 None if self.reader.get_ref().metadata()?.nlink() > 0 => return Ok(None),
+                // The file has been deleted, so continue with the oldest that remains.
                 None => match files.last() {
                     Some(oldest) => (*oldest, true),
                     None => return Ok(Some(None)),
                 },
             };
 
-            let file = Self::open(&rotated(path, next.0), next.1)?;
+            let file = Self::open(&rotated(path, age), inode)?;
             Ok(file.map(|file| Some(Next { file, missed })))
         })
     }

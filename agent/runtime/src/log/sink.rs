@@ -106,6 +106,7 @@ impl Journal {
     }
 
     fn send_entry(&mut self, stream: Stream, line: &[u8]) {
+        // The syslog priorities `err` and `info`.
         let priority = if stream == Stream::Stderr { 3 } else { 6 };
         let mut entry = self.fields.clone();
         entry.extend_from_slice(format!("PRIORITY={priority}\nMESSAGE\n").as_bytes());

@@ -18,6 +18,9 @@ const MAX_QUEUE_BYTES: usize = 256 << 10;
 /// long it can block the container.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Size of a frame's kind byte and length.
+const HEAD_BYTES: usize = 5;
+
 /// A message from an attached client.
 pub(super) enum Message {
     Input(Vec<u8>),
@@ -39,6 +42,7 @@ pub(super) struct Client {
     pub(super) is_lossless: bool,
     /// Whether the container is killed when this client disconnects.
     pub(super) is_owner: bool,
+    /// When the pending output last made progress, or `None` if there is no such output.
     waits_since: Option<Instant>,
     gone: bool,
 }
@@ -104,6 +108,7 @@ impl Client {
         }
         if self.has_output() {
             self.waits_since.get_or_insert_with(Instant::now);
+            // Discard the sent bytes in batches, because that moves the rest of the queue.
             if self.sent > MAX_QUEUE_BYTES / 4 {
                 self.queue.drain(..self.sent);
                 self.sent = 0;
@@ -142,16 +147,18 @@ impl Client {
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
             Err(_) => self.gone = true,
         }
+
         let mut messages = Vec::new();
-        while let Some(head) = self.partial.first_chunk::<5>().copied() {
+        while let Some(head) = self.partial.first_chunk::<HEAD_BYTES>().copied() {
             let Ok(length) = shim_protocol::payload_length(head) else {
                 self.gone = true;
                 break;
             };
-            if self.partial.len() < 5 + length {
+            if self.partial.len() < HEAD_BYTES + length {
                 break;
             }
-            let payload: Vec<u8> = self.partial.drain(..5 + length).skip(5).collect();
+            let payload: Vec<u8> =
+                self.partial.drain(..HEAD_BYTES + length).skip(HEAD_BYTES).collect();
             match (head[0], &payload[..]) {
                 (stream::INPUT, _) => messages.push(Message::Input(payload)),
                 (stream::CLOSE_INPUT, _) => messages.push(Message::CloseInput),
@@ -166,6 +173,8 @@ impl Client {
                 _ => self.gone = true,
             }
         }
+
+        // Free the empty buffer to keep the shim's memory use low.
         if self.partial.is_empty() {
             self.partial = Vec::new();
         }

@@ -109,7 +109,11 @@ impl Mounts<'_> {
             self.node.runtime.populate_volumes(self.rootfs, &[volume], remove_tree)?;
         }
 
-        let (uid, gid) = self.ids.filter(|_| !is_volume).map_or((0, 0), |ids| (ids.uid, ids.gid));
+        // `bind` ID-maps only volumes, so any other directory needs the host IDs of the user.
+        let (uid, gid) = match self.ids {
+            Some(ids) if !is_volume => (ids.uid, ids.gid),
+            _ => (0, 0),
+        };
         if fs::metadata(&files)?.uid() == 0 {
             chown(
                 files,
@@ -127,6 +131,7 @@ impl Mounts<'_> {
             _ => SafeDir::from_path(Path::new("/"))?
                 .open_dir_nofollow(clean(Path::new(&mount.source)).strip_prefix("/")?),
         };
+        // The buffer cannot grow, so reading fails if the source is too large.
         let mut stream = Cursor::new(vec![0; MAX_COPIED_BYTES].into_boxed_slice());
         let read = source.and_then(|root| {
             tree_sync::send(&root, tree_sync::Pass::FINAL, &mut io::empty(), &mut stream)
@@ -156,7 +161,9 @@ fn bind(mount: &Mount, dir: &Path) -> anyhow::Result<Option<OciMount>> {
     let subpath = spec::subpath_option(subpath);
     let mut options = vec!["bind", "rprivate", "nodev", if mount.read_only { "ro" } else { "rw" }];
     let is_plain = mount.volume.iter().all(|volume| volume.options.is_empty());
-    options.extend((is_volume && is_plain).then_some("idmap"));
+    if is_volume && is_plain {
+        options.push("idmap");
+    }
     options.extend(subpath.iter().flat_map(|subpath| [subpath.as_str(), spec::NO_SYMLINKS]));
     Ok(Some(spec::mount("bind", dir, &clean(Path::new(&mount.target)), &options)?))
 }

@@ -31,17 +31,19 @@ pub(super) async fn write(node: &Node, job: &SaveStateJob, dir: &Path) -> io::Re
         if saved.images.contains(&image.name) {
             continue;
         }
-        let own = dir.join(image_path(&image.name));
-        fs::create_dir_all(&own).await?;
-        match write_image(node, image, &own).await {
+        let image_dir = dir.join(image_path(&image.name));
+        fs::create_dir_all(&image_dir).await?;
+        match write_image(node, image, &image_dir).await {
             Ok(()) => saved.images.push(image.name.clone()),
             Err(error) => {
-                fs::remove_dir_all(&own).await?;
+                fs::remove_dir_all(&image_dir).await?;
                 saved.missing_images.insert(image.name.clone(), error.to_string());
             }
         }
     }
-    let (registry, began) = (dir.join(REGISTRY_DIR), Instant::now());
+
+    let registry = dir.join(REGISTRY_DIR);
+    let began = Instant::now();
     fs::create_dir_all(&registry).await?;
     for (name, manifest) in &job.manifests {
         let blobs = ManifestRefs::read(None, manifest).map(|refs| refs.blobs).unwrap_or_default();

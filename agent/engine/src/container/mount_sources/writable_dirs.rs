@@ -25,9 +25,12 @@ impl MountSources<'_> {
         // sources fail again when they are mounted.
         for mount in self.all {
             let name = volume(&self.node.volumes, container, mount);
-            let own = || name.map(|name| self.node.volumes.path(&name));
-            let files = self.find(mount).ok().flatten().map(|traced| traced.resolved).or_else(own);
-            if let Some(files) = files.filter(|_| !mount.subpath.is_empty()) {
+            let volume_path = || name.map(|name| self.node.volumes.path(&name));
+            let files =
+                self.find(mount).ok().flatten().map(|traced| traced.resolved).or_else(volume_path);
+            if !mount.subpath.is_empty()
+                && let Some(files) = files
+            {
                 let _ = self.subpath_options(mount, &files);
                 self.approve_inner_symlinks(&files);
             }
@@ -37,9 +40,10 @@ impl MountSources<'_> {
         written.sources = self.allowed.take();
         // Do not trust preexisting symlinks in the agent's volumes. They come from a backup, and
         // thus from a container.
-        let own = self.node.data_dir.canonicalize().unwrap_or_default();
+        let data_dir = self.node.data_dir.canonicalize().unwrap_or_default();
         let is_new = |dir: &&PathBuf| {
-            !dir.starts_with(&own) && !self.node.writable_dirs.with(|list| list.dirs.contains(*dir))
+            !dir.starts_with(&data_dir)
+                && !self.node.writable_dirs.with(|list| list.dirs.contains(*dir))
         };
         let links =
             written.dirs.iter().filter(is_new).flat_map(|dir| preexisting_symlinks::scan(dir));
@@ -85,7 +89,10 @@ impl MountSources<'_> {
                     || name.as_ref().is_some_and(|name| volumes.is_host_visible(name))
             };
             // In a user namespace, anything that the container's root cannot read counts as hidden.
-            parts.extend((self.in_userns && is_of_host()).then(PathBuf::new));
+            // The empty path stands for the whole mount.
+            if self.in_userns && is_of_host() {
+                parts.extend([PathBuf::new()]);
+            }
 
             let below = PathBuf::from(&mount.subpath);
             let real = |dir: &PathBuf| dir.canonicalize().ok();
@@ -104,7 +111,9 @@ impl MountSources<'_> {
             for dir in real.filter(|dir| is_dir(dir) && !is_system_dir(dir)) {
                 written.guarded.extend(parts.iter().map(|part| resolve_within(&dir, part)));
                 let others = mount_aliases(&self.host, &dir);
-                written.guarded.extend(others.iter().filter(|_| !parts.is_empty()).cloned());
+                if !parts.is_empty() {
+                    written.guarded.extend(others.iter().cloned());
+                }
                 written.dirs.extend(others.into_iter().chain([dir]));
             }
         }

@@ -52,7 +52,10 @@ impl AssignmentFiles {
 
     /// Makes both files survive a power failure.
     pub(crate) fn sync(files: &StateFiles) -> io::Result<()> {
-        files.sync(OWN_WORK).and(files.sync(CATALOG))
+        // Sync the second file even if the first fails.
+        let own_work = files.sync(OWN_WORK);
+        let catalog = files.sync(CATALOG);
+        own_work.and(catalog)
     }
 
     /// Writes what has changed since the last successful call.
@@ -66,6 +69,8 @@ impl AssignmentFiles {
         catalog
     }
 
+    /// Appends the changes to the journal. Rewrites it if its contents are unknown, it has grown
+    /// too much, or the append fails.
     fn save_catalog(&mut self, files: &StateFiles, new: &Assigned) -> io::Result<()> {
         match self.catalog.take().map(|old| journal_record(&old, new)) {
             Some(record) if record.is_empty() => {}

@@ -47,6 +47,7 @@ pub(super) fn stream(
     }))
 }
 
+/// Measures the `chosen` containers, or all running ones if there are none, and updates `samples`.
 async fn sample(
     standalone: &StandaloneContainers,
     chosen: &[String],
@@ -56,7 +57,8 @@ async fn sample(
     let chosen = chosen.to_vec();
     let measured = shoal_spawn::blocking(move || {
         let runtime = &standalone.node().runtime;
-        let listed = inspect::list(&standalone, !chosen.is_empty()).into_iter();
+        let include_stopped = !chosen.is_empty();
+        let listed = inspect::list(&standalone, include_stopped).into_iter();
         let wanted = listed.filter(|container| chosen.is_empty() || chosen.contains(&container.id));
         wanted
             .map(|container| {
@@ -71,11 +73,11 @@ async fn sample(
     let mut entries = Vec::new();
     for (container, at, usage, network) in measured.await.unwrap_or_default() {
         let before = samples.insert(container.id.clone(), (at, usage.cpu));
-        let share = before.map_or(0.0, |(then, cpu)| {
+        let cpu_percent = before.map_or(0.0, |(then, cpu)| {
             let wall = at.duration_since(then).as_nanos().max(1);
             usage.cpu.saturating_sub(cpu) as f64 * 100.0 / wall as f64
         });
-        entries.push(entry(container, &usage, share, network));
+        entries.push(entry(container, &usage, cpu_percent, network));
     }
     entries
 }

@@ -8,8 +8,8 @@ use shoal_proto::v1::attach_request::Part as AttachPart;
 use shoal_proto::v1::attach_response::Part;
 use shoal_proto::v1::exec_stream_request::Part as ExecPart;
 use shoal_proto::v1::{
-    AttachRequest, AttachResponse, ContainerLogsRequest, ExecHeader, ExecStreamRequest, LogEntry,
-    LogStream, StartFailure, TerminalSize,
+    AttachHeader, AttachRequest, AttachResponse, ContainerLogsRequest, ExecHeader,
+    ExecStreamRequest, LogEntry, LogStream, StartFailure, TerminalSize,
 };
 use shoal_runtime::{
     ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecProcess, ExecRequest,
@@ -28,8 +28,17 @@ use crate::standalone::{StandaloneContainer, StandaloneContainers};
 /// Polling interval when following a log.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A response without a part. It only confirms that the attach or the detached exec has succeeded.
+const ACKNOWLEDGMENT: AttachResponse = AttachResponse { part: None };
+
 fn response(part: Part) -> Result<AttachResponse, OpError> {
     Ok(AttachResponse { part: Some(part) })
+}
+
+/// Returns a stream that only reports that the process did not start.
+fn start_failure(exit_code: i32, message: String) -> OpStream<AttachResponse> {
+    let failure = Part::StartFailure(StartFailure { exit_code, message });
+    Box::pin(tokio_stream::iter([response(failure)]))
 }
 
 pub(super) async fn logs(
@@ -126,7 +135,7 @@ fn log_entry(node: &Node, id: &str, entry: shoal_runtime::LogEntry) -> LogEntry 
 /// Relays console I/O until either side closes. `first` is sent as the initial response. `on_exit`
 /// runs with the exit code before the client is notified of the exit.
 fn relay<F: Future<Output = ()> + Send + 'static>(
-    first: Option<Part>,
+    first: AttachResponse,
     reader: ConsoleReader,
     writer: ConsoleWriter,
     input: impl Stream<Item = ConsoleInput> + Send + 'static,
@@ -138,7 +147,7 @@ fn relay<F: Future<Output = ()> + Send + 'static>(
 
     Box::pin(async_stream::stream! {
         let _sends = sends;
-        yield Ok(AttachResponse { part: first });
+        yield Ok(first);
         let mut reader = reader;
         loop {
             match reader.next().await {
@@ -172,11 +181,25 @@ async fn send(
     std::future::pending::<()>().await;
 }
 
+/// Converts a resize request. A dimension that is too large is clamped.
 pub(super) fn size(size: TerminalSize) -> ConsoleInput {
-    let number = |number: u32| u16::try_from(number).unwrap_or(u16::MAX);
-    ConsoleInput::Resize { columns: number(size.columns), rows: number(size.rows) }
+    let clamp = |cells: u32| u16::try_from(cells).unwrap_or(u16::MAX);
+    ConsoleInput::Resize { columns: clamp(size.columns), rows: clamp(size.rows) }
 }
 
+/// Converts the initial size of an exec's terminal. A dimension that is too large becomes 0, with
+/// which the terminal keeps its default size.
+fn initial_size(size: TerminalSize) -> (u16, u16) {
+    (u16::try_from(size.columns).unwrap_or(0), u16::try_from(size.rows).unwrap_or(0))
+}
+
+/// Attaches to a container's console. For a standalone container, the header selects a mode:
+///
+/// - `await_start`: attach now if the container runs, or else when another request starts it.
+/// - `start`: start the container unless it runs, and attach before its command writes any output.
+/// - Neither: attach to the container, which must be running.
+///
+/// A service's container is never started here, so it must be running in every mode.
 pub(super) async fn attach(
     api: &ContainerOps,
     mut parts: OpStream<AttachRequest>,
@@ -194,38 +217,28 @@ pub(super) async fn attach(
         AttachPart::Resize(new) => Some(size(new)),
         AttachPart::Header(_) => None,
     });
-    if let (Target::Standalone(container), true) = (&target, header.await_start) {
-        return Ok(attach_awaiting_start(&api.standalone, container, header.stdin, input).await);
-    }
 
-    let expects_start = header.start || header.await_start;
-    // Only a start yields a console. A container that already runs is attached below.
-    let console = match (&target, header.start) {
-        (Target::Standalone(container), true) => {
+    let console = match &target {
+        Target::Standalone(container) if header.await_start => {
+            return Ok(attach_awaiting_start(&api.standalone, container, header.stdin, input).await);
+        }
+        Target::Standalone(container) if header.start => {
             match api.standalone.start(container, Some(header.stdin)).await {
                 Ok(console) => console,
-                Err(failure) => {
-                    let failure = Part::StartFailure(StartFailure {
-                        exit_code: failure.code,
-                        message: failure.message,
-                    });
-                    return Ok(Box::pin(tokio_stream::iter([response(failure)])));
-                }
+                Err(failure) => return Ok(start_failure(failure.code, failure.message)),
             }
         }
-        (Target::Standalone(container), false) => {
+        Target::Standalone(container) => {
             api.standalone.require_running(container)?;
             None
         }
-        (Target::Task(_), _) if expects_start && target.pid(api.node()) == 0 => {
-            return Err(OpError::Conflict(
-                "cannot attach to a stopped container of a service; start it without attaching"
-                    .to_owned(),
-            ));
+        Target::Task(_) => {
+            refuse_task_start(api.node(), &target, &header)?;
+            None
         }
-        (Target::Task(_), _) => None,
     };
 
+    // Only an actual start yields a console. Otherwise the container was already running.
     let (reader, writer) = match console {
         Some(console) => console,
         None => api.node().runtime.attach(target.id(), header.stdin).await?,
@@ -237,7 +250,21 @@ pub(super) async fn attach(
             standalone.wait_finalized(&container).await;
         }
     };
-    Ok(relay(None, reader, writer, input, on_exit))
+    Ok(relay(ACKNOWLEDGMENT, reader, writer, input, on_exit))
+}
+
+/// Rejects an attach that expects a stopped container of a service to start.
+fn refuse_task_start(node: &Node, task: &Target, header: &AttachHeader) -> Result<(), OpError> {
+    let expects_start = header.start || header.await_start;
+    // A container that is not running has PID 0.
+    let is_stopped = || task.pid(node) == 0;
+    if expects_start && is_stopped() {
+        return Err(OpError::Conflict(
+            "cannot attach to a stopped container of a service; start it without attaching"
+                .to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 /// Attaches now if the container is running, and otherwise at its next start.
@@ -248,6 +275,8 @@ async fn attach_awaiting_start(
     input: impl Stream<Item = ConsoleInput> + Send + 'static,
 ) -> OpStream<AttachResponse> {
     let exit = container.next_exit();
+    // Only in this mode does the end of the requests detach the client, after its input has been
+    // delivered (see `AttachHeader::await_start`). In the others, the client keeps reading.
     let input = input.chain(tokio_stream::once(ConsoleInput::Detach));
     let console = standalone.attach_at_start(container, stdin);
 
@@ -256,7 +285,7 @@ async fn attach_awaiting_start(
         let on_exit = |_: i32| async move {
             exit.await;
         };
-        Some(relay(None, reader, writer, input, on_exit))
+        Some(relay(ACKNOWLEDGMENT, reader, writer, input, on_exit))
     };
 
     // Attach to a running container before replying. Otherwise reply now, and let the stream wait
@@ -298,8 +327,6 @@ pub(super) async fn spawn_exec(
     if header.privileged {
         dns_clients::register_running(node, container).await?;
     }
-    let initial = header.size.unwrap_or_default();
-    let number = |number: u32| u16::try_from(number).unwrap_or(0);
 
     let request = ExecRequest {
         args: header.command,
@@ -307,7 +334,7 @@ pub(super) async fn spawn_exec(
         cwd: header.working_dir,
         user: header.user,
         terminal: header.tty,
-        size: (number(initial.columns), number(initial.rows)),
+        size: initial_size(header.size.unwrap_or_default()),
         stdin: header.stdin,
         privileged: header.privileged,
         mode: if header.detach { ExecMode::Detach } else { ExecMode::Attach },
@@ -332,8 +359,7 @@ pub(super) async fn exec(
     let (process, reader, writer) = match started {
         Ok(started) => started,
         Err(OpError::Runtime(RuntimeError::Exec { code, message })) => {
-            let failure = Part::StartFailure(StartFailure { exit_code: code, message });
-            return Ok(Box::pin(tokio_stream::iter([response(failure)])));
+            return Ok(start_failure(code, message));
         }
         Err(error) => return Err(error),
     };
@@ -342,7 +368,7 @@ pub(super) async fn exec(
         api.standalone.emit_target_event(&target, &format!("{step}: {words}"), &[]);
     }
     if header.detach {
-        return Ok(Box::pin(tokio_stream::iter([Ok(AttachResponse { part: None })])));
+        return Ok(Box::pin(tokio_stream::iter([Ok(ACKNOWLEDGMENT)])));
     }
 
     let input = parts.filter_map(|part| match part.ok()?.part? {
@@ -354,12 +380,12 @@ pub(super) async fn exec(
     });
 
     let entry = api.execs.add(target.id(), process);
-    let first = Part::Exec(entry.number);
+    let first = AttachResponse { part: Some(Part::Exec(entry.number)) };
     let standalone = api.standalone.clone();
     let on_exit = move |code: i32| async move {
         // The process stays registered, and can be signaled, until it exits.
         drop(entry);
         standalone.emit_target_event(&target, "exec_die", &[("exitCode", code.to_string())]);
     };
-    Ok(relay(Some(first), reader, writer, input, on_exit))
+    Ok(relay(first, reader, writer, input, on_exit))
 }

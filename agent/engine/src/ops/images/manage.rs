@@ -30,11 +30,12 @@ pub(super) async fn remove(
         let ImageError::InUse { image, users } = error else { return error.into() };
         let users: Vec<String> =
             users.iter().map(|id| describe_container(standalone, id)).collect();
-        match users.first().filter(|_| request.force) {
-            Some(task) => OpError::Conflict(format!(
+        match users.first() {
+            // Only a task can block a forced removal.
+            Some(task) if request.force => OpError::Conflict(format!(
                 "image {image} is needed by {task}; update or remove its service first"
             )),
-            None => ImageError::InUse { image, users }.into(),
+            _ => ImageError::InUse { image, users }.into(),
         }
     })
 }
@@ -154,6 +155,7 @@ pub(super) async fn verify(
     node: &Node,
     names: Vec<String>,
 ) -> Result<v1::VerifyImagesResponse, OpError> {
+    // `None` verifies all images.
     let wanted = if names.is_empty() { vec![None] } else { names.iter().map(Some).collect() };
     let mut damages = Vec::new();
     for name in wanted {

@@ -106,6 +106,8 @@ fn external_interfaces() -> Vec<Interface> {
     if !physical.is_empty() {
         return physical;
     }
+
+    // Each row starts with the interface and the destination, which is zero for a default route.
     let routes = read_lossy("/proc/net/route");
     others.retain(|interface| routes.contains(&format!("\n{}\t00000000\t", interface.name)));
     others
@@ -127,6 +129,7 @@ fn parse_cpu(stat: &str) -> (u32, f64) {
     (lines.count() as u32, ticks as f64 / TICKS_PER_SECOND)
 }
 
+/// Parses `/proc/net/dev`, whose rows have eight columns for receiving and then eight for sending.
 fn parse_interfaces(text: &str) -> Vec<Interface> {
     let packets = |counts: &str, first: usize| PacketCounters {
         transferred: column(counts, first),
@@ -147,6 +150,7 @@ fn parse_interfaces(text: &str) -> Vec<Interface> {
 
 /// Returns the bytes read from and written to the devices that `is_counted` accepts.
 fn parse_disks(text: &str, is_counted: impl Fn(&str) -> bool) -> (u64, u64) {
+    // Column 2 is the device name, and columns 5 and 9 are the sectors read and written.
     let rows = text.lines().filter(|line| line.split_whitespace().nth(2).is_some_and(&is_counted));
     rows.fold((0, 0), |(read, written), line| {
         (read + column(line, 5) * SECTOR_BYTES, written + column(line, 9) * SECTOR_BYTES)

@@ -44,8 +44,13 @@ impl Assigned {
         own_port: Option<SocketAddrV4>,
         nodes: &BTreeMap<String, Ipv4Addr>,
     ) -> Vec<SocketAddrV4> {
-        let managers = self.peers.values().filter(|peer| peer.serves_dashboard);
-        let mut managers = Vec::from_iter(managers.filter(|_| !self.is_private(own)));
+        if self.is_private(own) {
+            return Vec::new();
+        }
+
+        let mut managers: Vec<_> =
+            self.peers.values().filter(|peer| peer.serves_dashboard).collect();
+        // Unresponsive managers come last.
         managers.sort_by_key(|peer| peer.heartbeat_expired);
         let addresses = managers.into_iter().filter_map(|peer| {
             if peer.node_id == own {
@@ -130,8 +135,8 @@ impl Assigned {
             return self.host_address(&endpoint.node_id, own);
         }
         if let Some(shared) = &endpoint.shared_network {
-            return address(&shared.address)
-                .filter(|_| self.networks.contains_key(&shared.network_id));
+            let is_known = self.networks.contains_key(&shared.network_id);
+            return if is_known { address(&shared.address) } else { None };
         }
         let network = self.default_network(&endpoint.networks, &service.networks);
         let network = network.filter(|id| self.networks.contains_key(id))?;
@@ -151,6 +156,7 @@ impl Assigned {
         let public = peer.and_then(|peer| {
             let advertised = peer.address.parse::<SocketAddrV4>().ok().map(|socket| *socket.ip());
             let all = peer.host_addresses.iter().filter_map(|text| text.parse::<Ipv4Addr>().ok());
+            // Prefer the advertised address.
             all.filter(|ip| !ip.is_loopback()).min_by_key(|ip| Some(*ip) != advertised)
         });
         Some(public.unwrap_or(WILDCARD_ONLY))

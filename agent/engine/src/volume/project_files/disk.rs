@@ -60,7 +60,10 @@ pub(super) fn examine(root: &SafeDir, path: &Path, budget: &mut u64) -> io::Resu
             };
         }
     };
-    let (mut file, mut hasher, mut buffer) = (file.take(*budget), Sha256::new(), vec![0; 64 << 10]);
+
+    let mut file = file.take(*budget);
+    let mut hasher = Sha256::new();
+    let mut buffer = vec![0; 64 << 10];
     while let count @ 1.. = file.read(&mut buffer)? {
         hasher.update(&buffer[..count]);
     }
@@ -87,11 +90,13 @@ pub(super) fn write(
         Some(file) => (file, sets_mode),
         None => {
             delete(root, path)?;
-            let (file, owner) = (dir.create(name)?, dir.stat()?);
+            let file = dir.create(name)?;
+            let owner = dir.stat()?;
             fchown(&file, Some(owner.st_uid), Some(owner.st_gid))?;
             (file, true)
         }
     };
+
     let content = new.content();
     file.write_all(content)?;
     file.set_len(content.len() as u64)?;
@@ -114,6 +119,7 @@ pub(super) fn delete(root: &SafeDir, path: &Path) -> io::Result<()> {
     Ok(fsync(&dir)?)
 }
 
+/// Opens the directory `path`. Creates missing components with their parent's owner and mode.
 fn create_dirs(root: &SafeDir, path: &Path) -> io::Result<SafeDir> {
     let mut dir = root.open_dir_nofollow(Path::new(""))?;
     for name in path {

@@ -90,7 +90,8 @@ impl Chmod {
                     // `X` applies only to directories and to files that already have an execute
                     // bit.
                     'X' if is_dir || mode & 0o111 != 0 => 0o111,
-                    // Copy the current permissions of another class.
+                    // Copy the current permissions of a class. Multiplying by 0o111 repeats its
+                    // three bits for all classes, and `who` then selects among them.
                     'u' => ((mode >> 6) & 7) * 0o111,
                     'g' => ((mode >> 3) & 7) * 0o111,
                     'o' => (mode & 7) * 0o111,

@@ -112,16 +112,21 @@ impl CopyLayerBuilder {
         let tree = image.tree(&self.store)?;
         let resolved = tree.root().and_then(|root| root.resolve(path, &tree, true));
         // If the directory exists, the user does not have to exist yet.
-        let owner = match user.is_empty() || resolved.is_ok_and(|resolved| resolved.dir.is_some()) {
-            true => None,
-            false => Some(chown::resolve(user, &tree).map_err(CopyError::at(path))?.ids),
+        let exists = resolved.is_ok_and(|resolved| resolved.dir.is_some());
+        let owner = if user.is_empty() || exists {
+            None
+        } else {
+            Some(chown::resolve(user, &tree).map_err(CopyError::at(path))?.ids)
         };
+
         let share = PoolShare::new(self.memory_pool.clone());
         let mut plan = CopyPlan::new(Some(tree), self.stop.clone(), share, now)?;
         plan.create_dir(path, owner)?;
         self.build_layer(plan, Vec::new())
     }
 
+    /// Reuses the result of an identical concurrent or cached step, or else writes the planned
+    /// layer.
     fn build_layer(
         mut self,
         plan: CopyPlan,
@@ -130,6 +135,7 @@ impl CopyLayerBuilder {
         if !plan.has_changes() {
             return Ok((self.outcome(self.operation.clone(), None), self));
         }
+
         let files = plan.key(&self.shared.hashes)?;
         let id = json!({"parent": self.parent, "files": files, "epoch": self.epoch});
         let id = Digest::of(id.to_string().as_bytes());
@@ -138,14 +144,16 @@ impl CopyLayerBuilder {
             false => id.clone(),
         };
         self.keys.push(key.clone());
+
         let entry = self.inflight.entry(key, self.no_cache, &self.shared.inflight_steps);
-        let mut first = wait(&entry, &self.stop).map_err(|_| CopyError::Stopped)?;
-        if let Some(done) = first.clone() {
+        let mut shared_outcome = wait(&entry, &self.stop).map_err(|_| CopyError::Stopped)?;
+        if let Some(done) = shared_outcome.clone() {
             return Ok((StepOutcome { is_cached: true, ..done }, self));
         }
         if let Some(done) = self.find_cached() {
             return Ok((done, self));
         }
+
         let staging = self.store.content.staging()?;
         let root = staging.path().join("fs");
         let layer =
@@ -153,11 +161,13 @@ impl CopyLayerBuilder {
         let previous =
             PreviousLayer { layer, hashes: &self.shared.hashes, max_links: MAX_SHARED_FILES };
         plan.write(&root, self.epoch, Some(&previous))?;
+        // The plan has read its files from the extracted archives.
         drop(extracted);
+
         let (name, lease) = self.store.adopt_layer(&root)?;
         let layer = Layer::pending(&self.store, name, lease, Arc::clone(&self.hashing));
         let done = self.outcome(id, Some(layer));
-        *first = Some(done.clone());
+        *shared_outcome = Some(done.clone());
         Ok((done, self))
     }
 

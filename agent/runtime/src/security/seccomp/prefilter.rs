@@ -100,6 +100,7 @@ const CROSS_NAMESPACE_CALLS: [&str; 3] = ["pidfd_getfd", "listmount", "statmount
 pub(super) fn build(abis: &[Abi], capabilities: CapabilitySet) -> Vec<SockFilter> {
     // With `SYS_ADMIN`, the container can create its own network namespaces.
     let admin_caps = CapabilitySet::NET_ADMIN | CapabilitySet::SYS_ADMIN;
+    // Each rule has a system call, its denied requests, and the capabilities that lift the rule.
     let rules: [(&str, &[u32], CapabilitySet); 6] = [
         ("ioctl", &SUBVOLUMES, CapabilitySet::SYS_ADMIN),
         ("ioctl", &EXT4_RESIZE, CapabilitySet::SYS_ADMIN),
@@ -108,23 +109,38 @@ pub(super) fn build(abis: &[Abi], capabilities: CapabilitySet) -> Vec<SockFilter
         ("fcntl", &LEASES, CapabilitySet::LEASE),
         ("fcntl64", &LEASES, CapabilitySet::LEASE),
     ];
-    let rules = rules.into_iter().filter(|(.., unless)| !capabilities.intersects(*unless));
-    let denied = rules.flat_map(|(name, requests, _)| {
-        abis.iter().filter_map(move |abi| Some(deny_requests(*abi, abi.number(name)?, requests)))
-    });
-    let missing =
-        CROSS_NAMESPACE_CALLS.iter().filter(|_| !capabilities.contains(CapabilitySet::SYS_ADMIN));
-    let missing = missing.flat_map(|name| {
-        abis.iter().filter_map(move |abi| Some(return_enosys(*abi, abi.number(name)?)))
-    });
-    let may_listen =
-        capabilities.contains(CapabilitySet::NET_BROADCAST) && !capabilities.intersects(admin_caps);
-    let options = [("setsockopt", 1, &LISTEN_ALL_NSID[..]), ("socketcall", 0, &[SYS_SETSOCKOPT])];
-    let options = options.into_iter().filter(|_| may_listen).flat_map(|(name, first, values)| {
-        abis.iter()
-            .filter_map(move |abi| Some(deny_arguments(*abi, abi.number(name)?, first, values)))
-    });
-    denied.chain(missing).chain(options).flatten().collect()
+
+    let mut code = Vec::new();
+    for (name, requests, lifted_by) in rules {
+        if !capabilities.intersects(lifted_by) {
+            for (abi, call) in call_numbers(abis, name) {
+                code.extend(deny_requests(abi, call, requests));
+            }
+        }
+    }
+
+    if !capabilities.contains(CapabilitySet::SYS_ADMIN) {
+        for name in CROSS_NAMESPACE_CALLS {
+            for (abi, call) in call_numbers(abis, name) {
+                code.extend(return_enosys(abi, call));
+            }
+        }
+    }
+
+    if capabilities.contains(CapabilitySet::NET_BROADCAST) && !capabilities.intersects(admin_caps) {
+        for (abi, call) in call_numbers(abis, "setsockopt") {
+            code.extend(deny_arguments(abi, call, 1, &LISTEN_ALL_NSID));
+        }
+        for (abi, call) in call_numbers(abis, "socketcall") {
+            code.extend(deny_arguments(abi, call, 0, &[SYS_SETSOCKOPT]));
+        }
+    }
+    code
+}
+
+/// Returns the number of the system call `name` in each ABI that has it.
+fn call_numbers(abis: &[Abi], name: &'static str) -> Vec<(Abi, u32)> {
+    abis.iter().filter_map(|abi| Some((*abi, abi.number(name)?))).collect()
 }
 
 /// Returns instructions that fail `call` with `EPERM` if its arguments from index `first` equal
@@ -136,6 +152,7 @@ fn deny_arguments(abi: Abi, call: u32, first: u32, values: &[u32]) -> Vec<SockFi
         [(OFFSET_ARCH, abi.audit()), (OFFSET_NR, call)].into_iter().chain(arguments).collect();
     let mut code = Vec::new();
     for ((offset, value), after) in tests.iter().zip((0..tests.len() as u8).rev()) {
+        // A mismatch skips the later tests, of two instructions each, and the return.
         code.extend([op(LOAD, *offset), jump(JUMP_EQ, *value, 0, 2 * after + 1)]);
     }
     code.push(op(RETURN, errno(libc::EPERM as u16)));
@@ -158,6 +175,7 @@ fn deny_requests(abi: Abi, call: u32, requests: &[u32]) -> Vec<SockFilter> {
     let mut code = vec![op(LOAD, OFFSET_ARCH), jump(JUMP_EQ, abi.audit(), 0, count + 4)];
     code.extend([op(LOAD, OFFSET_NR), jump(JUMP_EQ, call, 0, count + 2), op(LOAD, OFFSET_REQUEST)]);
     for (request, after) in requests.iter().zip((0..count).rev()) {
+        // A match jumps to the return. A mismatch falls through, or skips the return if it is last.
         code.push(jump(JUMP_EQ, *request, after, u8::from(after == 0)));
     }
     code.push(op(RETURN, errno(libc::EPERM as u16)));

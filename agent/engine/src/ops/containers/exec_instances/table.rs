@@ -61,6 +61,8 @@ impl ExecInstance {
 pub(crate) struct ExecInstances(Mutex<VecDeque<Arc<ExecInstance>>>);
 
 impl ExecInstances {
+    /// Evicts the idle instances that are too old or exceed the memory limit, and adds a new
+    /// instance.
     pub(super) fn insert(&self, id: String, config: CreateExecRequest) {
         let mut instances = self.0.lock();
         let mut idle_bytes = 0;
@@ -83,10 +85,10 @@ impl ExecInstances {
     /// Returns the IDs of a container's instances that are running or can still be started.
     pub(crate) fn unfinished(&self, container: &str) -> Vec<String> {
         let instances = self.0.lock();
-        let own = instances
+        let of_container = instances
             .iter()
             .filter(|instance| instance.config.exec.iter().any(|exec| exec.container == container));
-        let unfinished = own.filter(|instance| match *instance.state() {
+        let unfinished = of_container.filter(|instance| match *instance.state() {
             State::Created { at } => at.elapsed() < IDLE_TIMEOUT,
             State::Running { .. } => true,
             State::Exited { .. } => false,
