@@ -104,7 +104,10 @@ fn refuse_platform(query: &Query) -> Result<()> {
 
 /// Applies the `tag` parameter, which may be a digest, to an image name.
 fn with_tag(name: &str, query: &Query) -> String {
-    let Some(tag) = query.get("tag").filter(|_| !name.is_empty()) else { return name.to_owned() };
+    if name.is_empty() {
+        return String::new();
+    }
+    let Some(tag) = query.get("tag") else { return name.to_owned() };
     let separator = if tag.contains(':') { '@' } else { ':' };
     format!("{}{separator}{tag}", image_name::repository(name))
 }

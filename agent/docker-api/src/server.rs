@@ -129,7 +129,8 @@ async fn serve_connection(
         biased;
         served = &mut connection => {
             let parts = connection.into_parts();
-            if let Some(buildkit) = buildkit.filter(|_| parts.read_buf.starts_with(HTTP2_PREFACE)) {
+            let is_http2 = parts.read_buf.starts_with(HTTP2_PREFACE);
+            if is_http2 && let Some(buildkit) = buildkit {
                 buildkit.serve_grpc(parts.io.into_inner(), parts.read_buf).boxed().await;
                 return Ok(());
             }

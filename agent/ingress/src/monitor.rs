@@ -71,6 +71,7 @@ impl Targets {
 struct MonitoredRoute {
     /// The target at the time of the last requests.
     target: Target,
+    /// The last value of [`RouteStats::outcomes`].
     totals: [Outcomes; 2],
     health: RouteHealth,
 }

@@ -69,7 +69,8 @@ impl Server {
         let log = Arc::clone(&access_log);
         let proxy = Proxy::new(Box::new(move |line| log.push(line)), max_files)
             .map_err(io::Error::other)?;
-        let (config, workers) = (Config::default(), Workers::start()?);
+        let config = Config::default();
+        let workers = Workers::start()?;
         Ok(Self { proxy, config, workers, access_log, http: None, https: None })
     }
 
@@ -91,6 +92,7 @@ impl Server {
                 Err(_) => {}
             }
         }
+
         drop(agents);
         for listener in [self.http, self.https].into_iter().flatten() {
             listener.close().await;
@@ -102,6 +104,7 @@ impl Server {
     /// Handles an agent's requests until it requests a drain. Returns an error if the agent
     /// disconnects or sends an invalid frame.
     async fn handle_agent(&mut self, agent: &mut UnixStream) -> io::Result<()> {
+        // The descriptor of the last `SOCKET` frame, which a later request uses.
         let mut received = None;
         loop {
             let frame = protocol::receive(agent).await?;

@@ -114,8 +114,10 @@ async fn accept(mut established: Established, role: RoleHandle, dispatcher: Disp
             tracing::warn!(%error, "cannot set the timeouts of an API connection");
             continue;
         }
+
         let ticket = admission.admit(peer.ip());
-        let (held, watched) = (Arc::clone(&ticket), role.clone());
+        let held = Arc::clone(&ticket);
+        let watched = role.clone();
         let connection = Connection::new(stream).close_when(async move {
             tokio::select! {
                 () = held.evicted() => {}
@@ -123,8 +125,12 @@ async fn accept(mut established: Established, role: RoleHandle, dispatcher: Disp
                 () = watched.wait_until_not_manager() => {}
             }
         });
-        let (held, role, dispatcher) = (Arc::clone(&ticket), role.clone(), dispatcher.clone());
+
+        let held = Arc::clone(&ticket);
+        let role = role.clone();
+        let dispatcher = dispatcher.clone();
         let service = Transport::from_fn(move |request| {
+            // If the ticket allows no further request, the dispatcher rejects this one.
             let known =
                 domain::well_known(&role, &request).filter(|_| held.begin_request().is_some());
             let response = match known {
@@ -133,6 +139,7 @@ async fn accept(mut established: Established, role: RoleHandle, dispatcher: Disp
             };
             response.map(Ok)
         });
+
         let stays_unauthenticated = Box::pin(async move {
             tokio::time::sleep(PREAUTH_TIMEOUT).await;
             if ticket.is_authenticated() {

@@ -61,7 +61,9 @@ impl BuildOutput {
             RunningStep { heading, ..RunningStep::default() }
         });
         match step.state() {
-            State::Running => drop(self.running.insert(step.number, state)),
+            State::Running => {
+                self.running.insert(step.number, state);
+            }
             State::Cached => messages.extend(self.lines([" ---> Using cache".to_owned()])),
             _ => {}
         }

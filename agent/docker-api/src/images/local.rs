@@ -109,12 +109,14 @@ pub(super) async fn remove(mut api: Api, name: &str, query: &Query) -> Result<Re
     let removed = match api.client.images.remove_image(request).await {
         Ok(removed) => removed.into_inner(),
         Err(status) if status.code() == Code::FailedPrecondition => {
-            let action =
-                match name.trim_start_matches("sha256:").bytes().all(|c| c.is_ascii_hexdigit()) {
-                    _ if query.flag("force") => format!("delete {name} (cannot be forced)"),
-                    true => format!("delete {name} (must be forced)"),
-                    false => format!("remove repository reference {name:?} (must force)"),
-                };
+            let is_id = name.trim_start_matches("sha256:").bytes().all(|c| c.is_ascii_hexdigit());
+            let action = if query.flag("force") {
+                format!("delete {name} (cannot be forced)")
+            } else if is_id {
+                format!("delete {name} (must be forced)")
+            } else {
+                format!("remove repository reference {name:?} (must force)")
+            };
             let message = format!("conflict: unable to {action} - {}", status.message());
             return Err(ApiError::conflict(message));
         }

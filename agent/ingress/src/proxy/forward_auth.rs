@@ -40,7 +40,8 @@ impl ForwardAuth {
         let timeout = spec.time_limit();
         let target = spec.parsed_url().zip(spec.target()).and_then(|(url, target)| {
             let mut route = convert(&url.host, &target);
-            (route.hold_timeout, route.response_timeout) = (Some(timeout), Some(timeout));
+            route.hold_timeout = Some(timeout);
+            route.response_timeout = Some(timeout);
             Some((route, url.path.parse::<Uri>().ok()?))
         });
         let headers = spec.headers.iter().filter_map(|name| name.parse().ok()).collect();
@@ -49,18 +50,21 @@ impl ForwardAuth {
 
     /// Returns where to send a client that got status 401, if it is a browser that opens a page.
     pub(super) fn sign_in_url(&self, original: &OriginalRequest<'_>) -> Option<String> {
-        let (page, head) = (&self.sign_in, original.head);
+        let page = &self.sign_in;
+        let head = original.head;
         let accepted = head.headers.get(header::ACCEPT)?.to_str().ok()?;
         // A sign-in page that lacks a route of its own would redirect to itself.
         let is_loop = page.split('?').next() == Some(head.uri.path());
         if page.is_empty() || is_loop || !accepted.contains("text/html") {
             return None;
         }
+
         let destination = match page.starts_with('/') {
             // A browser would read a second slash as the start of a host name.
             true => format!("/{}", original.path().trim_start_matches(['/', '\\'])),
             false => original.url(),
         };
+        // A page that ends in `=` names its own parameter for the destination.
         let parameter = match (page.ends_with('='), page.contains('?')) {
             (true, _) => "",
             (false, true) => "&rd=",
@@ -120,8 +124,12 @@ impl OriginalRequest<'_> {
         identity_headers.iter().for_each(|names| names.remove_from(&mut fields));
         fields.extend(select(&self.head.headers, &CREDENTIALS.map(HeaderName::from_static)));
         headers::join(&mut fields, header::COOKIE, b"; ")?;
-        let (host, client) = (self.host(), self.origin.address.to_string());
-        let (method, uri, url) = (self.head.method.as_str(), self.path(), self.url());
+
+        let host = self.host();
+        let client = self.origin.address.to_string();
+        let method = self.head.method.as_str();
+        let uri = self.path();
+        let url = self.url();
         for (name, value) in [
             ("host", host.as_str()),
             ("x-forwarded-for", client.as_str()),
@@ -135,6 +143,7 @@ impl OriginalRequest<'_> {
         ] {
             fields.insert(name, headers::value(value)?);
         }
+
         let request = Request::builder().method(Method::GET).uri(path.clone());
         let mut request = request.body(RequestBody::default()).or(Err(Rejection::Malformed))?;
         *request.headers_mut() = fields;

@@ -63,11 +63,13 @@ pub(super) async fn accept(
     if shared.state.read().settings.dashboard.is_none() {
         return Ok(Handshake::Done(Box::new(shared.tls.accept(stream).await?)));
     }
+
     let (hello, received) = read_hello(&mut stream).await?;
     if hello.client_hello().server_name().is_some_and(|name| shared.state.read().is_dashboard(name))
     {
         return Ok(Handshake::ForManager(stream, received));
     }
+
     drop(received);
     let handshake =
         StartHandshake::from_parts(hello, stream).into_stream(shared.tls.config().clone());
@@ -76,19 +78,22 @@ pub(super) async fn accept(
 
 /// Reads the `ClientHello`, which may span several records, and returns it with all bytes read.
 async fn read_hello(stream: &mut MeteredStream) -> io::Result<(Accepted, Vec<u8>)> {
-    let (mut acceptor, mut received) = (Acceptor::default(), Vec::new());
+    let mut acceptor = Acceptor::default();
+    let mut received = Vec::new();
     loop {
         let start = received.len();
         received.reserve_exact(READ_BYTES);
         if start >= MAX_BUFFER_BYTES || stream.read_buf(&mut received).await? == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
         }
+
         let mut new = &received[start..];
         while !new.is_empty() && acceptor.read_tls(&mut new)? > 0 {}
         match acceptor.accept() {
             Ok(Some(hello)) => return Ok((hello, received)),
             Ok(None) => {}
             Err((error, mut alert)) => {
+                // Send the TLS alert, reusing the buffer.
                 received.clear();
                 alert.write_all(&mut received)?;
                 stream.write_all(&received).await?;
@@ -111,10 +116,12 @@ pub(super) async fn relay(
         let header = Header::encode(connection.peer, &domain.key);
         (header, state.managers.clone(), state.dashboard_removed.clone())
     };
+
     let _charge = connection.account.clone().charge(0);
     let mut manager = choose_manager(&managers, &header).await.ok_or(ErrorKind::NotConnected)?;
     manager.write_all(&hello).await?;
     drop(hello);
+
     connection.backlog.start_tunnel();
     let (mut from_client, mut to_client) = tokio::io::split(client);
     let (mut from_manager, mut to_manager) = manager.split();
@@ -122,6 +129,7 @@ pub(super) async fn relay(
         // The manager may have closed its socket with a response still in flight.
         let _ = tokio::io::copy(&mut from_client, &mut to_manager).await;
         let _ = to_manager.shutdown().await;
+        // The end of the upload must not end the download.
         std::future::pending::<()>().await;
     };
     tokio::select! {

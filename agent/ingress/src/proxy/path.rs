@@ -46,7 +46,8 @@ pub(super) fn has_prefix(path: &str, prefix: &str) -> bool {
 /// `None` if there are too many.
 pub(super) fn readings(path: &str) -> Option<Vec<String>> {
     let limit = MAX_READINGS.min(MAX_READING_BYTES / path.len().max(1));
-    let (mut found, mut next) = (vec![path.to_owned()], 0);
+    let mut found = vec![path.to_owned()];
+    let mut next = 0;
     while next < found.len() {
         if found.len() > limit {
             return None;

@@ -113,6 +113,7 @@ impl Counters {
 
     /// Counts a request to the route's auth service.
     pub(super) fn record_auth(&self, is_decided: bool) {
+        // These are counted with the safe methods, whatever the client's method is.
         let Outcomes { auth_decisions, auth_failures, .. } = &self.outcomes[0];
         let counter = if is_decided { auth_decisions } else { auth_failures };
         counter.fetch_add(1, Relaxed);

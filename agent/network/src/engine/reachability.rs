@@ -46,7 +46,9 @@ struct PeerHealth {
 
 impl PeerHealth {
     fn set_unresponsive(&mut self, is_unresponsive: bool) {
-        self.has_responded_since &= self.is_unresponsive == is_unresponsive;
+        if self.is_unresponsive != is_unresponsive {
+            self.has_responded_since = false;
+        }
         self.is_unresponsive = is_unresponsive;
     }
 
@@ -75,16 +77,19 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
         for (node, peer) in &now {
             known.entry(*node).or_default().set_unresponsive(peer.is_unresponsive);
         }
+
         let reachable = probe_all(&now).await;
         known.iter_mut().for_each(|(node, host)| host.record_probe(reachable.contains(node)));
         let missing = known.iter().filter(|(_, host)| host.is_unreachable()).map(|(node, _)| *node);
         let missing: BTreeSet<Ipv4Addr> = missing.collect();
         if missing != unreachable {
-            let (lost, back) = (&missing - &unreachable, &unreachable - &missing);
+            let lost = &missing - &unreachable;
+            let back = &unreachable - &missing;
             tracing::info!(?lost, ?back, "reachability of peer hosts changed");
             engine.set_unreachable(missing.clone()).await;
             unreachable = missing;
         }
+
         if known.is_empty() {
             // The sender stays alive because this task holds the engine.
             let _ = peers.changed().await;

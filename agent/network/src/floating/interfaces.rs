@@ -70,12 +70,15 @@ impl Interfaces {
                 subnet(entry).filter(|net| net.addr() != address && net.contains(&address))?;
             Some((net, self.link(&entry.interface_name).filter(is_ethernet)?))
         });
+
+        // The first interface with the longest prefix wins.
         match on_subnet.min_by_key(|(net, _)| u8::MAX - net.prefix_len()) {
             Some((net, _)) if [net.network(), net.broadcast()].contains(&address) => {
                 Err(PlacementError::Reserved(net.trunc()))
             }
             Some((_, link)) => Ok(link),
-            None => self.link("lo").filter(|_| is_routed).ok_or(PlacementError::NoSubnet),
+            None if is_routed => self.link("lo").ok_or(PlacementError::NoSubnet),
+            None => Err(PlacementError::NoSubnet),
         }
     }
 
@@ -137,6 +140,7 @@ fn change(kind: u16, flags: u16, address: IpAddr, link: &LinkAddr) -> io::Result
     for (attribute, value) in [
         (libc::IFA_LOCAL, frame::octets(address)),
         (libc::IFA_ADDRESS, frame::octets(address)),
+        // `struct ifa_cacheinfo`: the preferred lifetime, the valid lifetime and two timestamps.
         (libc::IFA_CACHEINFO, [0, LIFETIME, 0, 0].map(u32::to_ne_bytes).concat()),
         (IFA_FLAGS, options.to_ne_bytes().to_vec()),
     ] {

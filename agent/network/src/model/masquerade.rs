@@ -104,6 +104,7 @@ impl SourcePortIndex {
             self.reserved = reserved.to_vec();
         }
         self.last.published = self.published.snapshot();
+
         for candidate in self.unchecked.drain(..) {
             let is_excluded = self.on_one_address.iter().any(|ports| ports.overlaps(candidate.1));
             match self.candidates.contains(&candidate) && !is_excluded {
@@ -115,9 +116,12 @@ impl SourcePortIndex {
     }
 }
 
+/// Returns the largest part of [`EPHEMERAL`] without a `served` port, or the whole range if that
+/// part is too small.
 fn widest_free_range(mut served: Vec<RangeInclusive<u16>>) -> RangeInclusive<u16> {
     served.sort_by_key(|ports| *ports.start());
     let mut gaps = Vec::new();
+    // The first port after the ranges so far, or `None` if they reach the last port.
     let mut next = Some(*EPHEMERAL.start());
     for ports in served {
         gaps.extend(next.map(|first| first..=ports.start().saturating_sub(1)));

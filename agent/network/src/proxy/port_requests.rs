@@ -48,6 +48,8 @@ impl Requests {
             old.into_iter().for_each(|service| self.count(service, false));
             new.into_iter().for_each(|service| self.count(service, true));
         }
+
+        // When the host gains or loses a requested address, all requests are decided again.
         let now: BTreeMap<_, _> = self.addresses.iter().map(|ip| (*ip, is_absent(*ip))).collect();
         if now.iter().any(|(ip, now)| self.was_absent.get(ip).is_some_and(|was| was != now)) {
             self.invalidate_all();
@@ -102,8 +104,8 @@ impl Requests {
         }
 
         let changed = std::mem::take(&mut self.changed);
-        let kept = old.iter().filter(|request| !changed.contains(&request.service.id));
-        let mut new: Vec<_> = kept.map(|request| (&request.service, &request.port)).collect();
+        let unchanged = old.iter().filter(|request| !changed.contains(&request.service.id));
+        let mut new: Vec<_> = unchanged.map(|request| (&request.service, &request.port)).collect();
         for service in changed.iter().filter_map(|id| self.services.get(id)) {
             new.extend(requested_ports(service).map(|port| (service, port)));
         }

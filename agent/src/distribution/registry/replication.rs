@@ -42,7 +42,7 @@ impl Registry {
     /// Runs blob replication and garbage collection. Never returns.
     pub(crate) async fn run_replication(&self) {
         let began = Instant::now();
-        let mut seen = None;
+        let mut replicated = None;
         let mut resume_at = began;
         let mut images = ImageReplicator::default();
 
@@ -65,19 +65,19 @@ impl Registry {
             let is_uploading = self.shared.uploads.sweep();
             let manifests =
                 store.payloads().filter(|payload| payload.kind() == PayloadKind::Manifest);
-            let now: BTreeSet<PayloadId> = manifests.map(|manifest| manifest.id).collect();
-            let is_same = seen.as_ref() == Some(&now);
+            let current: BTreeSet<PayloadId> = manifests.map(|manifest| manifest.id).collect();
+            let is_replicated = replicated.as_ref() == Some(&current);
             // A manager that has just started or is partitioned may not know all manifests yet.
             let may_sweep =
                 began.elapsed() > GC_GRACE_PERIOD && !is_uploading && store.cluster().is_some();
-            if is_same && !may_sweep {
+            if is_replicated && !may_sweep {
                 continue;
             }
 
             let needed = referenced_blobs(&store);
-            if !is_same {
+            if !is_replicated {
                 match self.replicate(&store, needed.keys()).await {
-                    true => seen = Some(now),
+                    true => replicated = Some(current),
                     false => resume_at = Instant::now() + BACKOFF_INTERVAL,
                 }
             }

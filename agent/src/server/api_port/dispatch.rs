@@ -36,7 +36,8 @@ pub(super) struct Dispatcher {
 impl Dispatcher {
     /// Creates a dispatcher whose authenticated calls run on the current runtime.
     pub(super) fn new(api: UserApi) -> Self {
-        let (limits, handlers) = (TokenLimits::new(), Handle::current());
+        let limits = TokenLimits::new();
+        let handlers = Handle::current();
         let access = Access::Token(Arc::new(api.clone()));
         let user_api = api.clone();
         let api = Transport::from_fn(move |request| {
@@ -58,6 +59,7 @@ impl Dispatcher {
         let content_type = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
         let is_grpc = content_type.is_some_and(|text| text.starts_with(b"application/grpc"))
             && !path.starts_with("/api/");
+
         Box::pin(async move {
             let Some(_in_progress) = ticket.begin_request() else {
                 return Status::resource_exhausted("too many unauthenticated calls").into_http();
@@ -89,12 +91,14 @@ async fn call(
     // A gRPC-Web call may arrive over HTTP/1.1 and be forwarded over HTTP/2.
     *request.version_mut() = Version::HTTP_2;
     request.headers_mut().remove(HOST);
+
     let ticket = take_ticket(request.extensions_mut())?;
     let transport = api.bearer(ticket.peer());
     if !api.has_valid_token(request.headers()).await {
         // The API words the rejection. All such calls share one budget.
         return limits.send(transport, String::new(), request).await;
     }
+
     if !ticket.authenticate() {
         return Err(Status::resource_exhausted("too many connections; close the unused ones"));
     }

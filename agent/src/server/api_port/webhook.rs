@@ -85,8 +85,10 @@ async fn trigger_poll(api: &UserApi, request: Request<Body>) -> Result<(), Rejec
 /// Checks that the sender knows `secret`. Does the same work for a stack without a secret, so that
 /// the response does not reveal which stacks exist.
 async fn verify(secret: Option<String>, headers: &HeaderMap, body: Body) -> Result<(), Rejection> {
-    let (exists, secret) = (secret.is_some(), secret.unwrap_or_default());
+    let has_secret = secret.is_some();
+    let secret = secret.unwrap_or_default();
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+
     let mut digest = hmac::Context::with_key(&key);
     let mut body = Limited::new(body, MAX_PAYLOAD_BYTES);
     while let Some(frame) = body.frame().await {
@@ -96,14 +98,16 @@ async fn verify(secret: Option<String>, headers: &HeaderMap, body: Body) -> Resu
             Err(_) => return Err(Rejection::Incomplete),
         }
     }
+
     let header = |name: &str| headers.get(name).map(HeaderValue::as_bytes);
     let (sent, expected) = match SIGNATURE_HEADERS.into_iter().find_map(header) {
         Some(sent) => (sent.strip_prefix(b"sha256=").unwrap_or(sent), hex(digest.sign().as_ref())),
         None => (header(SECRET_HEADER).ok_or(Rejection::Unsigned)?, secret),
     };
+
     // `verify` compares the HMACs of both values in constant time.
     let is_equal = hmac::verify(&key, sent, hmac::sign(&key, expected.as_bytes()).as_ref()).is_ok();
-    if is_equal && exists { Ok(()) } else { Err(Rejection::Forged) }
+    if is_equal && has_secret { Ok(()) } else { Err(Rejection::Forged) }
 }
 
 #[cfg(test)]

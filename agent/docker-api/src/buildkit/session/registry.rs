@@ -44,12 +44,15 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
 pub(crate) struct Sessions(watch::Sender<BTreeMap<String, Session>>);
 
 /// Closes and forgets a session when dropped.
-struct Registration<'a>(&'a Sessions, String);
+struct Registration<'a> {
+    sessions: &'a Sessions,
+    id: String,
+}
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.0.modify(|open| {
-            if let Some(session) = open.remove(&self.1) {
+        self.sessions.0.modify(|open| {
+            if let Some(session) = open.remove(&self.id) {
                 session.closed.cancel();
             }
         });
@@ -84,7 +87,9 @@ impl Sessions {
         let incoming = incoming.map_ok(|message| message.data).map_err(io::Error::other);
         let (writer, outgoing) = tokio::io::duplex(TUNNEL_BUFFER_BYTES);
         let io = tokio::io::join(StreamReader::new(incoming), writer);
-        let (sessions, headers) = (self.clone(), metadata.into_headers());
+
+        let sessions = self.clone();
+        let headers = metadata.into_headers();
         let served = shoal_spawn::task(async move { sessions.serve(&headers, io).await });
         let served = AbortOnDropHandle::new(served);
         let mut outgoing = ReaderStream::with_capacity(outgoing, TUNNEL_BUFFER_BYTES);
@@ -118,7 +123,7 @@ impl Sessions {
                 open.insert(id.clone(), session);
             }
         });
-        result.map(|()| Registration(self, id))
+        result.map(|()| Registration { sessions: self, id })
     }
 }
 

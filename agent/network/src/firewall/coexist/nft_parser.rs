@@ -77,6 +77,7 @@ fn rules(statements: &[Value]) -> Vec<Rule> {
             let operator = test["op"].as_str().unwrap_or_default();
             conditions.extend(compare(&test["left"], operator, &test["right"]));
         } else if statement.get("counter").or(statement.get("log")).is_none() {
+            // Any other statement counts as an unknown condition.
             conditions.push(Condition::default());
         }
     }

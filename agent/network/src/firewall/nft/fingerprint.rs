@@ -79,7 +79,9 @@ impl Fingerprint {
         let mut chains: BTreeMap<Vec<u8>, (usize, u64)> = BTreeMap::new();
         self.dump(socket, Kind::GetRule, filter, |rule| {
             let chain = chains.entry(find_name(rule, message::RULE_CHAIN).to_vec()).or_default();
-            *chain = (chain.0 + 1, digest(&(chain.1, find(rule, &[message::RULE_EXPRESSIONS]))));
+            // Each digest includes the previous one, so the order of the rules counts.
+            let (count, previous) = *chain;
+            *chain = (count + 1, digest(&(previous, find(rule, &[message::RULE_EXPRESSIONS]))));
         })?;
         self.chains.extend(chains);
         Ok(())
@@ -92,6 +94,7 @@ impl Fingerprint {
         if found.hooks != self.hooks || found.chains != self.chains {
             return Ok(false);
         }
+
         for (set, sum) in &mut found.sets {
             let filter = Attributes::new().name(message::ELEM_LIST_SET, set);
             self.dump(socket, Kind::GetElements, filter, |list| {
