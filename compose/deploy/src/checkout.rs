@@ -82,6 +82,7 @@ impl From<DeployError> for CommitError {
 pub async fn deploy(client: Client, request: CommitDeploy) -> Result<(), CommitError> {
     let runtime = tokio::runtime::Handle::current();
     let (sender, result) = oneshot::channel();
+    // Dropping this future drops `_waiting`, which wakes `caller` and cancels the work.
     let (_waiting, mut caller) = watch::channel(());
     let work = async move || {
         let submitted = submit(client, request, caller.clone());

@@ -32,10 +32,12 @@ pub(crate) struct Directives {
 impl Directives {
     pub(crate) fn parse(source: &Arc<Source>) -> Result<Self, Diagnostic> {
         let text = &source.text;
+        // Skip a byte order mark and a shebang line.
         let mut end = if text.starts_with('\u{feff}') { '\u{feff}'.len_utf8() } else { 0 };
         if text[end..].starts_with("#!") {
             end = text.find('\n').map_or(text.len(), |end| end + 1);
         }
+
         let mut read = Self { syntax: None, escape: '\\', checks: Checks::default(), end };
         let mut seen = BTreeSet::new();
         for line in text[end..].split_inclusive('\n') {
@@ -59,6 +61,7 @@ impl Directives {
             ("escape", "`") => self.escape = '`',
             ("escape", _) => return Err(DirectiveError::Escape(truncated(value))),
             ("check", _) => self.checks = Checks::parse(first)?,
+            // The only other directive is `syntax`.
             _ if is_dockerfile_frontend(first) => self.syntax = Some(first.to_owned()),
             _ => return Err(DirectiveError::Syntax(truncated(first))),
         }
@@ -77,7 +80,8 @@ pub fn is_dockerfile_frontend(image: &str) -> bool {
 /// Parses the text after `#` as `NAME = VALUE`. Returns `None` unless it is a known directive.
 fn directive(comment: &str) -> Option<(String, &str)> {
     let (name, value) = comment.split_once('=')?;
-    let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
+    let name = name.trim().to_ascii_lowercase();
+    let value = value.trim();
     let known = matches!(&name[..], "syntax" | "escape" | "check");
     (known && !value.is_empty()).then_some((name, value))
 }

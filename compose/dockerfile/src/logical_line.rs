@@ -71,10 +71,12 @@ impl Lines {
                 }
                 continue;
             }
+
             let (part, continues) = self.strip_continuation(text);
             if part.is_empty() && !continues {
                 continue;
             }
+
             let mut line = Line {
                 text: String::new(),
                 comments,
@@ -113,12 +115,12 @@ impl Lines {
 
     /// Reads a heredoc body up to the delimiter line `name`. Returns `None` if the delimiter is
     /// missing.
-    pub(crate) fn heredoc(&mut self, name: &str, tabs: bool) -> Option<String> {
+    pub(crate) fn heredoc(&mut self, name: &str, strip_tabs: bool) -> Option<String> {
         let source = Arc::clone(&self.source);
         let begin = self.at;
         while let Some(start) = self.next_physical() {
             let text = source.text[start..self.at].trim_end_matches(['\r', '\n']);
-            let text = if tabs { text.trim_start_matches('\t') } else { text };
+            let text = if strip_tabs { text.trim_start_matches('\t') } else { text };
             if text == name {
                 return Some(source.text[begin..start].to_owned());
             }

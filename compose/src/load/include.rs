@@ -46,8 +46,8 @@ impl Loader<'_> {
             return None;
         }
 
-        let own = entry.text_of("project_directory");
-        let dir = own.unwrap_or_else(|| path::parent(first)).to_owned();
+        let explicit_dir = entry.text_of("project_directory");
+        let dir = explicit_dir.unwrap_or_else(|| path::parent(first)).to_owned();
         let owned = |texts: &[Node]| -> Vec<String> {
             texts.iter().filter_map(Node::as_text).map(str::to_owned).collect()
         };
@@ -65,7 +65,7 @@ impl Loader<'_> {
             return None;
         }
 
-        let own = self.load_env_files(entry, texts("env_file"), &dir, scope)?;
+        let variables = self.load_env_files(entry, texts("env_file"), &dir, scope)?;
         let mut include_chain = scope.include_chain.clone();
         include_chain.push(first.to_owned());
         let mut documents = Vec::new();
@@ -74,7 +74,7 @@ impl Loader<'_> {
             documents.extend(self.documents(file)?);
         }
 
-        let (environment, env_index) = self.extend_environment(own, scope);
+        let (environment, env_index) = self.extend_environment(variables, scope);
         if env_index != scope.env_index {
             self.log.charge(entry.location, environment.weight())?;
         }
@@ -101,9 +101,9 @@ impl Loader<'_> {
         if own.is_empty() {
             return (Arc::clone(&scope.environment), scope.env_index);
         }
-        let own = Arc::new(scope.environment.with_defaults(own));
-        self.environments.included.push(Arc::clone(&own));
-        (own, self.environments.included.len())
+        let environment = Arc::new(scope.environment.with_defaults(own));
+        self.environments.included.push(Arc::clone(&environment));
+        (environment, self.environments.included.len())
     }
 
     /// Loads an included project's env files, or by default the `.env` file in its directory.

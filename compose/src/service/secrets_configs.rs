@@ -12,7 +12,7 @@ pub(super) fn read(
     service: &mut Section<'_>,
     log: &mut Log,
 ) -> Vec<PayloadReference> {
-    let mut read: Vec<PayloadReference> = Vec::new();
+    let mut references: Vec<PayloadReference> = Vec::new();
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         let key = format!("{kind}s");
         let path = service.key_path(&key);
@@ -22,14 +22,14 @@ pub(super) fn read(
                 continue;
             };
             let own = destination(&reference);
-            if read.iter().any(|other| destination(other) == own) {
+            if references.iter().any(|other| destination(other) == own) {
                 log.error(item.location, format!("{path}: duplicate target {own:?}"));
                 continue;
             }
-            read.push(reference);
+            references.push(reference);
         }
     }
-    read
+    references
 }
 
 /// Returns the variable or the path at which the container receives a secret or config.
@@ -65,6 +65,7 @@ fn read_reference(
     section.finish(log);
 
     let source = source?;
+    // A key that is present but has no value here was invalid, which has been reported.
     let (target, env) = match (variable, target) {
         (None, _) if has_variable => return None,
         (Some(variable), _) => (String::new(), variable),

@@ -28,6 +28,7 @@ pub(crate) fn volume(reader: &mut Reader<'_>, node: &mut Node) {
             }
         }
     }
+
     let place = node.location;
     let Value::Map(entries) = &mut node.value else { return };
     if let Some(Value::Text(target)) = entries.get_mut("target").map(|target| &mut target.value)
@@ -36,11 +37,11 @@ pub(crate) fn volume(reader: &mut Reader<'_>, node: &mut Node) {
         *target = path::clean(target);
     }
     if entries.get("type").and_then(Node::as_text) == Some("bind") {
-        source(reader, place, entries);
+        resolve_bind_source(reader, place, entries);
     }
 }
 
-fn source(reader: &mut Reader<'_>, place: SourceLocation, entries: &mut Map) {
+fn resolve_bind_source(reader: &mut Reader<'_>, place: SourceLocation, entries: &mut Map) {
     match entries.get_mut("source") {
         Some(node) => {
             let Value::Text(text) = &node.value else { return };
@@ -109,6 +110,7 @@ fn parse_short(
         }
         _ => return Err(VolumeSyntaxError::Malformed(text.to_owned())),
     };
+
     let kind = if is_path(source) { "bind" } else { "volume" };
     let text_of = |text: &str| Value::Text(text.to_owned());
     let mut mount =
@@ -116,7 +118,9 @@ fn parse_short(
     if !source.is_empty() {
         mount.push(("source".to_owned(), text_of(source)));
     }
-    let (mut bind, mut volume) = (Vec::new(), Vec::new());
+
+    let mut bind = Vec::new();
+    let mut volume = Vec::new();
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option {
             "ro" => mount.push(("read_only".to_owned(), Value::Bool(true))),
@@ -129,6 +133,7 @@ fn parse_short(
             _ => ignore(option),
         }
     }
+
     for (name, options) in [("bind", bind), ("volume", volume)] {
         if name == kind || !options.is_empty() {
             mount.push((name.to_owned(), Node::map(SourceLocation::default(), options).value));

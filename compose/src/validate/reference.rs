@@ -93,11 +93,10 @@ pub(super) fn networks(checker: &Checker<'_>, at: &str, service: &Node, log: &mu
 
 pub(super) fn volumes(checker: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     for mount in service.get("volumes").map(Node::as_list).unwrap_or_default() {
-        let Some(source) =
-            mount.text_of("source").filter(|_| mount.text_of("type") == Some("volume"))
-        else {
+        if mount.text_of("type") != Some("volume") {
             continue;
-        };
+        }
+        let Some(source) = mount.text_of("source") else { continue };
         if !checker.has("volumes", source) {
             let rule = "declare it under volumes: at the top level, or begin a path with ./";
             let known = checker.names("volumes");
