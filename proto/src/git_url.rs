@@ -85,6 +85,7 @@ impl FromStr for GitUrl {
             None if text.contains('@') => (GitScheme::Ssh, 22, text),
             _ => return Err(Syntax),
         };
+
         let (user, rest) = match rest.split_once('@') {
             Some((user, _)) if scheme != GitScheme::Ssh || user.contains(':') => {
                 return Err(Credentials);
@@ -93,8 +94,11 @@ impl FromStr for GitUrl {
             Some(_) => return Err(Syntax),
             None => ("", rest),
         };
+
         let (host, rest) = split_host(rest).ok_or(Syntax)?;
-        let (port, path) = match (text.contains("://"), rest.strip_prefix(':')) {
+        // With a scheme, a colon introduces the port. In `USER@HOST:PATH`, it introduces the path.
+        let has_scheme = text.contains("://");
+        let (port, path) = match (has_scheme, rest.strip_prefix(':')) {
             (true, Some(rest)) => {
                 let (port, path) = rest.split_at(rest.find('/').ok_or(Syntax)?);
                 (port.parse().ok().filter(|_| is_word(port, "")).ok_or(Syntax)?, path)
@@ -103,13 +107,19 @@ impl FromStr for GitUrl {
             (false, Some(path)) => (default_port, path),
             _ => return Err(Syntax),
         };
+
         // `git` decodes an SSH URL before it looks for the host.
         let extra = if scheme == GitScheme::Ssh { "/.-_~+" } else { "/.-_~+%" };
         if text.len() > MAX_URL_LEN || port == 0 || !is_word(&path.replace("%20", "_"), extra) {
             return Err(Syntax);
         }
-        let (user, host, path) = (user.to_owned(), host.to_ascii_lowercase(), path.to_owned());
-        Ok(Self { scheme, user, host, port, path })
+        Ok(Self {
+            scheme,
+            user: user.to_owned(),
+            host: host.to_ascii_lowercase(),
+            port,
+            path: path.to_owned(),
+        })
     }
 }
 

@@ -56,6 +56,7 @@ pub fn set_option(spec: &mut NetworkSpec, name: &str, value: &str) -> Result<Out
         // Internal networks never reach the host's services.
         "gateway_mode_ipv4" | "gateway_mode_ipv6"
             if value == "nat" || (value == "isolated" && spec.internal) => {}
+        // These are accepted only when turned off.
         "default_bridge" | "inhibit_ipv4" if value.is_empty() || !flag(value)? => {}
         "gateway_mode_ipv4" | "gateway_mode_ipv6" | "inhibit_ipv4" => {
             return Err(BridgeError::Unsupported("use an internal, macvlan or ipvlan network"));

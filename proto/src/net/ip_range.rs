@@ -57,7 +57,8 @@ pub fn range(spec: &NetworkSpec) -> Result<Option<Ipv4Net>, IpRangeError> {
     let Ok(range) = text.parse::<Ipv4Net>() else {
         return Err(IpRangeError::Range { text: text.clone() });
     };
-    let (range, subnet) = (range.trunc(), subnet(spec, text)?);
+    let range = range.trunc();
+    let subnet = subnet(spec, text)?;
     match subnet.contains(&range) {
         true => Ok(Some(range)),
         false => Err(IpRangeError::Outside { text: range.to_string(), subnet }),

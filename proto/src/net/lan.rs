@@ -110,6 +110,7 @@ impl LanSpec {
         if !(1..=MAX_NAME_LEN).contains(&parent.len()) || !parent.bytes().all(is_valid) {
             return Err(LanError::Parent(parent));
         }
+
         let paths = [
             ("bridge", Switching::Bridge),
             ("private", Switching::Private),
@@ -127,7 +128,8 @@ impl LanSpec {
                 (self.choose("ipvlan_mode", &modes)?, self.choose("ipvlan_flag", &paths)?)
             }
             other => {
-                let (value, valid) = (other.to_owned(), DRIVERS.join(", "));
+                let value = other.to_owned();
+                let valid = DRIVERS.join(", ");
                 return Err(LanError::Choice { setting: "driver", value, valid });
             }
         };

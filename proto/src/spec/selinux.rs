@@ -69,9 +69,11 @@ impl<'a> LabelOptions<'a> {
             Some(("type", value)) => (&mut self.process_type, value, ""),
             Some(("filetype", value)) => (&mut self.file_type, value, ""),
             Some(("level", value)) => (&mut self.level, value, ":,"),
+            // A whole context, `USER:ROLE_r:TYPE:LEVEL`.
             Some((_, rest)) if rest.contains("_r:") => (&mut self.context, text, ":,"),
             _ => return Err(invalid()),
         };
+
         let is_valid =
             |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c) || separators.contains(c);
         if value.is_empty() || !value.chars().all(is_valid) {

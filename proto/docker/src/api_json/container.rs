@@ -108,8 +108,9 @@ fn mounts(shown: &mut Json) {
         let target = mount["Destination"].as_str().unwrap_or_default().to_owned();
         let mut binds = host["Binds"].as_array().into_iter().flatten();
         let mode = binds.find_map(|bind| {
-            let (own, mode) = bind.as_str()?.split_once(':')?.1.split_once(':')?;
-            (own.trim_end_matches('/') == target.trim_end_matches('/')).then_some(mode)
+            let (_source, rest) = bind.as_str()?.split_once(':')?;
+            let (bind_target, mode) = rest.split_once(':')?;
+            (bind_target.trim_end_matches('/') == target.trim_end_matches('/')).then_some(mode)
         });
         mount["Mode"] = json!(mode.unwrap_or_default());
         host["Tmpfs"].get(&target).is_none()

@@ -37,6 +37,7 @@ pub fn retain_matching(
     images: &mut Vec<ImageSummary>,
 ) -> Result<(), FilterError> {
     let time = |image: &ImageSummary| image.created.map(|at| (at.seconds, at.nanos));
+    // Look up the creation time of each image that a `before` or `since` filter names.
     let mut times = Vec::new();
     for Filter { key, value } in
         filters.iter().filter(|filter| ["before", "since"].contains(&filter.key))

@@ -120,11 +120,14 @@ pub(super) fn forwarded_user(headers: &HeaderMap) -> Option<User> {
     let lossy = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let text = |name| headers.get(name).map(lossy);
     let mut origin = headers.get_all(NODE_HEADER).iter().map(lossy);
-    let (node, address) = (origin.next().unwrap_or_default(), origin.next().unwrap_or_default());
+    let node = origin.next().unwrap_or_default();
+    let address = origin.next().unwrap_or_default();
     let author = Author { user: text(USER_HEADER)?, node, address };
+
     // Missing or malformed permissions allow nothing.
     let access = text(ACCESS_HEADER).and_then(|text| BASE64.decode(text).ok()).unwrap_or_default();
     let access = Access::decode(&*access).unwrap_or_default();
+
     let hash = origin.next().and_then(|text| BASE64.decode(text).ok()).filter(|h| !h.is_empty());
     let session = hash.map(|hash| Box::new(TokenSession { hash, ..TokenSession::default() }));
     Some(User { author, access, token: None, session })

@@ -40,9 +40,11 @@ impl<T> FairSlots<T> {
         if excess == 0 {
             return Vec::new();
         }
+
         // Rank each entry by what its group will weigh when the entry is the next to be evicted.
         let mut order: Vec<usize> = (0..weights.len()).filter(|at| weights[*at] > 0).collect();
         let mut ranks = vec![0; weights.len()];
+        // The second pass ranks by site, and takes the order within a site from the first.
         for group in [host_key, site_key] {
             let mut totals = BTreeMap::<IpAddr, usize>::new();
             for &at in order.iter().rev() {
@@ -52,11 +54,13 @@ impl<T> FairSlots<T> {
             }
             order.sort_unstable_by_key(|&at| (Reverse(ranks[at]), at));
         }
+
         let mut is_evicted = vec![false; weights.len()];
         for at in order {
             is_evicted[at] = excess > 0;
             excess = excess.saturating_sub(weights[at]);
         }
+
         let mut evicted = Vec::new();
         for (entry, is_evicted) in std::mem::take(&mut self.entries).into_iter().zip(is_evicted) {
             match is_evicted {
