@@ -85,14 +85,17 @@ impl Export {
         let mut unpacked = None;
         for field in fields(text) {
             let (key, value) = field.split_once('=').unwrap_or((&field, ""));
-            let flag = || value.is_empty() || value == "true";
+            let flag = || match value {
+                "" => Ok(true),
+                _ => parse_bool(value).map_err(|error| format!("invalid {key}={value}: {error}")),
+            };
             match key {
                 "type" => kind = value.to_owned(),
                 "dest" | "destination" => dest = Some(value.to_owned()),
-                "tar" => unpacked = Some(!flag()),
+                "tar" => unpacked = Some(!flag()?),
                 "name" => export.names.extend(value.split(',').map(str::to_owned)),
-                "push" => export.push = flag(),
-                "push-by-digest" => export.by_digest = flag(),
+                "push" => export.push = flag()?,
+                "push-by-digest" => export.by_digest = flag()?,
                 // A pushed image is always also known by its digest.
                 "name-canonical" => {}
                 // These two values request what Shoal does anyway.
