@@ -13,7 +13,10 @@ use shoal_files::{HardLinks, SafeDir, Walk, kind};
 /// deleted files are skipped.
 pub(crate) fn dir_size(dir: &Path, is_wanted: impl Fn() -> bool) -> u64 {
     let Ok(dir) = SafeDir::from_path(dir) else { return 0 };
-    let (mut walk, mut links, mut bytes) = (Walk::new(&dir), HardLinks::new(), 0);
+    let mut walk = Walk::new(&dir);
+    let mut links = HardLinks::new();
+    let mut bytes = 0;
+
     while is_wanted() {
         let entry = match walk.next() {
             Ok(Some(entry)) => entry,

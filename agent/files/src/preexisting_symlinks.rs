@@ -25,7 +25,9 @@ const MAX_SYMLINKS: usize = 256;
 pub fn scan(top: &Path) -> Vec<Symlink> {
     let mut search =
         Search { top, dirs: [PathBuf::new()].into(), entries: MAX_ENTRIES, links: Vec::new() };
-    while let Some(dir) = search.dirs.pop_front().filter(|_| search.entries > 0) {
+    while let Some(dir) = search.dirs.pop_front()
+        && search.entries > 0
+    {
         let _ = search.read(&dir);
     }
     search.links.truncate(MAX_SYMLINKS);
@@ -53,8 +55,11 @@ impl Search<'_> {
             self.entries -= 1;
             let entry = entry?;
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
+            if name == "." || name == ".." {
+                continue;
+            }
+
             let found = match entry.file_type() {
-                _ if name == "." || name == ".." => continue,
                 FileType::Unknown => kind(&dir.lstat(name)?),
                 known => known,
             };

@@ -61,8 +61,10 @@ impl<'a> Assignment<'a> {
 
     /// Returns the newest epoch that this node is known to have saved in its present role.
     pub(crate) fn saved_epoch(&self) -> u64 {
+        if self.is_primary() {
+            return self.mirror.primary_saved_epoch;
+        }
         match &self.mirror.standby {
-            _ if self.is_primary() => self.mirror.primary_saved_epoch,
             Some(standby) if standby.node_id == self.node_id => standby.saved_epoch,
             _ => 0,
         }

@@ -50,7 +50,8 @@ impl SavedState {
         self.reverted = (self.reverted || has_lost_epoch) && !is_adopted;
 
         if self.epoch != mirror.epoch {
-            (self.epoch, self.attempts) = (mirror.epoch, 0);
+            self.epoch = mirror.epoch;
+            self.attempts = 0;
         }
         assignment.primary_id.clone_into(&mut self.primary_id);
         assignment.standby_id().unwrap_or_default().clone_into(&mut self.standby_id);
@@ -59,8 +60,8 @@ impl SavedState {
         self.size_bytes = self.size_bytes.max(mirror.size_bytes);
 
         self.requests_exclusion &= assignment.is_primary() && !self.standalone && !self.reverted;
-        if assignment.is_primary() {
-            self.generation = self.generation.and(Some(mirror.standby_count));
+        if assignment.is_primary() && self.generation.is_some() {
+            self.generation = Some(mirror.standby_count);
         }
     }
 

@@ -50,6 +50,7 @@ impl Binary {
             fsconfig_create(&system)?;
             let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
             let mount = fsmount(&system, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?;
+
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
             let put = |name: &OsStr, from: &mut File| {
                 io::copy(from, &mut File::from(openat(&mount, name, flags, FILE_MODE)?))
@@ -59,8 +60,11 @@ impl Binary {
             for library in sys::libraries() {
                 let name = library.path.file_name().unwrap_or_default();
                 put(name, &mut File::open(&library.path)?)?;
-                loader = loader.or(library.is_loader.then(|| name.to_owned()));
+                if library.is_loader && loader.is_none() {
+                    loader = Some(name.to_owned());
+                }
             }
+
             // Make the superblock read-only, because a mount could be cloned with different flags.
             fsconfig_set_flag(&system, "ro")?;
             fsconfig_reconfigure(&system)?;

@@ -34,7 +34,7 @@ pub(super) fn variables(secrets: &BackupSecrets) -> Result<Vec<(String, String)>
         let (name, value) = pair.ok_or(BackupError::Credentials(number))?;
         let (name, value) = (name.trim(), value.trim().trim_matches(['"', '\'']));
         if !ALLOWED_VARIABLES.contains(&name) {
-            // Quote only what cannot be part of a key.
+            // The error quotes the text only if it looks like a name, since it may be a secret.
             let is_name = name.contains('_')
                 && name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
             return Err(match is_name {

@@ -31,13 +31,15 @@ pub(super) struct Watchdog {
 impl Watchdog {
     /// Returns the time since the last progress. Unknown activity counts as progress.
     pub(super) fn idle_time(&mut self, now: Duration, activity: Option<Activity>) -> Duration {
-        let last = self.progress.1;
-        if activity
-            .is_none_or(|new| new.bytes >= last.bytes + MIN_BYTES || new.cpu >= last.cpu + MIN_CPU)
-        {
+        let (_, last) = self.progress;
+        let has_progressed = activity
+            .is_none_or(|new| new.bytes >= last.bytes + MIN_BYTES || new.cpu >= last.cpu + MIN_CPU);
+        if has_progressed {
             self.progress = (now, activity.unwrap_or(last));
         }
-        now - self.progress.0
+
+        let (progressed_at, _) = self.progress;
+        now - progressed_at
     }
 
     /// Reads new error output. Returns whether a request has been failing for too long. Repeated

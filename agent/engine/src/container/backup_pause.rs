@@ -48,9 +48,12 @@ pub(crate) fn is_pausing() -> bool {
 pub(crate) async fn stays_paused(runtime: &Runtime, id: &str) -> bool {
     loop {
         let was_pausing = is_pausing();
-        let is_paused = runtime.is_paused(id);
-        if !is_paused || !(was_pausing || is_pausing()) {
-            return is_paused;
+        if !runtime.is_paused(id) {
+            return false;
+        }
+        // Check before and after reading the state, because a capture may start or end meanwhile.
+        if !was_pausing && !is_pausing() {
+            return true;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

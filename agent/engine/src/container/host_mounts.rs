@@ -53,6 +53,8 @@ pub(crate) async fn wait(
     Ok(())
 }
 
+/// Returns a mount that `spec` needs and that is pending or missing. Makes the mounts that it
+/// passes outlive the agent, and caches the paths as settled if none is absent.
 async fn absent(node: &Node, spec: &ContainerSpec) -> Option<MountUnit> {
     let (node, mounts) = (node.clone(), spec.mounts.clone());
     let mut states = shoal_spawn::blocking(move || unsettled(&node, &mounts)).await.ok()?;
@@ -67,6 +69,7 @@ async fn absent(node: &Node, spec: &ContainerSpec) -> Option<MountUnit> {
         unit.outlive_agent().await;
         states.retain(|(path, is_mounted)| *is_mounted || path != Path::new(&unit.path));
     }
+
     let mut settled = SETTLED.lock();
     if settled.len() > MAX_SETTLED_PATHS {
         settled.clear();
@@ -75,6 +78,7 @@ async fn absent(node: &Node, spec: &ContainerSpec) -> Option<MountUnit> {
     None
 }
 
+/// Returns the host paths that `mounts` traverse, except those in [`SETTLED`].
 fn unsettled(node: &Node, mounts: &[Mount]) -> Vec<PathState> {
     let sources = mounts.iter().filter_map(|mount| match mount.r#type() {
         MountType::Bind => Some(PathBuf::from(&mount.source)),

@@ -23,19 +23,22 @@ pub(crate) async fn wait(
     waits_for_repair: bool,
     mut report: impl FnMut(&str),
 ) -> Result<(), VolumeError> {
-    let (own, deadline) = (node.id.to_string(), Instant::now() + MOUNT_TIMEOUT);
-    let (mut records, mut states) =
-        (node.volumes.records(), node.volumes.devices.states.subscribe());
+    let node_id = node.id.to_string();
+    let deadline = Instant::now() + MOUNT_TIMEOUT;
+    let mut records = node.volumes.records();
+    let mut states = node.volumes.devices.states.subscribe();
+
     for mount in &spec.mounts {
         let mut is_reported = false;
         while mount.r#type() == MountType::Volume
-            && let Some(error) = node.volumes.pending_device(&own, &mount.source)
+            && let Some(error) = node.volumes.pending_device(&node_id, &mount.source)
         {
             // No data ties the task to this node yet.
             if node.volumes.cannot_create(&mount.source) {
                 return Err(error);
             }
-            if !std::mem::replace(&mut is_reported, true) {
+            if !is_reported {
+                is_reported = true;
                 report(&format!("mirrored volume {}", mount.source));
             }
             // The senders live as long as the node.

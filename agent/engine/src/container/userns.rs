@@ -31,11 +31,11 @@ pub(crate) fn id_mapping(
         });
     // Host directories must be chowned in advance, so containers with bind mounts need predictable
     // IDs.
-    let is_hosts = |mount: &Mount| match mounts::volume(&node.volumes, container, mount) {
+    let is_host_path = |mount: &Mount| match mounts::volume(&node.volumes, container, mount) {
         Some(name) => node.volumes.will_be_bind(&name, mount),
         None => mount.r#type() == MountType::Bind,
     };
-    let has_binds = spec.mounts.iter().any(is_hosts);
+    let has_binds = spec.mounts.iter().any(is_host_path);
     Ok(shared.or_else(|| Some(select_block(range, container, has_binds))))
 }
 
@@ -50,7 +50,9 @@ pub(super) fn stopped_id_mapping(
     container: &str,
     spec: &ContainerSpec,
 ) -> anyhow::Result<Option<IdRange>> {
-    match [&spec.pid_mode, &spec.ipc_mode].iter().any(|mode| mode.contains(':')) {
+    // Only `container:NAME` has a colon.
+    let shares_namespace = [&spec.pid_mode, &spec.ipc_mode].iter().any(|mode| mode.contains(':'));
+    match shares_namespace {
         true => Ok(node.userns.range(spec)?.map(|range| select_block(range, container, false))),
         false => id_mapping(node, container, spec, &Namespaces::default()),
     }

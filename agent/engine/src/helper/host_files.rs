@@ -35,12 +35,15 @@ pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
 /// and TLS.
 pub(super) fn needed_by(program: &Path, has_network: bool) -> io::Result<BTreeSet<PathBuf>> {
     let mut paths = libraries_of(program)?;
-    // Before glibc 2.34, reading /etc/passwd needs a module that ldd(1) does not list.
-    let libc = paths.iter().find(|path| has_network && path.ends_with("libc.so.6"));
-    let module = libc.map(|libc| libc.with_file_name("libnss_files.so.2"));
-    paths.extend(module.filter(|path| path.exists()));
-    let optional = NETWORK_PATHS.into_iter().filter(|_| has_network).chain([LOADER_CACHE]);
-    paths.extend(optional.map(PathBuf::from).filter(|path| path.exists()));
+    let mut optional = vec![PathBuf::from(LOADER_CACHE)];
+    if has_network {
+        // Before glibc 2.34, reading /etc/passwd needs a module that ldd(1) does not list.
+        let libc = paths.iter().find(|path| path.ends_with("libc.so.6"));
+        optional.extend(libc.map(|libc| libc.with_file_name("libnss_files.so.2")));
+        optional.extend(NETWORK_PATHS.map(PathBuf::from));
+    }
+
+    paths.extend(optional.into_iter().filter(|path| path.exists()));
     paths.insert(program.to_owned());
     Ok(paths)
 }
@@ -56,6 +59,7 @@ fn libraries_of(program: &Path) -> io::Result<BTreeSet<PathBuf>> {
     if let Some((_, paths)) = KNOWN.lock().get(program).filter(|(known, _)| *known == version) {
         return Ok(paths.clone());
     }
+
     // ldd(1) fails for a static binary, and then lists nothing.
     let listed = Command::new("ldd").arg(program).env_remove("LD_LIBRARY_PATH").output();
     let listed = listed.map_err(|error| io::Error::other(format!("cannot run ldd: {error}")))?;

@@ -13,7 +13,9 @@ use shoal_files::path_walk::{PathWalk, Step};
 ///
 /// Returns an error for a symlink loop or a component that cannot be inspected.
 pub fn trace_path(dir: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
-    let (mut steps, mut at, mut walk) = (Vec::new(), PathBuf::new(), PathWalk::new(dir));
+    let mut steps = Vec::new();
+    let mut at = PathBuf::new();
+    let mut walk = PathWalk::new(dir);
     while let Some(step) = walk.next() {
         if step == Step::Parent {
             at.pop();

@@ -67,6 +67,7 @@ impl Format for Forward {
         Ok(())
     }
 
+    /// Wraps the encoded entries in one message: `[tag, entries, options]`.
     fn finish(&mut self, batch: &mut Batch) -> io::Result<()> {
         let entries = std::mem::take(&mut batch.bytes);
         let out = &mut batch.bytes;

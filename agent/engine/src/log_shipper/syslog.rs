@@ -32,8 +32,10 @@ impl Syslog {
         let tag: String = source.tag.chars().take(MAX_TAG_LEN).collect();
         // A newline would forge a message, and a space would shift the header's fields.
         let tag = tag.replace(char::is_whitespace, "_");
-        let (host, pid, format) =
-            (&source.node, std::process::id(), source.option("syslog-format"));
+
+        let host = &source.node;
+        let pid = std::process::id();
+        let format = source.option("syslog-format");
         let (time_format, origin) = match format {
             "rfc5424" => ("1 %FT%T%:z", format!("{host} {tag} {pid} {tag} -")),
             "rfc5424micro" => ("1 %FT%T%.6f%:z", format!("{host} {tag} {pid} {tag} -")),

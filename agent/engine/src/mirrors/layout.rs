@@ -30,7 +30,8 @@ impl LayoutCheck {
     /// check that has failed starts again with the next call.
     pub(super) fn poll(&mut self, dir: &Path) -> io::Result<bool> {
         if let Self::Due = self {
-            let ((sender, receiver), dir) = (mpsc::channel(), dir.to_owned());
+            let (sender, receiver) = mpsc::channel();
+            let dir = dir.to_owned();
             shoal_spawn::blocking(move || drop(sender.send(validate(&dir))));
             *self = Self::Running(receiver);
         }

@@ -22,11 +22,14 @@ pub struct Lease {
 #[derive(Debug, Default)]
 struct State {
     length: Option<Duration>,
+    /// The uptime at which each unacknowledged heartbeat was sent, by heartbeat number.
     sent: BTreeMap<u64, Duration>,
+    /// The uptime at which the last acknowledged heartbeat was sent.
     from: Option<Duration>,
 }
 
 impl Lease {
+    /// Applies `change`, and notifies subscribers if that moves the expiry time.
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         change(&mut state);

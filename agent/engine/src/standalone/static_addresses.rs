@@ -62,9 +62,11 @@ impl StandaloneContainers {
 fn holds_any(record: &ContainerRecord, wanted: &[ContainerNetwork]) -> bool {
     cluster_networks(record.config()).iter().zip(&record.networks).any(|(own, held)| {
         wanted.iter().any(|network| {
-            (network.network == own.network || network.network == held.network_id)
-                && (held.address.split('/').next() == Some(network.address.as_str())
-                    || !network.address6.is_empty() && network.address6 == own.address6)
+            let is_same_network =
+                network.network == own.network || network.network == held.network_id;
+            let is_same_ipv4 = held.address.split('/').next() == Some(network.address.as_str());
+            let is_same_ipv6 = !network.address6.is_empty() && network.address6 == own.address6;
+            is_same_network && (is_same_ipv4 || is_same_ipv6)
         })
     })
 }

@@ -36,7 +36,7 @@ pub(crate) fn is_container_name(task: &Task, text: &str) -> bool {
     let is_stable = text == task.spec().container().name
         || text == format!("{}.{}", task.service_name, task.slot)
         || default_name(task).is_some_and(|name| name == text);
-    text.contains(&task.id) || is_stable && desired(task) < TaskState::Remove
+    text.contains(&task.id) || (is_stable && desired(task) < TaskState::Remove)
 }
 
 /// Returns the ID of the task that holds each Compose name. As in [`lookup::resolve_name`], a
@@ -55,6 +55,7 @@ pub(crate) fn holders(node: &Node) -> BTreeMap<String, String> {
         ))
     });
     let mut ranked: Vec<_> = ranked.collect();
+    // The best claim to a name sorts last, and replaces the others in the map.
     ranked.sort();
     ranked.into_iter().map(|(_, name, id)| (name, id.clone())).collect()
 }

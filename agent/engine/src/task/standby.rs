@@ -41,7 +41,9 @@ impl Standby {
 
 /// Retries until all templates are prepared, and unpins the images that none of them uses.
 async fn run(node: Node, templates: Arc<[Task]>) {
-    let (mut pending, mut pins, mut delay) = (templates.to_vec(), BTreeSet::new(), RETRY_INTERVAL);
+    let mut pending = templates.to_vec();
+    let mut pins = BTreeSet::new();
+    let mut delay = RETRY_INTERVAL;
     loop {
         let mut findings = Vec::new();
         for task in std::mem::take(&mut pending) {
@@ -55,6 +57,7 @@ async fn run(node: Node, templates: Arc<[Task]>) {
             }
         }
         shoal_findings::set("standby-tasks", findings);
+
         for pin in node.images.snapshots_with_prefix(PIN_PREFIX) {
             if !pins.contains(&pin)
                 && let Err(error) = node.images.remove_snapshot(&pin).await
@@ -70,6 +73,7 @@ async fn run(node: Node, templates: Arc<[Task]>) {
     }
 }
 
+/// Pulls and pins the task's images, adds them to `pins`, and checks that its host paths exist.
 async fn prepare(node: &Node, task: &Task, pins: &mut BTreeSet<String>) -> anyhow::Result<()> {
     let spec = task.spec().container();
     let mut images = vec![image_with(node, task, node.task_registry_auth(task)).await?];

@@ -31,9 +31,9 @@ pub(crate) fn live_successor(node: &Node, task: &Task) -> Option<Task> {
 /// Returns the stop signal of a task's container.
 pub(crate) async fn stop_signal(node: &Node, task: &Task) -> i32 {
     let image = image_of(node, &task.id).await;
-    let own = image.as_ref().and_then(|image| image.config.config().as_ref());
-    let own = own.and_then(|own| own.stop_signal().as_deref());
-    container::stop_signal(task.spec().container(), own)
+    let config = image.as_ref().and_then(|image| image.config.config().as_ref());
+    let image_signal = config.and_then(|config| config.stop_signal().as_deref());
+    container::stop_signal(task.spec().container(), image_signal)
 }
 
 /// Stops a task's container. `signal` and `grace` default to the container's settings.

@@ -34,9 +34,10 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
                 continue;
             }
 
-            let owners = owner.spec.iter().flat_map(|spec| &spec.container);
-            let mut owners = owners.flat_map(|container| &container.mounts);
-            let read_only = from.read_only || owners.any(|own| own.read_only && is_at_target(own));
+            let containers = owner.spec.iter().flat_map(|spec| &spec.container);
+            let mut owner_mounts = containers.flat_map(|container| &container.mounts);
+            let read_only =
+                from.read_only || owner_mounts.any(|mount| mount.read_only && is_at_target(mount));
             container.mounts.push(Mount {
                 source,
                 target,
@@ -79,14 +80,9 @@ fn owner<'a>(node: &Node, local: &'a [Task], task: &Task, service: &str) -> Opti
         .iter()
         .filter(|candidate| candidate.service_name == service && candidate.slot == chosen.slot);
     let ranked = tasks.filter_map(|candidate| {
-        Some((
-            (
-                !candidate.storage_superseded,
-                Some(lineage(&candidate.id)?) == wanted,
-                created_version(candidate),
-            ),
-            candidate,
-        ))
+        let holds_storage = !candidate.storage_superseded;
+        let is_same_lineage = Some(lineage(&candidate.id)?) == wanted;
+        Some(((holds_storage, is_same_lineage, created_version(candidate)), candidate))
     });
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, candidate)| candidate)
 }

@@ -36,6 +36,8 @@ pub(super) fn allot(logs: &[&TaskLog], budget: u64) -> Vec<u64> {
     for index in first_exits() {
         kept[index] = fit(logs[index].bytes, share);
     }
+
+    // Newest first, each log returns its share and takes as much as still fits.
     let mut left = budget - kept.iter().copied().map(cost).sum::<u64>();
     for (log, kept) in logs.iter().zip(&mut kept).rev() {
         left += cost(*kept);

@@ -50,9 +50,12 @@ pub(super) fn trim(dir: &Path, mut bytes: u64) -> io::Result<()> {
         return reclaim::dir(dir, || remove_tree(dir));
     }
     for (path, size) in list(dir) {
-        // A full disk has no space for the shortened copy.
-        if size > bytes && (bytes == 0 || drop_start(&path, size - bytes).is_err()) {
-            fs::remove_file(&path)?;
+        if size > bytes {
+            // Delete a file that cannot be shortened: a full disk has no space for the copy.
+            let is_shortened = bytes > 0 && drop_start(&path, size - bytes).is_ok();
+            if !is_shortened {
+                fs::remove_file(&path)?;
+            }
         }
         bytes = bytes.saturating_sub(size);
     }

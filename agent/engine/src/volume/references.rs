@@ -25,7 +25,9 @@ impl VolumeRefs {
         for volume in super::entries(dir)? {
             match super::entries(&dir.join(&volume).join(name)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                holders => drop(found.insert(volume, holders?)),
+                holders => {
+                    found.insert(volume, holders?);
+                }
             }
         }
         // Skip hidden entries such as symlinks to inherited volumes.
@@ -53,7 +55,9 @@ impl VolumeRefs {
                 // Stale references are cleaned up at the next start.
                 let _ = fs::remove_file(self.dir.join(volume).join(self.name).join(holder));
             }
-            free.extend(holders.is_empty().then(|| volume.clone()));
+            if holders.is_empty() {
+                free.push(volume.clone());
+            }
             !holders.is_empty()
         });
         free

@@ -15,6 +15,8 @@ pub(super) async fn fill(job: &Job) -> Result<(), StepError> {
     if tokio::fs::try_exists(&marker).await? {
         return Ok(());
     }
+
+    // The capture reads the originals, so give it a job whose step lists those.
     let mut reader = job.clone();
     let mut dirs = Vec::new();
     reader.step.volumes.clear();
@@ -22,6 +24,7 @@ pub(super) async fn fill(job: &Job) -> Result<(), StepError> {
         dirs.push(job.empty_staging_dir(name).await?);
         reader.step.volumes.insert(original.name.clone(), original.copy_id.clone());
     }
+
     capture::run(&reader, move |job, limits| {
         let (volumes, originals) = (&job.node().volumes, &job.operation.originals);
         let roots = dirs.iter().map(|dir| SafeDir::from_path(dir));
@@ -34,6 +37,7 @@ pub(super) async fn fill(job: &Job) -> Result<(), StepError> {
             pairs.push(Pair { is_on_device, ..Pair::new(job.current_dir(&original.name)?, sync) });
         }
         copy(job, &mut pairs, limits)?;
+
         for ((name, original), root) in originals.iter().zip(&roots) {
             // Another operation may have replaced the original meanwhile.
             job.current_dir(&original.name)?;
@@ -51,7 +55,8 @@ pub(super) async fn fill(job: &Job) -> Result<(), StepError> {
 fn copy(job: &Job, pairs: &mut [Pair<'_>], limits: &Limits) -> Result<(), CaptureError> {
     let estimate = capture::approach(job, pairs, limits)?;
     // Only the users of the originals that ask for it are paused.
-    let (mut pausing, mut paused, mut live) = (job.clone(), Vec::new(), Vec::new());
+    let mut pausing = job.clone();
+    let (mut paused, mut live) = (Vec::new(), Vec::new());
     for (original, pair) in job.operation.originals.values().zip(pairs) {
         let pair = Pair { source: pair.source.clone(), sync: pair.sync, ..*pair };
         if original.policy.as_ref().is_some_and(|policy| policy.pause) {

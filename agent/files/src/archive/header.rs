@@ -37,6 +37,7 @@ pub(super) fn has_valid_checksum(header: &tar::Header) -> bool {
     let bytes = header.as_bytes();
     let sum = |signed: bool| -> i64 {
         let value = |b: u8| if signed { i64::from(b as i8) } else { i64::from(b) };
+        // The checksum field is the 8 bytes at offset 148.
         let blank = 8 * i64::from(b' ');
         blank + bytes[..148].iter().chain(&bytes[156..]).map(|b| value(*b)).sum::<i64>()
     };

@@ -60,6 +60,7 @@ fn file(tree: &mut TreeWriter<'_>, path: &Path, input: &mut Decoder<'_>) -> io::
     let (attributes, size) = (input.attributes()?, input.number()?);
     let file = tree.file(path)?;
     let mut offset = 0;
+    // Each data range is its length, its offset and its bytes. A length of zero ends the file.
     while let mut left @ 1.. = input.number()? {
         offset = input.number()?;
         while left > 0 {
@@ -70,7 +71,8 @@ fn file(tree: &mut TreeWriter<'_>, path: &Path, input: &mut Decoder<'_>) -> io::
             }
             tree.write(&file, &data[..length as usize], offset)?;
             input.0.consume(length as usize);
-            (offset, left) = (offset.saturating_add(length), left - length);
+            offset = offset.saturating_add(length);
+            left -= length;
         }
     }
     if offset != size {

@@ -67,13 +67,19 @@ impl FromStr for Scope {
     fn from_str(text: &str) -> Result<Self, ReferenceError> {
         let is_registry = !text.contains('/')
             && (text.contains(['.', ':']) || [CLUSTER, "localhost"].contains(&text));
+        // A registry alone is not a reference, so add a placeholder repository.
         let whole = if is_registry { format!("{text}/all") } else { text.to_owned() };
         let reference: Reference = whole.parse()?;
         // `docker.io/team` means the `team` namespace, not `library/team`.
         let (registry, name) = split_registry(&whole);
-        let is_top = registry == DOCKER_HUB && text.contains('/') && !name.contains('/');
-        let name = if is_top { name.to_owned() } else { reference.repository().to_owned() };
-        let name = if is_registry { String::new() } else { name };
+        let is_hub_namespace = registry == DOCKER_HUB && text.contains('/') && !name.contains('/');
+        let name = if is_registry {
+            String::new()
+        } else if is_hub_namespace {
+            name.to_owned()
+        } else {
+            reference.repository().to_owned()
+        };
         Ok(Self { registry: reference.registry().to_owned(), name })
     }
 }

@@ -93,10 +93,13 @@ pub(super) fn select_retained(
     let mut retained = Vec::new();
     for (diff_id, layer) in layers {
         layer.retain_until = layer.retain_until.filter(|until| *until > now);
-        if let Some(until) = layer.retain_until.filter(|_| !needed.contains(diff_id)) {
+        if let Some(until) = layer.retain_until
+            && !needed.contains(diff_id)
+        {
             retained.push((until, diff_id.clone(), layer.disk_usage(blobs)));
         }
     }
+
     retained.sort_by_key(|(until, ..)| Reverse(*until));
     let mut total = 0;
     let fits = |(_, _, size): &(Instant, Digest, u64)| {

@@ -37,7 +37,8 @@ impl ImageStore {
         }
 
         let platforms: Vec<Platform> = images.iter().map(|image| image.platform.clone()).collect();
-        if BTreeSet::from_iter(&platforms).len() < platforms.len().max(2) {
+        let has_duplicates = BTreeSet::from_iter(&platforms).len() < platforms.len();
+        if has_duplicates || platforms.len() < 2 {
             return Err(ImageError::IndexPlatforms(platforms));
         }
 

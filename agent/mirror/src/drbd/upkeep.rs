@@ -34,11 +34,17 @@ impl Upkeep {
 
     /// Describes what is wrong with the filesystem, or returns an empty string. Does no disk I/O.
     pub(super) fn problem(&self, filesystem: &Filesystem) -> String {
+        // An error without a problem lets clients tell a running repair from a failed repair.
+        if self.fsck.is_running() {
+            return String::new();
+        }
+        if self.fsck.has_failed() {
+            return "the filesystem is too damaged to mount".to_owned();
+        }
+        if filesystem.has_errors() {
+            return "the filesystem has errors".to_owned();
+        }
         match &self.growth {
-            // An error without a problem lets clients tell a running repair from a failed repair.
-            _ if self.fsck.is_running() => String::new(),
-            _ if self.fsck.has_failed() => "the filesystem is too damaged to mount".to_owned(),
-            _ if filesystem.has_errors() => "the filesystem has errors".to_owned(),
             Growth::Failed { cause, .. } => format!("the filesystem cannot grow: {cause}"),
             Growth::Unknown | Growth::Done => String::new(),
         }

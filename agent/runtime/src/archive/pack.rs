@@ -14,8 +14,10 @@ use super::{ArchiveError, PathResolver};
 /// Returns the name of `path` in its archive. Docker clients replace exactly this prefix of each
 /// entry when they copy to a new name.
 pub(super) fn entry_name(path: &Path) -> &Path {
+    if path.as_os_str().as_bytes().ends_with(b"/.") {
+        return Path::new(".");
+    }
     match path.file_name() {
-        _ if path.as_os_str().as_bytes().ends_with(b"/.") => Path::new("."),
         Some(name) => Path::new(name),
         None if path == Path::new("/") => Path::new("/"),
         None => Path::new("."),

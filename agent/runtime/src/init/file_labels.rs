@@ -36,6 +36,7 @@ pub(super) fn relabel(entry: &Mount, tree: &OwnedFd) -> io::Result<()> {
         Err(Errno::NOTSUP | Errno::ROFS) => return Ok(()),
         other => other?,
     }
+
     let top = fstat(tree)?;
     if kind(&top) != FileType::Directory {
         return Ok(());
@@ -63,8 +64,10 @@ fn set_label(path: &Path, label: &str, follow: bool) -> Result<(), Errno> {
         false => lgetxattr(path, XATTR, &mut current[..]),
     };
     let label = [label.as_bytes(), b"\0"].concat();
+    if length.is_ok_and(|length| current[..length] == label[..]) {
+        return Ok(());
+    }
     match follow {
-        _ if length.is_ok_and(|length| current[..length] == label[..]) => Ok(()),
         true => setxattr(path, XATTR, &label, XattrFlags::empty()),
         false => lsetxattr(path, XATTR, &label, XattrFlags::empty()),
     }

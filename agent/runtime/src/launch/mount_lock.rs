@@ -62,12 +62,13 @@ pub(crate) fn handle_request(mut to: &UnixStream, init: BorrowedFd<'_>) -> io::R
         Forked::Parent(pid) => pid,
     };
     drop(child_end);
+
     let mut code = [0; 4];
     let result = parent_end.read_exact(&mut code).and_then(|()| match i32::from_ne_bytes(code) {
         0 => sys::send_descriptor(to, LOCK, File::open(format!("/proc/{child}/ns/mnt"))?.as_fd()),
         // Skip locking only if user namespaces are disabled. A container could have exhausted the
         // limit on purpose.
-        code if code == UNSUPPORTED || code == libc::ENOSPC && userns_disabled() => {
+        code if code == UNSUPPORTED || (code == libc::ENOSPC && userns_disabled()) => {
             to.write_all(&[LOCK])
         }
         code => Err(io::Error::from_raw_os_error(code)),

@@ -16,18 +16,19 @@ impl Lines {
     /// Appends `bytes` and calls `on_line` for every completed line.
     pub(crate) fn add(&mut self, bytes: &[u8], mut on_line: impl FnMut(&[u8])) {
         for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let ends = usize::from(chunk.ends_with(b"\n"));
-            if ends > 0 && self.partial.is_empty() && chunk.len() <= MAX_LINE {
+            let has_newline = chunk.ends_with(b"\n");
+            if has_newline && self.partial.is_empty() && chunk.len() <= MAX_LINE {
                 on_line(chunk);
                 continue;
             }
             self.partial.extend_from_slice(chunk);
-            while self.partial.len() - ends > MAX_LINE {
+            // The newline does not count toward the limit.
+            while self.partial.len() - usize::from(has_newline) > MAX_LINE {
                 let end = character_start(&self.partial, MAX_LINE);
                 on_line(&self.partial[..end]);
                 self.partial.drain(..end);
             }
-            if ends > 0 {
+            if has_newline {
                 self.flush(&mut on_line);
             }
         }

@@ -30,6 +30,7 @@ pub(crate) fn parse(text: &str) -> Option<SystemTime> {
 /// Converts days since 1970-01-01 to a date. Internally, years start in March so that the leap day
 /// comes last.
 fn civil(days: u64) -> (u64, u64, u64) {
+    // This is Howard Hinnant's `civil_from_days`. It counts from 0000-03-01, in eras of 400 years.
     let days = days + 719_468;
     let era = days / 146_097;
     let day_of_era = days % 146_097;

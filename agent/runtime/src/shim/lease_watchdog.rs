@@ -76,14 +76,18 @@ fn wait(
         {
             return Ok(());
         }
+
         let mut fds = [timer.as_fd(), socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         match poll(&mut fds, timeout) {
             Ok(0) | Err(nix::Error::EINTR) => continue,
             polled => polled?,
         };
-        if fds[1].any() != Some(true) {
+        let has_socket_event = fds[1].any() == Some(true);
+        if !has_socket_event {
+            // Only the timer is ready, so the lease has expired.
             return Ok(());
         }
+
         let mut millis = [0; 8];
         socket.read_exact(&mut millis)?;
         // A value of zero would disarm the timer.

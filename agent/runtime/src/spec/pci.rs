@@ -14,15 +14,17 @@ use super::entries;
 pub(super) fn resource_files() -> io::Result<Vec<String>> {
     static CACHE: Mutex<(Vec<PathBuf>, Vec<String>)> = Mutex::new((Vec::new(), Vec::new()));
     let devices = entries(Path::new("/sys/bus/pci/devices"))?;
-    let mut known = CACHE.lock();
-    if known.0 != devices {
+    let mut cache = CACHE.lock();
+    let (cached_devices, cached_files) = &mut *cache;
+    if *cached_devices != devices {
         let files = devices
             .iter()
             .map(|device| device_resource_files(device))
             .collect::<io::Result<Vec<_>>>()?;
-        *known = (devices, files.concat());
+        *cached_devices = devices;
+        *cached_files = files.concat();
     }
-    Ok(known.1.clone())
+    Ok(cached_files.clone())
 }
 
 fn device_resource_files(device: &Path) -> io::Result<Vec<String>> {

@@ -55,7 +55,12 @@ async fn is_listening(pid: u32) -> bool {
 fn listener(line: &str) -> Option<IpAddr> {
     let mut fields = line.split_whitespace();
     let (hex, _port) = fields.nth(1)?.split_once(':')?;
-    fields.nth(1).filter(|state| *state == TCP_LISTEN)?;
+    let state = fields.nth(1)?;
+    if state != TCP_LISTEN {
+        return None;
+    }
+
+    // The address is printed as 32-bit words in host byte order.
     let words = (0..hex.len())
         .step_by(8)
         .filter_map(|at| u32::from_str_radix(hex.get(at..at + 8)?, 16).ok());

@@ -28,6 +28,7 @@ pub(super) fn of(backup: &BackupSummary) -> BTreeMap<String, String> {
 
 /// Describes the backups in `snapshots`. If a new leader has saved a run again, its snapshot counts.
 pub(super) fn backups(snapshots: Vec<VolumeSnapshot>) -> Vec<BackupSummary> {
+    // Starting with the empty ID skips the snapshots that belong to no run.
     let mut seen = BTreeSet::from([String::new()]);
     let latest =
         snapshots.into_iter().rev().filter(|snapshot| seen.insert(snapshot.run_id.clone()));

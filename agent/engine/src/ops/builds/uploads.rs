@@ -67,6 +67,7 @@ pub(super) async fn receive(
     let readers = uploads.0;
     while let Some(Ok(BuildRequest { request: Some(part) })) = parts.next().await {
         match part {
+            // An empty part ends its list or archive. Dropping the sender closes the reader.
             Part::List(part) if part.files.is_empty() => {
                 readers.lock().lists.remove(&part.context);
             }
@@ -95,6 +96,7 @@ pub(super) async fn receive(
         }
     }
 
+    // Fail the unfinished archives, which would otherwise appear to be complete.
     let closed = Readers { is_closed: true, ..Readers::default() };
     let archives = std::mem::replace(&mut *readers.lock(), closed).archives;
     for reader in archives.into_values() {

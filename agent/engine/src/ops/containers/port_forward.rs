@@ -36,6 +36,7 @@ impl ContainerOps {
             return Err(OpError::Invalid(format!("invalid port {}", header.port)));
         };
         if port == 0 {
+            // There is nothing to connect to, so the call only checks that the container exists.
             return Ok(Box::pin(tokio_stream::empty()));
         }
 

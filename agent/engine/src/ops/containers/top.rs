@@ -12,6 +12,13 @@ use crate::host::user;
 /// Clock ticks per second in /proc (USER_HZ, proc(5)).
 const TICKS_PER_SECOND: u64 = 100;
 
+// Positions in /proc/PID/stat, counted from the field after the name (proc_pid_stat(5)).
+const PARENT_FIELD: usize = 1;
+const TERMINAL_FIELD: usize = 4;
+const USER_TICKS_FIELD: usize = 11;
+const SYSTEM_TICKS_FIELD: usize = 12;
+const START_TICKS_FIELD: usize = 19;
+
 /// Maximum length of one command line in bytes. ps(1) also truncates them.
 const MAX_COMMAND_LEN: u64 = 4096;
 /// Maximum total size of all command lines in bytes, since the container controls them. Further
@@ -33,9 +40,11 @@ fn process(pid: i32, boot: u64, budget: &mut usize) -> Option<Process> {
     let name = head.split_once('(')?.1;
     let fields: Vec<&str> = rest.split_whitespace().collect();
     let number = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok());
-    let cpu = number(11)? + number(12)?;
-    let started = boot + number(19)? / TICKS_PER_SECOND;
+
+    let cpu_ticks = number(USER_TICKS_FIELD)? + number(SYSTEM_TICKS_FIELD)?;
+    let started = boot + number(START_TICKS_FIELD)? / TICKS_PER_SECOND;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+
     let mut command = Vec::new();
     if *budget > 0
         && let Ok(file) = fs::File::open(format!("{dir}/cmdline"))
@@ -48,16 +57,18 @@ fn process(pid: i32, boot: u64, budget: &mut usize) -> Option<Process> {
         true => format!("[{name}]"),
         false => String::from_utf8_lossy(&command).trim_end_matches('\0').replace('\0', " "),
     };
+
     let uid = fs::metadata(&dir).map(|found| found.uid()).unwrap_or_default();
-    let share = cpu * 1000 / TICKS_PER_SECOND / (now.saturating_sub(started)).max(1);
+    let cpu_ms = cpu_ticks * 1000 / TICKS_PER_SECOND;
+    let share = cpu_ms / (now.saturating_sub(started)).max(1);
     Some(Process {
         // Use the host's user name, as `docker top` does.
         user: user::name(uid),
         pid,
-        parent: number(1)? as i32,
+        parent: number(PARENT_FIELD)? as i32,
         started: started.to_string(),
-        terminal: terminal(number(4)?),
-        cpu_ms: cpu * 1000 / TICKS_PER_SECOND,
+        terminal: terminal(number(TERMINAL_FIELD)?),
+        cpu_ms,
         command,
         cpu_share: u32::try_from(share).unwrap_or(u32::MAX),
     })

@@ -22,6 +22,7 @@ impl ContainerOps {
             }
             target => target?,
         };
+
         let container = match target {
             Target::Standalone(container) => container,
             Target::Task(task) => {
@@ -35,11 +36,13 @@ impl ContainerOps {
                 }));
             }
         };
+
         let WaitContainerRequest { next, removed, .. } = request;
         let exit = container.next_exit();
         Ok(respond(async move {
+            let accepts_past_exit = !next && !removed;
             let is_over =
-                || standalone.is_removed(&container) || !(next || removed || container.is_up());
+                || standalone.is_removed(&container) || (accepts_past_exit && !container.is_up());
             let code = tokio::select! {
                 biased;
                 // As in Docker, an exit counts even if the restart policy restarts the container.

@@ -44,6 +44,7 @@ impl VolumeOps {
     }
 }
 
+/// Runs one pass for each request and responds after each. The last pass creates the volume.
 fn run(
     standalone: &StandaloneContainers,
     mut requests: mpsc::Receiver<SyncVolumeRequest>,
@@ -53,11 +54,13 @@ fn run(
     let check = || if responses.is_closed() { Err(io::Error::other("canceled")) } else { Ok(()) };
     let mut request = requests.blocking_recv().ok_or_else(ended)?;
     let (name, target) = destination(&request)?;
-    let (volumes, source) = (&standalone.node().volumes, absolute("source", &request.source)?);
+    let volumes = &standalone.node().volumes;
+    let source = absolute("source", &request.source)?;
     let mut copy = HostCopy::new(volumes, &name, source, &request.labels, &check)?;
     if let Some(target) = target {
         copy.offer_at(&target)?;
     }
+
     let respond =
         || responses.blocking_send(SyncVolumeResponse { name: name.clone() }).map_err(|_| ended());
     while !request.last {

@@ -17,6 +17,8 @@ pub(super) fn superseded<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> B
     let mut users: Vec<&Endpoint> =
         endpoints.filter(|endpoint| endpoint.networks.iter().any(|held| held.stable)).collect();
     users.sort_by_key(|endpoint| Reverse(endpoint.state()));
+
+    // Tasks claim their addresses in that order. A task that finds one taken is superseded.
     let mut taken = BTreeSet::new();
     let losers = users
         .into_iter()
@@ -50,6 +52,7 @@ fn stable(service: &ServiceFrontend) -> impl Iterator<Item = (NetworkId, Ipv4Add
     stable.filter_map(|vip| Some((vip.network_id.clone(), vip.address.parse().ok()?)))
 }
 
+/// Returns the addresses that the active endpoints have on `network`.
 fn in_use(endpoints: &[&Endpoint], network: &str) -> impl Iterator<Item = Ipv4Addr> {
     let active = endpoints.iter().filter(|endpoint| endpoint.state() > EndpointState::Stopping);
     let attachments = active.flat_map(|endpoint| &endpoint.networks);

@@ -28,16 +28,14 @@ pub(in crate::build) fn resolve(text: &str, image: &Tree) -> io::Result<Owner> {
         _ => {
             let passwd = image.read(Path::new("etc/passwd"))?.unwrap_or_default();
             let passwd = String::from_utf8_lossy(&passwd);
-            let found = passwd.lines().find_map(|line| {
-                let mut fields = line.split(':');
-                let is_match = fields.next() == Some(user);
-                let mut number = || fields.next().and_then(|field| field.parse::<u32>().ok());
-                is_match.then(|| number().or_else(&mut number).zip(number())).flatten()
-            });
-            warnings.extend(found.is_none().then(|| missing("user", user, "/etc/passwd")));
+            let found = passwd.lines().find_map(|line| passwd_ids(line, user));
+            if found.is_none() {
+                warnings.push(missing("user", user, "/etc/passwd"));
+            }
             found.unwrap_or((0, 0))
         }
     };
+
     let gid = match group.map(|group| (group.parse(), group)) {
         None => default_gid,
         Some((Ok(number), _)) => number,
@@ -45,15 +43,37 @@ pub(in crate::build) fn resolve(text: &str, image: &Tree) -> io::Result<Owner> {
         Some((_, group)) => {
             let groups = image.read(Path::new("etc/group"))?.unwrap_or_default();
             let groups = String::from_utf8_lossy(&groups);
-            let found = groups.lines().find_map(|line| {
-                let mut fields = line.split(':');
-                (fields.next() == Some(group)).then(|| fields.nth(1)?.parse().ok()).flatten()
-            });
-            warnings.extend(found.is_none().then(|| missing("group", group, "/etc/group")));
+            let found = groups.lines().find_map(|line| group_id(line, group));
+            if found.is_none() {
+                warnings.push(missing("group", group, "/etc/group"));
+            }
             found.unwrap_or(0)
         }
     };
     Ok(Owner { ids: (uid, gid), warnings })
+}
+
+/// Returns the UID and GID in a line of /etc/passwd, if the line describes `user`.
+fn passwd_ids(line: &str, user: &str) -> Option<(u32, u32)> {
+    let mut fields = line.split(':');
+    if fields.next() != Some(user) {
+        return None;
+    }
+
+    let mut next_number = || fields.next().and_then(|field| field.parse::<u32>().ok());
+    // The password field comes first, and is skipped unless it is a number.
+    let uid = next_number().or_else(&mut next_number)?;
+    let gid = next_number()?;
+    Some((uid, gid))
+}
+
+/// Returns the GID in a line of /etc/group (`NAME:PASSWORD:GID:USERS`), if it describes `group`.
+fn group_id(line: &str, group: &str) -> Option<u32> {
+    let mut fields = line.split(':');
+    if fields.next() != Some(group) {
+        return None;
+    }
+    fields.nth(1)?.parse().ok()
 }
 
 fn missing(what: &str, name: &str, file: &str) -> String {

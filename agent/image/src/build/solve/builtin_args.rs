@@ -47,10 +47,13 @@ pub(in crate::build) fn apply_source_date_epoch(
     spec: &mut BuildSpec,
     globals: &Scope,
 ) -> Result<(), BuildError> {
-    let declared = globals.get(EPOCH).filter(|declared| !declared.is_empty());
-    let Some(declared) = declared.filter(|_| spec.source_date_epoch.is_none()) else {
+    if spec.source_date_epoch.is_some() {
+        return Ok(());
+    }
+    let Some(declared) = globals.get(EPOCH).filter(|declared| !declared.is_empty()) else {
         return Ok(());
     };
+
     let seconds = declared.parse();
     let invalid = |_| {
         BuildError::Request(format!("invalid {EPOCH}={declared:?}: expected seconds since 1970"))

@@ -8,6 +8,7 @@ use crate::sys::SockFilter;
 
 /// Placeholder jump target that is later patched to the end of the rule.
 pub(super) const FAIL: u8 = u8::MAX;
+/// Offset of `args` in `struct seccomp_data`. Each argument takes 8 bytes, low half first.
 const ARGUMENTS: u32 = 16;
 
 pub(super) enum Condition {
@@ -32,7 +33,9 @@ fn compare_32(argument: &Argument, offset: u32) -> Condition {
     };
 
     let (high, low) = split(value);
-    if high != 0 && (high != u32::MAX || low >> 31 == 0) {
+    let is_sign_extended = high == u32::MAX && low >> 31 == 1;
+    if high != 0 && !is_sign_extended {
+        // The operand is greater than any 32-bit argument.
         return match argument.op {
             Operator::NotEqual | Operator::Less | Operator::LessOrEqual => Condition::Always,
             _ => Condition::Never,
@@ -56,6 +59,7 @@ fn compare_32(argument: &Argument, offset: u32) -> Condition {
     })
 }
 
+/// Compares both halves. A jump target other than [`FAIL`] is the number of instructions to skip.
 fn compare_64(argument: &Argument, low: u32) -> Vec<SockFilter> {
     let high = low + 4;
     let (value_high, value_low) = split(argument.value);
@@ -102,6 +106,7 @@ fn compare_64(argument: &Argument, low: u32) -> Vec<SockFilter> {
     }
 }
 
+/// Returns the high and the low half.
 fn split(value: u64) -> (u32, u32) {
     ((value >> 32) as u32, value as u32)
 }

@@ -93,8 +93,10 @@ impl Totals {
         }
     }
 
+    /// Adds or removes a candidate, and routes its address to the best candidate that remains.
     fn count_route(&mut self, route: Route, is_added: bool) {
         self.route_candidates.count(route, is_added);
+        // No candidate for this address sorts after `limit`.
         let limit = Route { priority: i32::MAX, node: Ipv4Addr::BROADCAST, ..route };
         let best =
             self.route_candidates.get_prev(&limit).filter(|best| best.address == route.address);
