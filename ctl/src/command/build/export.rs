@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use shoal_proto::v1::build_output::Kind;
 use tokio::task::JoinHandle;
 
+use crate::cli::bool_flag::parse_bool;
 use crate::command::container::copy::ChunkReader;
 use crate::command::container::copy::unpack::Extractor;
 use crate::command::container::mount::fields;
@@ -99,13 +100,13 @@ impl Export {
                 // A pushed image is always also known by its digest.
                 "name-canonical" => {}
                 // These two values request what Shoal does anyway.
-                "oci-mediatypes" if flag() => {}
-                "force-compression" if !flag() => {}
+                "oci-mediatypes" if flag()? => {}
+                "force-compression" if !flag()? => {}
                 "oci-mediatypes" | "compression" | "compression-level" | "force-compression" => {
                     export.ignored.push(field.clone());
                 }
                 // SOURCE_DATE_EPOCH always applies to file timestamps too.
-                "rewrite-timestamp" if flag() => {}
+                "rewrite-timestamp" if flag()? => {}
                 _ => {
                     return Err(format!(
                         "unknown key {key:?}; valid keys: type, dest, tar, name, push and \
@@ -245,6 +246,8 @@ mod tests {
         let pushed = of("type=image,name=a:1,push=true");
         assert_eq!((pushed.push, pushed.names), (true, vec!["a:1".to_owned()]));
         assert!(of("type=registry").push);
+        assert!(of("type=image,push=1").push);
+        assert!(Export::parse("type=image,push=yes").is_err());
         assert!(of("type=registry,push-by-digest=true,name-canonical=true").by_digest);
         assert_eq!(of("type=image,oci-mediatypes=true").warning(), None);
         let ignored = "compression=zstd,force-compression=true,oci-mediatypes=false";
