@@ -204,7 +204,7 @@ fn is_registry(registry: &str) -> bool {
             && bytes.last().is_some_and(u8::is_ascii_alphanumeric)
             && bytes.iter().all(|b| b.is_ascii_alphanumeric() || *b == b'-')
     };
-    (registry.starts_with('[') || host.split('.').all(is_label)) && port.is_none_or(is_port)
+    host.split('.').all(is_label) && port.is_none_or(is_port)
 }
 
 /// Returns whether `component` consists of `[a-z0-9]+` runs joined by one dot, one or two
