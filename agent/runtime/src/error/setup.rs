@@ -71,7 +71,7 @@ pub enum SetupError {
     #[error("timed out")]
     HookTimeout,
     /// An OCI hook exited unsuccessfully.
-    #[error("cannot {status}: {stderr}")]
+    #[error("failed with {status}: {stderr}")]
     HookFailed {
         /// The hook's exit status.
         status: ExitStatus,
