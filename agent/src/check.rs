@@ -58,7 +58,7 @@ fn isolates_node(finding: &Finding, cluster_port: u16) -> bool {
         |port: u16, protocol: &str| finding.blocked_ports.contains(&format!("{port}/{protocol}"));
     finding.severity() == FindingSeverity::Warning
         && (blocks(cluster_port, "tcp")
-            || blocks(OVERLAY_PORT, "udp") && blocks(WIREGUARD_PORT, "udp"))
+            || (blocks(OVERLAY_PORT, "udp") && blocks(WIREGUARD_PORT, "udp")))
 }
 
 /// Returns the error with which a starting agent would refuse its data directory.

@@ -57,6 +57,7 @@ impl GitRunner for LocalGitRunner {
         let fetched = self.git.fetch(&job.stack, &remote, &spec.reference, &job.commit).await;
         let (commit, archive) = fetched.map_err(|error| convert(&job.remote, &error))?;
         log.set_commit(commit.clone());
+
         let secret_file = |(path, content)| ProjectFile { path, content, executable: false };
         let request = CommitDeploy {
             stack: job.stack,
@@ -75,6 +76,7 @@ impl GitRunner for LocalGitRunner {
             parser_limit: self.parser_limit.clone(),
             log: Arc::new(move |line: &str| log.line(line)),
         };
+
         let client = Client::new(api.transport(Principal::User(job.user)));
         match tokio::time::timeout(DEPLOY_TIMEOUT, checkout::deploy(client, request)).await {
             Ok(Ok(())) => Ok(()),
@@ -112,6 +114,7 @@ fn repository(remote: &GitRemote) -> Result<RemoteRepository, GitError> {
     Ok(RemoteRepository { url, parts, basic_auth, ca_pem, private_key, host_keys, is_trusted })
 }
 
+/// Converts a fetch error, and redacts the remote's token from its message.
 fn convert(remote: &GitRemote, error: &FetchError) -> GitError {
     let message = match remote.token.as_str() {
         "" => error.to_string(),

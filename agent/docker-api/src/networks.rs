@@ -76,6 +76,7 @@ async fn inspect(
             return Ok(Json(api_json::network(found.into_inner())));
         }
         Err(status) if status.code() != Code::NotFound => return Err(status.into()),
+        // The node has no such network in the requested scope, but the cluster may.
         _ => {}
     }
 

@@ -48,17 +48,20 @@ impl<T: Ord + Clone + Serialize + DeserializeOwned> Journal<T> {
         }
     }
 
+    /// Appends the changes since `before`, or rewrites the file if it is too long or may be
+    /// incomplete.
     fn save(&mut self, before: &OrdSet<T>) -> io::Result<()> {
-        let kept = self.lines.take().filter(|lines| *lines < 2 * self.items.len() + SPARE_LINES);
+        let kept_lines =
+            self.lines.take().filter(|lines| *lines < 2 * self.items.len() + SPARE_LINES);
         let mut text = Vec::new();
-        let mut lines = kept.unwrap_or(0);
+        let mut lines = kept_lines.unwrap_or(0);
         let empty = OrdSet::new();
-        for change in set_changes(if kept.is_some() { before } else { &empty }, &self.items) {
+        for change in set_changes(if kept_lines.is_some() { before } else { &empty }, &self.items) {
             serde_json::to_writer(&mut text, &change)?;
             text.push(b'\n');
             lines += 1;
         }
-        match kept {
+        match kept_lines {
             Some(_) => File::options().append(true).open(&self.file)?.write_all(&text)?,
             None => atomic::replace_unsynced(&self.file, text)?,
         }

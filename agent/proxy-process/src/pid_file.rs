@@ -33,8 +33,9 @@ pub(super) struct Process {
 /// as a new version regardless of its content.
 pub(super) fn executable_version() -> io::Result<String> {
     let file = fs::metadata(SELF_EXE)?;
-    let (changed, part) = (file.mtime(), file.mtime_nsec());
-    Ok(format!("{:x}.{:x}.{changed:x}.{part:x}.{:x}", file.dev(), file.ino(), file.size()))
+    let seconds = file.mtime();
+    let nanos = file.mtime_nsec();
+    Ok(format!("{:x}.{:x}.{seconds:x}.{nanos:x}.{:x}", file.dev(), file.ino(), file.size()))
 }
 
 impl Process {
@@ -85,6 +86,7 @@ fn start_time(pid: Pid) -> Option<u64> {
     // The command name, in parentheses, may itself contain spaces and parentheses.
     let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
     let state = fields.next()?;
+    // The state is field 3, and the start time is field 22.
     let start = fields.nth(18)?.parse().ok()?;
     (!matches!(state, "Z" | "X")).then_some(start)
 }

@@ -48,20 +48,22 @@ where
         if Method::lookup(request.uri().path()).is_ok_and(|method| !method.outlives_client) {
             return Box::pin(self.service.call(request));
         }
-        let gone = CancellationToken::new();
-        request.extensions_mut().insert(Caller::new(gone.clone()));
-        let cut_off = gone.clone();
+
+        // The caller counts as disconnected if its request body fails or it drops the future.
+        let disconnected = CancellationToken::new();
+        request.extensions_mut().insert(Caller::new(disconnected.clone()));
+        let on_body_error = disconnected.clone();
         let request = request.map(|body| {
             Body::new(body.map_err(move |error| {
-                cut_off.cancel();
+                on_body_error.cancel();
                 error
             }))
         });
         let work = self.calls.spawn(catch_future(self.service.call(request)).in_current_span());
-        let waiting = gone.drop_guard();
+        let cancel_on_drop = disconnected.drop_guard();
         Box::pin(async move {
             let response = work.await;
-            waiting.disarm();
+            cancel_on_drop.disarm();
 
             let failure = match response {
                 Ok(Ok(response)) => return response,

@@ -28,6 +28,7 @@ pub(crate) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
     if !config.listen_is_default {
         return TcpListener::bind(config.listen).await.with_context(|| failed(config.listen));
     }
+
     let file = config.data_dir.join(PORT_FILE);
     let saved = std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok());
     if let Some(port) = saved {
@@ -38,6 +39,7 @@ pub(crate) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
             )
         });
     }
+
     let default = config.listen.port();
     for port in [default].into_iter().chain(FALLBACK_PORTS) {
         let address = SocketAddr::new(config.listen.ip(), port);
@@ -76,7 +78,8 @@ async fn follow_host(mut current: SocketAddr, sender: watch::Sender<String>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(ip) = outbound_address().filter(|ip| *ip != current.ip()) else { continue };
-        if current.ip().is_loopback() || source_address(current.ip(), current.ip()).is_none() {
+        let is_lost = || source_address(current.ip(), current.ip()).is_none();
+        if current.ip().is_loopback() || is_lost() {
             tracing::info!(old = %current.ip(), new = %ip, "the host's address has changed");
             current.set_ip(ip);
             sender.send_replace(current.to_string());

@@ -69,15 +69,15 @@ fn add(kinds: &mut BTreeMap<String, GenericResource>, text: &str) -> Result<(), 
 
 /// Returns whether `text` is a valid kind. Kinds become part of an environment variable name.
 fn is_kind(text: &str) -> bool {
-    let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    !text.is_empty() && text.chars().all(inner)
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
+    !text.is_empty() && text.chars().all(is_allowed)
 }
 
 /// Returns whether `text` is a valid instance name. Names are passed to containers as a
 /// comma-separated list.
 fn is_name(text: &str) -> bool {
-    let outer = |c: char| c == ',' || c.is_whitespace() || c.is_control();
-    !text.is_empty() && !text.contains(outer)
+    let is_forbidden = |c: char| c == ',' || c.is_whitespace() || c.is_control();
+    !text.is_empty() && !text.contains(is_forbidden)
 }
 
 /// Returns whether `text` looks numeric. Includes negative, fractional and oversized numbers, so

@@ -54,10 +54,12 @@ impl HostShutdown<'_> {
             self.managers.announce_host_shutdown().await;
             self.stop_containers().await;
         });
+
         if timeout(SWITCH_TIMEOUT, self.wait_until(|| !self.mirrors.is_paired())).await.is_err() {
             tracing::warn!("timed out waiting for the mirrored volumes to be handed over");
         }
         self.flush_session().await;
+
         // Without this manager, nothing would start the replacements or publish their endpoints.
         if let Some(manager) = self.role.running()
             && suspends_quorum(&manager.store())

@@ -40,6 +40,7 @@ pub(crate) fn check(data_dir: &Path) -> anyhow::Result<Option<u32>> {
     if !entries.flatten().any(|entry| is_ours(&entry.file_name())) {
         return Ok(None);
     }
+
     let text = match fs::read_to_string(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => bail!(
             "{dir} is neither empty nor a Shoal data directory (it has no {FILE:?} file); choose \
@@ -49,6 +50,7 @@ pub(crate) fn check(data_dir: &Path) -> anyhow::Result<Option<u32>> {
     };
     let found: u32 =
         text.trim().parse().with_context(|| format!("invalid version in {}", path.display()))?;
+
     if found > PROTOCOL_VERSION {
         bail!(
             "{dir} holds data from a newer version of Shoal (format {found}, and this version \

@@ -42,6 +42,7 @@ pub(crate) fn acquire(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock>
         .create(dir)
         .with_context(|| format!("cannot create directory {}", dir.display()))?;
     dir_permissions::check(dir, flag)?;
+
     let path = dir.join(FILE);
     // Any user who can open the file could lock it and keep the agent from starting.
     let open_private = || {
@@ -51,6 +52,7 @@ pub(crate) fn acquire(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock>
         Ok::<_, std::io::Error>(file)
     };
     let mut file = open_private().with_context(|| format!("cannot open {}", path.display()))?;
+
     let until = Instant::now() + LOCK_TIMEOUT;
     let mut lock = loop {
         file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
@@ -68,9 +70,10 @@ pub(crate) fn acquire(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock>
         };
         std::thread::sleep(Duration::from_millis(10));
     };
-    let own = format!("{}\n", std::process::id());
+
+    let pid_line = format!("{}\n", std::process::id());
     lock.set_len(0)
-        .and_then(|()| lock.write_all(own.as_bytes()))
+        .and_then(|()| lock.write_all(pid_line.as_bytes()))
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(Lock { file: lock })
 }

@@ -53,6 +53,7 @@ impl TaskEvents {
                 Ok(commit) if raft.is_leader() => {
                     commit.events.iter().for_each(|event| self.observe(event));
                 }
+                // Only the leader exports the counts, so a follower discards them.
                 Ok(_) => self.restarts.lock().clear(),
                 Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => return,

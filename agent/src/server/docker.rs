@@ -46,7 +46,8 @@ impl DockerServer {
     /// Creates the host's socket. Also returns the settings through which the engine reports
     /// containers.
     pub(crate) fn bind(config: &Config) -> anyhow::Result<(Self, DockerSockets, SocketFiles)> {
-        let (socket, group) = (config.run_dir.join(FILE_NAME), config.group.as_deref());
+        let socket = config.run_dir.join(FILE_NAME);
+        let group = config.group.as_deref();
         let listener = super::bind_socket(&socket, group)?;
         let mut host_paths = vec![socket.clone()];
         let mut files = SocketFiles { socket, symlink: None };
@@ -64,6 +65,7 @@ impl DockerServer {
                 }
             }
         }
+
         let (sender, created) = mpsc::unbounded_channel();
         let group = super::socket_group(group)?;
         Ok((
@@ -78,7 +80,8 @@ impl DockerServer {
         let mut servers = JoinSet::new();
         let host = transport(&node, &api, FILE_NAME.to_owned(), UserRole::Admin);
         servers.spawn(shoal_docker_api::serve(self.listener, host, UserRole::Admin, FILE_NAME));
-        // The list includes the containers that were reported so far.
+
+        // Discard the reports so far, because the runtime's list includes those containers.
         while self.created.try_recv().is_ok() {}
         for id in node.runtime.list().unwrap_or_default() {
             servers.spawn(serve_container(node.clone(), api.clone(), id));
@@ -129,6 +132,7 @@ async fn serve_container(node: Node, api: UserApi, id: String) {
     }
 }
 
+/// Gets the listening socket that the container's shim holds.
 async fn held_listener(node: &Node, id: &str) -> anyhow::Result<UnixListener> {
     let (runtime, id) = (node.runtime.clone(), id.to_owned());
     let listener = shoal_spawn::blocking(move || runtime.held_socket(&id)).await??;

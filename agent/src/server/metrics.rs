@@ -43,7 +43,8 @@ pub(crate) async fn bind(address: Option<SocketAddr>) -> anyhow::Result<Option<T
 
 /// Serves scrapes and discovery requests. Never returns.
 pub(crate) async fn serve(listener: TcpListener, exporter: Exporter) {
-    let (exporter, mut connections) = (Arc::new(exporter), FairSlots::new(MAX_CONNECTIONS));
+    let exporter = Arc::new(exporter);
+    let mut connections = FairSlots::new(MAX_CONNECTIONS);
     let service = Transport::from_fn(move |request| {
         let response = respond(Arc::clone(&exporter), request.uri().clone());
         async move { Ok(response.await.map(Body::new)) }

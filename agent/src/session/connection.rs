@@ -47,7 +47,10 @@ impl Connection {
         tcp.set_connect_timeout(Some(HOST_TIMEOUT));
         tcp.set_tcp_user_timeout(Some(HOST_TIMEOUT));
         let stream = tcp.oneshot(endpoint.uri().clone()).await?;
+
+        // Keep a duplicate of the socket, so that `drop` can shut it down.
         let socket = TcpStream::from(stream.inner().as_fd().try_clone_to_owned()?);
+        // The connector yields the stream only once, so that the channel cannot reconnect.
         let mut stream = Some(stream);
         let connector = tower::service_fn(move |_: Uri| {
             std::future::ready(

@@ -49,6 +49,7 @@ impl InventoryWatcher {
 
     /// Makes the next call of [`Self::changed`] return immediately.
     pub(super) fn mark_changed(&mut self) {
+        // `changed` returns on any change of this receiver, so it serves as the flag.
         self.port_conflicts.mark_changed();
     }
 

@@ -57,6 +57,7 @@ impl Contact {
         loop {
             tokio::select! {
                 biased;
+                // Every response of the manager restarts the search, and with it the timeouts.
                 _ = responses.changed() => {}
                 found = timeout(SEARCH_TIMEOUT, self.search(managers, credentials)) => {
                     return found.ok();
@@ -65,6 +66,7 @@ impl Contact {
         }
     }
 
+    /// Waits for [`SILENCE_TIMEOUT`], and then until any other manager reports a successor.
     async fn search(&self, managers: &Managers, credentials: &Credentials) -> String {
         sleep(SILENCE_TIMEOUT).await;
         let mut queries = FuturesUnordered::new();

@@ -65,7 +65,7 @@ pub(super) async fn solve(
     Ok(SolveResponse { result: Some(SolveResult { reference, metadata: BTreeMap::new() }) })
 }
 
-/// Converts a frontend input to a build context.
+/// Converts a frontend input to a build context. If the input is another target, builds it first.
 async fn input(solves: &Solves, definition: &Definition) -> Result<Source, Status> {
     let referent = match llb::read(definition)? {
         State::Reference(reference) => solves.resolve(&reference)?,

@@ -52,6 +52,7 @@ pub(super) fn read(definition: &Definition) -> Result<State, Status> {
 
 fn recognize(ops: &[Vec<u8>]) -> Option<State> {
     let source = Op::decode(ops.first()?.as_slice()).ok()?.source?;
+    // The first operation is the source, and the last only points to the result.
     let copy = match ops {
         [_, _] => None,
         [_, op, _] => match &Op::decode(op.as_slice()).ok()?.file?.actions[..] {

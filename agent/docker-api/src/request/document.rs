@@ -32,6 +32,7 @@ impl Document {
         if json.trim_ascii().is_empty() {
             return Ok(Self(Value::Null));
         }
+        // Estimate the number of values without parsing, from the bytes that can precede one.
         if json.iter().filter(|byte| b",[{".contains(byte)).count() > MAX_VALUES {
             return Err(too_large());
         }
@@ -65,7 +66,9 @@ impl<S: Sync> FromRequest<S> for Document {
 }
 
 async fn read(body: Body) -> Result<Document> {
-    let (mut chunks, mut json, mut permit) = (body.into_data_stream(), Vec::new(), None);
+    let mut chunks = body.into_data_stream();
+    let mut json = Vec::new();
+    let mut permit = None;
     while let Some(chunk) = chunks.next().await {
         json.extend_from_slice(&chunk?);
         if json.len() > MAX_BYTES {

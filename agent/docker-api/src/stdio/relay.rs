@@ -53,6 +53,7 @@ impl Relay {
         let Self { stdin, input, mut output, framing } = self;
         let (reader, mut writer) = stream.into_split();
         let mut reader = std::io::Cursor::new(early_input).chain(reader);
+
         let forward_input = async {
             let Some(stdin) = stdin else { return peer.closed().await };
             let (has_sent, has_detached) = stdin.forward(&mut reader, &input).await;
@@ -71,11 +72,13 @@ impl Relay {
                 let _ = writer.write_all(&framing.encode(channel, &data)).await;
             }
         };
+
         tokio::select! {
             () = forward_input => {}
             () = forward_output => {}
             () = peer.closed().then(|()| tokio::time::sleep(DELIVERY_TIMEOUT)) => {}
         }
+
         drop((output, writer));
         let mut sink = tokio::io::sink();
         let _ = tokio::time::timeout(LINGER_TIMEOUT, tokio::io::copy(&mut reader, &mut sink)).await;
@@ -90,7 +93,8 @@ impl Stdin {
         input: &mpsc::Sender<Input>,
     ) -> (bool, bool) {
         let mut detector = self.detach_keys.as_deref().map(Detector::new);
-        let (mut buffer, mut has_sent) = (vec![0; CHUNK_BYTES], false);
+        let mut buffer = vec![0; CHUNK_BYTES];
+        let mut has_sent = false;
         while let Ok(count @ 1..) = reader.read(&mut buffer).await {
             let (data, has_detached) = match &mut detector {
                 Some(detector) => detector.filter(&buffer[..count]),

@@ -59,6 +59,7 @@ fn matches(node: &Node, Filter { key, value }: &Filter) -> bool {
         "label" => node.description.as_ref().is_some_and(|host| has_label(&host.labels, value)),
         "role" => spec.role().to_string() == *value,
         "membership" => value == "accepted",
+        // The manager has already applied `node.label`.
         _ => true,
     }
 }

@@ -43,6 +43,7 @@ pub(super) async fn create(
     let _ = tokio::time::timeout(REMOVAL_TIMEOUT, await_removal(&mut api, &spec.name)).await;
     let registry_auth = registry_auth(&headers, image(&spec))?;
     let mut warnings = pin_image(&api, &mut spec, None, registry_auth.as_ref()).await;
+
     let request = CreateServiceRequest { spec: Some(spec), registry_auth };
     let created = api.client.control.create_service(request).await?.into_inner();
     warnings.extend(created.warnings);
@@ -66,11 +67,14 @@ pub(super) async fn update(
 ) -> Result<Json<Value>> {
     let service = find(&mut api, &id).await?;
     let version = current_version(&query, service.meta)?;
-    if choice("rollback", &query.string("rollback"), &[("none", false), ("previous", true)])? {
+    let is_rollback =
+        choice("rollback", &query.string("rollback"), &[("none", false), ("previous", true)])?;
+    if is_rollback {
         let request = RollbackServiceRequest { service: service.id, ..Default::default() };
         let warnings = api.client.control.rollback_service(request).await?.into_inner().warnings;
         return Ok(Json(json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })));
     }
+
     let current = service.spec.unwrap_or_default();
     let new = parse(&mut api, &document).await?;
     let mut spec = merge::apply(&current, new, (major, minor), merge::is_sent_back(&document.0))?;
@@ -118,10 +122,15 @@ async fn pin_image(
     }
     spec.task.get_or_insert_default().set_image_origin(ImageOrigin::Registry);
     let warnings = Mutex::new(Vec::new());
+
     // Pinning adds the default tag, but Ansible compares the name with the one that it sent.
-    let (sent, tagged) = (image(spec).to_owned(), with_default_tag(image(spec)));
+    let sent = image(spec).to_owned();
+    let tagged = with_default_tag(image(spec));
     let mut current = current.cloned();
-    current.iter_mut().for_each(|current| rename_pinned(current, &sent, &tagged));
+    if let Some(current) = &mut current {
+        rename_pinned(current, &sent, &tagged);
+    }
+
     let target = PinTarget { spec, current: current.as_ref().and_then(DeployedImage::of) };
     let warn = |event: shoal_deploy::Event| warnings.lock().push(event.to_string());
     let credentials = |_: &str| login.cloned();

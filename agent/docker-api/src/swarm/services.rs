@@ -19,8 +19,11 @@ pub(super) async fn list(State(api): State<Api>, query: Query) -> Result<Json<Va
         let service = summary.service.filter(|service| {
             !service.removing && passes_filters(&filters, |filter| matches(service, filter))
         })?;
-        let mut service = view(service, false);
-        if let Some(counts) = summary.counts.filter(|_| query.flag("status")) {
+        let with_defaults = false;
+        let mut service = view(service, with_defaults);
+        if let Some(counts) = summary.counts
+            && query.flag("status")
+        {
             service["ServiceStatus"] = json!({
                 "RunningTasks": counts.running,
                 "DesiredTasks": counts.desired,
@@ -39,6 +42,7 @@ fn matches(service: &Service, Filter { key, value }: &Filter) -> bool {
         "name" => spec.name.starts_with(value),
         "label" => has_label(&spec.labels, value),
         "runtime" => value == "container",
+        // The only remaining filter is `mode`.
         _ => match spec.mode.and_then(|mode| mode.mode) {
             Some(Mode::Replicated(_)) | None => value == "replicated",
             Some(Mode::Global(_)) => value == "global",

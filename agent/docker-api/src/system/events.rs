@@ -79,6 +79,8 @@ fn merge_by_time(
         let mut pending = cluster.next().await;
         loop {
             let next = local.next().await;
+            // Emit the cluster's events that precede `next`, or all of them after the last local
+            // event.
             let limit = next.as_ref().map(time);
             while let Some(earlier) =
                 pending.take_if(|entry| limit.is_none_or(|at| time(entry) < at))

@@ -106,6 +106,7 @@ impl Balancer {
     pub(super) async fn wait(&self, hold: Duration) -> Result<(), Rejection> {
         let mut changes = self.state.subscribe();
         let emptied = changes.borrow().emptied.ok_or(Rejection::NoTasks)?;
+        // `close` resets `emptied`, which also ends the wait.
         let changed =
             changes.wait_for(|state| !state.endpoints.is_empty() || state.emptied.is_none());
         match tokio::time::timeout(hold.saturating_sub(emptied.elapsed()), changed).await {

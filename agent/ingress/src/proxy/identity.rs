@@ -46,6 +46,7 @@ impl IdentityHeaders {
     #[must_use]
     pub fn of(routes: &[HttpRoute]) -> Option<Self> {
         let mut checks = routes.iter().filter_map(|route| route.forward_auth.as_ref()).peekable();
+        // Stop if no route has an auth service.
         checks.peek()?;
         let names = checks.flat_map(|auth| &auth.headers).map(|name| canonical(name));
         Some(Self(Arc::new(names.collect())))

@@ -59,6 +59,7 @@ impl ProxyHeader {
 
     fn from_v2(header: &v2::Header<'_>) -> Self {
         let mut parsed = match header.addresses {
+            // The load balancer's own connection, such as a health check, has no client.
             _ if header.command == v2::Command::Local => Self::default(),
             v2::Addresses::IPv4(tcp) => Self::new(tcp.source_address, tcp.destination_port),
             v2::Addresses::IPv6(tcp) => Self::new(tcp.source_address, tcp.destination_port),

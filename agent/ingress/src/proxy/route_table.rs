@@ -68,6 +68,7 @@ pub(super) struct RouteMatch<'a> {
 pub(super) struct RouteTable(HashMap<String, Vec<Arc<ActiveRoute>>>);
 
 impl RouteTable {
+    /// Replaces the routes of `host`. A route keeps its counters as long as its path stays.
     pub(super) fn set(&mut self, host: String, routes: Vec<Route>) -> Result<(), ConfigError> {
         let previous = self.0.get(&host).into_iter().flatten();
         let previous: HashMap<_, _> = previous.map(|route| (&route.config.path, route)).collect();
@@ -95,6 +96,7 @@ impl RouteTable {
         let exact = self.0.get(host).or_else(|| self.0.get(&normalized()));
         let wildcard = || self.0.get(&format!("*.{}", normalized().split_once('.')?.1));
         let routes = exact.into_iter().chain(std::iter::once_with(wildcard).flatten()).flatten();
+
         let found = routes.clone().find(|route| path::has_prefix(path, route.prefix()));
         let found = found.ok_or(Rejection::NoRoute)?;
         let routes = routes.map(|route| &**route);

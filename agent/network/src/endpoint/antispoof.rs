@@ -30,6 +30,7 @@ use crate::kernel::bpf::{
 use crate::kernel::tc::{DROP, Filter, NEXT};
 
 const DHCP_CLIENT: u32 = 68;
+const FRAGMENT_OFFSET_MASK: u32 = 0x1fff;
 /// ICMP type and code of "fragmentation needed" (RFC 1191).
 const FRAGMENTATION_NEEDED: u32 = 0x0304;
 
@@ -64,7 +65,7 @@ impl Antispoof {
             (LOAD_HALF, ETHER_TYPE),
             (JUMP_EQ, IPV4),
             (LOAD_WORD, IPV4_DESTINATION),
-            (JUMP_EQ, !0),
+            (JUMP_EQ, Ipv4Addr::BROADCAST.to_bits()),
             (LOAD_WORD, PACKET_MARK),
             (JUMP_EQ, 0),
         ];
@@ -86,16 +87,16 @@ fn program(address: Ipv4Addr, ipv6: &[Ipv6Addr]) -> Vec<Instruction> {
 
     // Match an IP protocol and two bytes of its header.
     let match_header = |protocol, at, value| {
-        let first = [
+        let first_fragment = [
             (LOAD_BYTE, IPV4_PROTOCOL),
             (JUMP_EQ, protocol),
             (LOAD_HALF, IPV4_FRAGMENT),
-            (AND, 0x1fff),
+            (AND, FRAGMENT_OFFSET_MASK),
             (JUMP_EQ, 0),
         ];
         let header =
             [(LOAD_HEADER_LENGTH, PAYLOAD), (LOAD_HALF_INDIRECT, PAYLOAD + at), (JUMP_EQ, value)];
-        [&own[..], &first, &header].concat()
+        [&own[..], &first_fragment, &header].concat()
     };
 
     let mut cases = vec![

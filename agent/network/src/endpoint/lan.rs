@@ -35,6 +35,7 @@ pub(crate) async fn add(
             network: interface.network.name.clone(),
             parent: lan.parent.clone(),
         })?;
+
     let (macvlan_mode, ipvlan_flag) = match lan.switching {
         Switching::Bridge => (MacVlanMode::Bridge, IpVlanFlags::empty()),
         Switching::Private => (MacVlanMode::Private, IpVlanFlags::Private),
@@ -52,6 +53,7 @@ pub(crate) async fn add(
     message.attributes.push(LinkAttribute::NetNsFd(netns.as_raw_fd()));
     message.attributes.push(LinkAttribute::Group(GROUP));
     message.attributes.extend(interface.mtu.map(LinkAttribute::Mtu));
+
     match handle.link().add(message).execute().await {
         Err(error) if link::is_missing(&error) => Err(NetworkError::NoDriver(driver)),
         added => added.map_err(NetworkError::netlink(format!(
@@ -127,6 +129,7 @@ pub(super) fn default_routes(
 /// Deletes the LAN interface of a record, if it has one. Its DNS veth must still exist.
 pub(crate) async fn delete(handle: &Handle, record: &InterfaceRecord) -> Result<(), NetworkError> {
     if record.is_lan {
+        // The interface has the outer name until it is renamed inside the container.
         for name in [&record.outer, &record.inner] {
             if namespace::delete_interface(handle, &record.outer, name).await? {
                 break;

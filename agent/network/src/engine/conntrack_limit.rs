@@ -34,7 +34,8 @@ pub(crate) async fn run(engine: Engine) {
 
         // Hysteresis: start limiting at 75% usage and stop at 50%.
         let was_under_pressure = under_pressure;
-        under_pressure = used > size / 4 * if was_under_pressure { 2 } else { 3 };
+        let threshold = if was_under_pressure { size / 4 * 2 } else { size / 4 * 3 };
+        under_pressure = used > threshold;
         if !under_pressure {
             if was_under_pressure {
                 engine.set_throttled(BTreeSet::new()).await;
@@ -66,7 +67,8 @@ pub(crate) async fn run(engine: Engine) {
 
         // The table may have grown during counting.
         let used = TableUsage::read().map_or(used, |table| table.used);
-        engine.evict_flows(used.saturating_sub(size / 8 * 7)).await;
+        let eviction_threshold = size / 8 * 7;
+        engine.evict_flows(used.saturating_sub(eviction_threshold)).await;
         next_count = Instant::now() + begin.elapsed() * PAUSE_FACTOR;
     }
 }
@@ -76,18 +78,19 @@ fn over_fair_share(usage: &BTreeMap<IpAddr, usize>, size: usize) -> BTreeSet<IpA
     let mut counts: Vec<usize> = usage.values().copied().collect();
     counts.sort_unstable();
     let mut capacity = size / 2;
-    let mut left = counts.len();
-    let mut level = usize::MAX;
+    let mut remaining_users = counts.len();
+    let mut fair_share = usize::MAX;
+    // Light users keep what they have, and the others split the rest evenly.
     for count in counts {
-        if count > capacity / left {
-            level = capacity / left;
+        if count > capacity / remaining_users {
+            fair_share = capacity / remaining_users;
             break;
         }
         capacity -= count;
-        left -= 1;
+        remaining_users -= 1;
     }
-    let level = level.max(size / MIN_SHARE_DIVISOR);
-    usage.iter().filter(|(_, count)| **count > level).map(|(address, _)| *address).collect()
+    let fair_share = fair_share.max(size / MIN_SHARE_DIVISOR);
+    usage.iter().filter(|(_, count)| **count > fair_share).map(|(address, _)| *address).collect()
 }
 
 #[cfg(test)]

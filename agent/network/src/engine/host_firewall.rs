@@ -52,6 +52,7 @@ impl Engine {
     /// Updates the findings about the host's other firewalls now.
     pub async fn recheck_firewall(&self) {
         let mut coexist = self.shared.coexist.lock().await;
+        // Findings are reported only once two passes in a row agree.
         if let Some(traffic) = self.traffic()
             && !coexist.reconcile(&traffic).await
         {
@@ -84,11 +85,14 @@ impl Engine {
         self.set_http_ports(Vec::new());
         self.shared.traffic.lock().applied = None;
         let mut coexist = self.shared.coexist.lock().await;
+        // Findings are cleared only once two passes in a row agree.
         if !coexist.reconcile(&Traffic::default()).await {
             coexist.reconcile(&Traffic::default()).await;
         }
     }
 
+    /// Combines all sources, without the listeners that no other host needs to reach. Returns
+    /// `None` if no state is applied.
     fn traffic(&self) -> Option<Traffic> {
         let has_ipv6 = self.shared.host_addresses.borrow().iter().any(|address| address.is_ipv6());
         let sources = self.shared.traffic.lock();

@@ -67,12 +67,14 @@ impl Engine {
         self.shared.applied.lock().await.firewall.apply(&views).await
     }
 
+    /// Removes the proxy, interfaces and rules. Returns the forwarding that stays enabled, if any.
     async fn remove(&self) -> Result<Option<KeptForwarding>, NetworkError> {
         let pending = std::mem::take(&mut *self.shared.detaching.lock().await);
         for work in pending.into_values() {
             // The task logs its own errors.
             let _ = work.await;
         }
+
         let mut applied = self.shared.applied.lock().await;
         self.shared.proxy.lock().await.shutdown().await;
         applied.desired = None;
@@ -82,6 +84,7 @@ impl Engine {
         applied.is_forwarding = false;
         applied.has_mirrors = false;
         self.shared.guarded_mirrors.lock().clear();
+
         let Shared { netlink, names, .. } = &*self.shared;
         let overlay = applied.overlay.remove(netlink, &names.overlay()).await;
         let tunnel = applied.tunnel.remove().await;
@@ -95,6 +98,8 @@ impl Engine {
         }
         let forwarding = self.release_forwarding().await;
         let guard = self.ensure_guard(&mut applied).await;
+
+        // Report the first failure only now, so that it does not prevent the later steps.
         table.and(guard).and(overlay).and(tunnel).and(devices).and(forwarding)
     }
 

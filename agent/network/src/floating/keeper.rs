@@ -52,6 +52,8 @@ async fn tick(keeper: &RefCell<Keeper>) {
     }
 }
 
+/// Serves one agent at a time. Returns once a new keeper has taken over, or once there is neither
+/// an agent nor an address in use.
 async fn serve(agents: &UnixListener, keeper: &RefCell<Keeper>) -> io::Result<()> {
     loop {
         if let Ok(accepted) = timeout(IDLE_CHECK_INTERVAL, agents.accept()).await {
@@ -74,7 +76,11 @@ async fn handle_agent(agent: &mut UnixStream, keeper: &RefCell<Keeper>) -> io::R
         let response = match frame.kind {
             ASSIGN => keeper.borrow_mut().assign(&frame.payload)?,
             HAND_OVER => Vec::new(),
-            DRAIN => return protocol::send(agent, OK, &[]).await.or(Ok(())),
+            DRAIN => {
+                // The keeper must exit even if the agent misses the response.
+                let _ = protocol::send(agent, OK, &[]).await;
+                return Ok(());
+            }
             _ => return Err(io::ErrorKind::InvalidData.into()),
         };
         protocol::send(agent, OK, &response).await?;
@@ -82,6 +88,7 @@ async fn handle_agent(agent: &mut UnixStream, keeper: &RefCell<Keeper>) -> io::R
 }
 
 impl Keeper {
+    /// Replaces the claims with those of an [`ASSIGN`] request, and returns the encoded reports.
     fn assign(&mut self, request: &[u8]) -> io::Result<Vec<u8>> {
         let request = IngressSettings::decode(request).map_err(io::Error::other)?;
         let mut old = std::mem::take(&mut self.claims);

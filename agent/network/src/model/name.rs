@@ -75,6 +75,7 @@ pub fn hardware_address(address: Ipv4Addr) -> [u8; 6] {
 
 /// Returns the IPv6 link-local address that Linux derives from a MAC address (RFC 4291, appendix A).
 pub(crate) fn link_local_address([a, b, c, d, e, f]: [u8; 6]) -> Ipv6Addr {
+    // `a ^ 2` inverts the universal/local bit.
     [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f].into()
 }
 

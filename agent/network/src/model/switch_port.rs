@@ -49,7 +49,7 @@ impl Port {
 
     /// Returns the preferred source of the host's route to one of the port's addresses.
     pub(crate) fn host_source(&self, address: IpAddr) -> Option<IpAddr> {
-        self.network.gateway_for(address).filter(|_| self.has_gateway_source)
+        if self.has_gateway_source { self.network.gateway_for(address) } else { None }
     }
 }
 
@@ -91,7 +91,9 @@ pub(crate) fn assign_addresses(
         let claimed: BTreeSet<IpAddr> =
             addresses.iter().copied().filter(may_float).take(MAX_FLOATING_ADDRESSES).collect();
         for address in &claimed {
-            let rank = (!port.claimed.contains(address), port.floating.contains(address));
+            let is_new_claim = !port.claimed.contains(address);
+            let is_current_owner = port.floating.contains(address);
+            let rank = (is_new_claim, is_current_owner);
             claims.push((rank, (&network.id, *address), name));
         }
 
@@ -100,6 +102,7 @@ pub(crate) fn assign_addresses(
         updated.insert(name.clone(), Port { claimed, floating, vips, ..port.clone() });
     }
 
+    // The map keeps the last claim of each address, which has the highest rank.
     claims.sort();
     let owners: BTreeMap<_, _> = claims.into_iter().map(|(_, key, name)| (key, name)).collect();
     for ((_, address), name) in owners {

@@ -99,9 +99,12 @@ fn proxied(snapshot: &ServiceSnapshot, id: &str, has_ipv6: bool) -> Vec<Listener
     let is_local = service.endpoints.iter().any(|endpoint| endpoint.is_published_locally());
 
     for port in service.ports.iter().filter(|port| port.published != 0 && port.is_bound()) {
+        if port.mode == PortMode::Host && !is_local {
+            continue;
+        }
         let address = match port.host_ip {
-            _ if port.mode == PortMode::Host && !is_local => continue,
             address if port.proxy_protocol => address,
+            // Without the PROXY protocol, the proxy serves only IPv6 clients.
             Some(address) if address.is_ipv4() => continue,
             address => address.or(Some(Ipv6Addr::UNSPECIFIED.into())),
         };

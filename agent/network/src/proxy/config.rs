@@ -60,10 +60,10 @@ impl Config {
             }
         }
 
-        let is_new = update.is_complete
+        let has_changes = update.is_complete
             || sent.listeners != self.listeners
             || sent.settings != self.settings;
-        is_new.then_some((update, sockets))
+        has_changes.then_some((update, sockets))
     }
 }
 

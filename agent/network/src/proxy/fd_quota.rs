@@ -11,6 +11,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// leave free, so greedy users cannot exhaust the pool.
 pub(crate) struct FdQuota<K> {
     capacity: usize,
+    /// A key may use the capacity that the other keys leave free, divided by this value.
     divisor: usize,
     usage: Arc<Mutex<Usage<K>>>,
 }

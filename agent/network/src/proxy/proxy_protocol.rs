@@ -18,6 +18,7 @@ pub(super) fn header(client: SocketAddr, local: SocketAddr) -> Vec<u8> {
         (client, local) => (TCP6, [to_ipv6(client).octets(), to_ipv6(local).octets()].concat()),
     };
     let ports = [client.port().to_be_bytes(), local.port().to_be_bytes()].concat();
+    // The length covers two addresses and two ports.
     let length: u16 = if family == TCP4 { 12 } else { 36 };
     let mut header = SIGNATURE.to_vec();
     header.extend([VERSION_AND_COMMAND, family]);

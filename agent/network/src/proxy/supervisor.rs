@@ -134,6 +134,7 @@ impl Supervisor {
         Ok(())
     }
 
+    /// Kills the proxy, so that the next [`Self::apply`] starts a new one and sends it everything.
     async fn replace(&mut self) {
         self.sent = SentConfig::default();
         self.process.discard().await;

@@ -21,6 +21,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_FLOWS: usize = 4096;
 /// Maximum number of queued packets per flow.
 const BACKLOG: usize = 64;
+const MAX_DATAGRAM_BYTES: usize = 65_536;
 
 struct Flow {
     target: SocketAddr,
@@ -43,7 +44,7 @@ pub(super) async fn serve(
         let receive = async {
             // The firewall serves most ports, so most sockets never need a buffer.
             socket.readable().await?;
-            buffer.resize(65_536, 0);
+            buffer.resize(MAX_DATAGRAM_BYTES, 0);
             socket.receive(&mut buffer).await
         };
         let received = tokio::select! {
@@ -115,7 +116,7 @@ async fn relay(
         return;
     }
 
-    let mut buffer = vec![0; 65_536];
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
         let step = tokio::time::timeout(IDLE_TIMEOUT, async {
             tokio::select! {

@@ -97,7 +97,10 @@ impl KeyFile {
 
     /// Deletes the keys.
     pub(super) fn delete(&mut self) -> Result<(), NetworkError> {
-        match self.keys.take().map_or(Ok(()), |_| fs::remove_file(&self.path)) {
+        if self.keys.take().is_none() {
+            return Ok(());
+        }
+        match fs::remove_file(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other.map_err(NetworkError::io(&self.path)),
         }

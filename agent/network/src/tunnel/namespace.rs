@@ -26,7 +26,8 @@ impl Namespace {
     /// Opens the namespace that is mounted at `path`, and creates it if necessary.
     pub(super) fn open(path: &Path) -> Result<Self, NetworkError> {
         let opened = on_own_thread(|| {
-            if File::open(path).and_then(|file| enter(&file)).is_err() {
+            let has_entered = File::open(path).and_then(|file| enter(&file)).is_ok();
+            if !has_entered {
                 File::create(path)?;
                 unshare(CloneFlags::CLONE_NEWNET)?;
                 mount_bind("/proc/thread-self/ns/net", path)?;

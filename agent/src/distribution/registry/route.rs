@@ -72,6 +72,7 @@ fn repository(parts: &[&str]) -> Result<String, RegistryError> {
     Ok(reference.repository().to_owned())
 }
 
+/// Validates a tag by the rules for image references.
 fn tag(repository: &str, tag: &str) -> Result<String, RegistryError> {
     let _reference: Reference = format!("{CLUSTER}/{repository}:{tag}").parse()?;
     Ok(tag.to_owned())

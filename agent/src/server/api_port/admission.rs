@@ -48,6 +48,8 @@ impl Admission {
         let (permit, requests, in_progress, eviction) = Default::default();
         let quota = self.authenticated.clone();
         let ticket = Arc::new(Ticket { peer, quota, permit, requests, in_progress, eviction });
+
+        // Free the slots of connections that have closed or authenticated.
         self.unauthenticated
             .remove_if(|other| other.upgrade().is_none_or(|other| other.is_authenticated()));
         let evicted = self.unauthenticated.add(peer, Arc::downgrade(&ticket));

@@ -23,6 +23,7 @@ pub(crate) struct Dockerfile {
 impl Session {
     /// Reads the Dockerfile `filename` from the client's directory `dir`.
     pub(crate) async fn dockerfile(&self, dir: &str, filename: &str) -> Result<Dockerfile, Status> {
+        // The ignore file comes first. The other names are candidates in order of preference.
         let mut names = vec![format!("{filename}{IGNORE_FILE}"), filename.to_owned()];
         if filename == "Dockerfile" {
             names.extend(["dockerfile".to_owned(), "Containerfile".to_owned()]);
@@ -45,6 +46,7 @@ impl Session {
         Ok(texts.pop().flatten().unwrap_or_default())
     }
 
+    /// Returns the contents of each of `names`, in order, or `None` for a missing file.
     async fn read_texts(&self, dir: &str, names: &[String]) -> Result<Vec<Option<String>>, Status> {
         let mut call = self.read_directory(dir, names, &[])?;
         let files = call.list().await?;

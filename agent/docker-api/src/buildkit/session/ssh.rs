@@ -35,6 +35,7 @@ impl SshAgents {
 
     /// Returns the response to a message from the build, if the message needs one.
     pub(super) async fn respond(&self, request: SshAgentData) -> Option<SshAgentData> {
+        // An empty message closes the connection.
         if request.data.is_empty() {
             self.idle.lock().remove(&request.connection);
             return None;
@@ -44,13 +45,16 @@ impl SshAgents {
         Some(SshAgentData { id: String::new(), connection: request.connection, data })
     }
 
+    /// Sends a message and returns the response. On the stream, each follows its 4-byte length.
     async fn exchange(&self, request: &SshAgentData) -> Option<Vec<u8>> {
         let metadata = metadata("buildkit.ssh.id", &request.id).ok()?;
         let call = self.idle.lock().remove(&request.connection);
         let mut call = call.unwrap_or_else(|| self.session.call(FORWARD_AGENT, metadata));
+
         let mut framed = (request.data.len() as u32).to_be_bytes().to_vec();
         framed.extend_from_slice(&request.data);
         call.send(BytesMessage { data: framed.into() }).await;
+
         let mut response = Vec::<u8>::new();
         while response.len() <= MAX_RESPONSE_BYTES {
             let chunk = call.receive().await.ok()?;

@@ -30,6 +30,7 @@ impl Exchange<'_> {
         body: RequestBody,
     ) -> Outcome {
         let request_bytes = self.charge.extra_bytes();
+        // The check holds a second copy of the request's headers and path.
         self.charge.set_extra_bytes(2 * request_bytes + CHECK_BYTES);
         let ports = {
             let state = self.connection.shared.state.read();
@@ -64,6 +65,7 @@ impl Exchange<'_> {
         Ok(response)
     }
 
+    /// Sends a description of the request to the auth service, and returns its response.
     async fn ask(&self, auth: &ForwardAuth, original: &OriginalRequest<'_>) -> Outcome {
         let (route, path) = auth.target.as_ref().ok_or(Rejection::AuthUnavailable)?;
         let request = original.describe(path, self.route.config.identity_headers.as_ref())?;

@@ -72,6 +72,7 @@ impl Failures {
         let host = (host_key(client), FAILURE_MILLIS, account);
         [host, (site_key(client), SITE_FAILURE_MILLIS, 0)].map(|key| {
             let hash = self.hasher.hash_one(key);
+            // Each half of the hash selects one cell.
             ([hash, hash >> 32].map(|bits| &cells[bits as usize % CELLS]), key.1)
         })
     }

@@ -81,9 +81,9 @@ async fn probe(
 ) -> BTreeMap<Ipv4Addr, PathReport> {
     let mut latencies = ECHO.round_trips(&paths.marks).await.unwrap_or_default();
     let mut replying = paths.marks.clone();
-    let mut others = peers.clone();
+    let mut silent = peers.clone();
     replying.retain(|peer, _| latencies.contains_key(peer));
-    others.retain(|peer, _| paths.marks.contains_key(peer) && !replying.contains_key(peer));
+    silent.retain(|peer, _| paths.marks.contains_key(peer) && !replying.contains_key(peer));
 
     for _ in 0..LATENCY_SAMPLES {
         let samples = Echo { attempts: 1, ..ECHO }.round_trips(&replying).await;
@@ -92,18 +92,21 @@ async fn probe(
         }
     }
 
-    let (mtus, one_way, hosts): (_, BTreeSet<_>, BTreeSet<_>) = tokio::join!(
+    let via_overlay = true;
+    let (mtus, one_way, live_hosts): (_, BTreeSet<_>, BTreeSet<_>) = tokio::join!(
         path_mtu::largest_sizes(replying, paths.mtu),
-        path_mtu::connected(paths, &others, true),
-        super::probe_all(&others),
+        path_mtu::connected(paths, &silent, via_overlay),
+        super::probe_all(&silent),
     );
 
     let report = |peer: &Ipv4Addr| {
         let latency = latencies.get(peer).copied();
-        let state = match (latency.is_some() || one_way.contains(peer), hosts.contains(peer)) {
-            (true, _) => PathState::Open,
-            (false, true) => PathState::Blocked,
-            (false, false) => PathState::Unreachable,
+        let state = if latency.is_some() || one_way.contains(peer) {
+            PathState::Open
+        } else if live_hosts.contains(peer) {
+            PathState::Blocked
+        } else {
+            PathState::Unreachable
         };
         (*peer, PathReport { state, latency, mtu: mtus.get(peer).copied(), handshake: None })
     };

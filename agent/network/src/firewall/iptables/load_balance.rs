@@ -32,6 +32,7 @@ pub(super) fn rules(family: Family, balanced: &LoadBalancer) -> Vec<String> {
             destination(target, port.as_deref())
         )
     };
+
     if *sticky {
         let chosen = sticky_matches(family, targets).into_iter();
         chosen.map(|(matches, target)| to(&matches, target)).collect()
@@ -51,12 +52,12 @@ fn destination(target: IpAddr, port: Option<&str>) -> String {
     }
 }
 
-/// Returns the round-robin match for a rule with `left` targets remaining. With three targets, the
+/// Returns the round-robin match for a rule with `count` targets remaining. With three targets, the
 /// rules take every third connection, every second of the rest, and then all others.
-fn round_robin_match(left: usize) -> String {
-    match left {
+fn round_robin_match(count: usize) -> String {
+    match count {
         1 => String::new(),
-        _ => format!("-m statistic --mode nth --every {left} --packet 0 "),
+        _ => format!("-m statistic --mode nth --every {count} --packet 0 "),
     }
 }
 
@@ -72,6 +73,7 @@ fn sticky_matches(family: Family, targets: &[IpAddr]) -> Vec<(String, IpAddr)> {
         Family::V4 => 12,
         Family::V6 => 20,
     };
+
     let Some((last, others)) = targets.split_last() else { return Vec::new() };
     let mut rules = Vec::new();
     for (number, target) in others.iter().enumerate() {
@@ -89,10 +91,11 @@ fn sticky_matches(family: Family, targets: &[IpAddr]) -> Vec<(String, IpAddr)> {
 fn ranges(owners: &[Option<usize>], owner: usize) -> Vec<String> {
     let mut ranges = Vec::new();
     let mut first = None;
-    for (bucket, of) in owners.iter().chain([&None]).enumerate() {
+    // The appended `None` ends a range that includes the last bucket.
+    for (bucket, bucket_owner) in owners.iter().chain([&None]).enumerate() {
         match first {
-            None if *of == Some(owner) => first = Some(bucket),
-            Some(begin) if *of != Some(owner) => {
+            None if *bucket_owner == Some(owner) => first = Some(bucket),
+            Some(begin) if *bucket_owner != Some(owner) => {
                 first = None;
                 ranges.push(match bucket - 1 {
                     end if end == begin => begin.to_string(),

@@ -42,14 +42,17 @@ impl Connection {
     ///
     /// Returns an error if the kernel rejects a request. Nothing is changed then.
     pub(super) fn commit(&self, mut requests: Vec<Vec<u8>>) -> io::Result<()> {
-        // Errors are reported without this flag, and before the last request's acknowledgment.
+        // Only the last request asks for an acknowledgment. The kernel reports errors regardless,
+        // and before that acknowledgment.
         let Some(last) = requests.last_mut() else { return Ok(()) };
         let mut last = NetlinkBuffer::new(last.as_mut_slice());
         let flags = last.flags();
         last.set_flags(flags | NLM_F_ACK);
+
         requests.insert(0, netfilter_request(0, message::SUBSYSTEM, 0, ControlMessage::BatchBegin));
         requests.push(netfilter_request(0, message::SUBSYSTEM, 0, ControlMessage::BatchEnd));
         let batch = requests.concat();
+
         let mut state = self.0.lock();
         state.socket.with_socket(|socket| {
             if batch.len() > LARGE_BATCH {
@@ -72,6 +75,7 @@ impl Connection {
 fn generation(socket: &Socket) -> io::Result<u32> {
     socket.send(&Attributes::new().request(Kind::GetGeneration, Family::V4, 0), 0)?;
     let response = receive(socket)?;
+    // This fails if the response is an error message.
     count_acks(&response)?;
     let attributes = frames(&response).next().map(|frame| message::attributes(&frame));
     let id = message::find(attributes.unwrap_or_default(), &[message::GEN_ID]);

@@ -34,6 +34,7 @@ impl DriftDetector {
         rule_count: usize,
         before: Option<u32>,
     ) {
+        // The load ran in `nft`, so it counts as one foreign transaction.
         self.verified = before.map(|generation| generation.wrapping_add(1));
         self.baseline = None;
         self.next_check = None;
@@ -70,7 +71,8 @@ impl DriftDetector {
         let Some(tables) = self.baseline.clone() else { return true };
         let is_intact = self.read(move |socket| {
             for table in &tables {
-                // A dump can skip or repeat entries during a transaction or while a set is resized.
+                // Try twice, because a dump can skip or repeat entries during a transaction or while
+                // a set is resized.
                 if !(table.is_current(socket)? || table.is_current(socket)?) {
                     return Ok(false);
                 }

@@ -81,11 +81,13 @@ impl Nft {
         self.drift.reset(fingerprints, rule_count, generation).await;
 
         let has_ipv6 = |views: &[FirewallModel]| views.iter().any(|view| view.family == Family::V6);
-        if !has_ipv6(&views) && (self.views.is_empty() || has_ipv6(&self.views)) {
+        let is_first_load = self.views.is_empty();
+        let may_have_ipv6_table = is_first_load || has_ipv6(&self.views);
+        if may_have_ipv6_table && !has_ipv6(&views) {
             // This fails on a kernel without IPv6, where no such table can exist.
-            let gone = delete_tables(&name, &[Family::V6]).await;
-            if !self.views.is_empty() {
-                gone?;
+            let deleted = delete_tables(&name, &[Family::V6]).await;
+            if !is_first_load {
+                deleted?;
             }
         }
         self.views = views;
@@ -105,6 +107,7 @@ impl Nft {
         delete_tables(&table, &[Family::V4]).await
     }
 
+    /// Reloads the tables if they differ from the applied models. Returns whether it did.
     pub(crate) async fn restore(&mut self) -> Result<bool, NetworkError> {
         if self.views.is_empty() {
             return Ok(false);

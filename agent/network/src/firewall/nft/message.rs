@@ -106,6 +106,8 @@ impl Attributes {
 
     /// Encodes a request with these attributes.
     pub(super) fn request(&self, kind: Kind, family: Family, flags: u16) -> Vec<u8> {
+        // `struct nfgenmsg` holds the family, a version and a resource ID. The high byte of the
+        // message type selects the subsystem.
         let payload = [[family.number(), 0, 0, 0].as_slice(), self.0.as_slice()].concat();
         netlink::request((SUBSYSTEM << 8) | kind as u16, flags, &payload)
     }

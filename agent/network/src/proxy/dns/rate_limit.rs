@@ -35,8 +35,8 @@ impl RateLimiter {
         }
         let count = self.counts.entry(sender).or_default();
         *count += 1;
-        *count <= MAX_QUERIES_PER_WINDOW
-            || !self.other.is_some_and(|(_, then)| is_recent(then, ACTIVE_PERIOD))
+        let is_contended = || self.other.is_some_and(|(_, then)| is_recent(then, ACTIVE_PERIOD));
+        *count <= MAX_QUERIES_PER_WINDOW || !is_contended()
     }
 }
 

@@ -49,14 +49,16 @@ impl Call {
             self.nodes.check_local(names)?;
             return Ok([(self.local(), names.to_vec())].into());
         };
-        let (store, mut placement) = (manager.store(), Placement::new());
+        let store = manager.store();
+        let mut placement = Placement::new();
+        let needs_node = false;
         for name in names {
             let (node, id) = match self.nodes.find(&store, name)? {
                 Some(found) => {
                     let node = Target { id: found.node_id, name: found.node, is_down: false };
                     (node, found.task.id.to_string())
                 }
-                None => match self.find_container(&store, name, false).await? {
+                None => match self.find_container(&store, name, needs_node).await? {
                     Some(found) => found,
                     None => (self.local(), self.nodes.standalone.target(name)?.id().to_owned()),
                 },

@@ -31,7 +31,8 @@ macro_rules! listing {
 
             fn into_items(mut self, node: &Target) -> Vec<$item> {
                 for item in &mut self.$field {
-                    (item.node_id, item.node_name) = (node.id.to_string(), node.name.clone());
+                    item.node_id = node.id.to_string();
+                    item.node_name = node.name.clone();
                 }
                 self.$field
             }
@@ -85,11 +86,11 @@ impl Call {
         timeout: Duration,
         request: impl Fn(&Target) -> Q,
     ) -> Result<R, Status> {
-        let is_shared = matches!(selection, Selection::Several(_));
+        let has_several_nodes = matches!(selection, Selection::Several(_));
         let mut items = Vec::new();
         let mut budget = MAX_LIST_BYTES;
         let merge = |node: &Target, share: R| {
-            if is_shared {
+            if has_several_nodes {
                 charge(&mut budget, share.size())?;
             }
             items.extend(share.into_items(node));

@@ -31,6 +31,7 @@ impl Call {
             Selection::One(target) => vec![target],
             Selection::Several(targets) => targets,
         };
+        // This node is evidently running, even if the store lists it as down.
         targets.iter_mut().for_each(|target| target.is_down &= target.id != local.id);
 
         let mut nodes = Vec::new();

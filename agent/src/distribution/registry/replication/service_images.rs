@@ -32,11 +32,13 @@ impl ImageReplicator {
     /// Starts and cancels tasks to match the services and nodes in `store`.
     pub(super) fn reconcile(&mut self, registry: &Registry, store: &Store) {
         let mut previous = std::mem::take(&mut self.tasks);
-        if store.nodes().nth(1).is_none() {
+        let has_other_nodes = store.nodes().nth(1).is_some();
+        if !has_other_nodes {
             return;
         }
         let workers = replicas::workers(store).into_iter().filter_map(|id| store.node(id));
         let workers = workers.map(|node| Some((node.id, node.status.address.clone())));
+        // `None` stands for this manager's own copy.
         for worker in workers.chain([None]) {
             for image in replicas::images(store) {
                 let replica = Replica { image, worker: worker.clone() };
@@ -61,7 +63,8 @@ impl Replica {
                 tokio::time::sleep(BACKOFF_INTERVAL).await;
                 continue;
             };
-            if retry == CHECK_INTERVAL {
+            let is_first_failure = retry == CHECK_INTERVAL;
+            if is_first_failure {
                 let node = self.worker.as_ref().map_or(registry.shared.node.id, |(id, _)| *id);
                 let image = &self.image.reference;
                 tracing::warn!(

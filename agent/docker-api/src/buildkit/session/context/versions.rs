@@ -22,6 +22,7 @@ const MAX_RESENT_FILE_BYTES: u64 = 64 << 10;
 pub(super) struct Versions {
     /// The latest trusted mtime, in nanoseconds since the Unix epoch.
     settled: i64,
+    /// Indexes of the small files that are always transferred.
     resent: BTreeSet<usize>,
 }
 
@@ -34,11 +35,13 @@ impl Versions {
         let mut small: Vec<_> =
             small.map(|(index, file)| (depth(file), file.size, index)).collect();
         small.sort_unstable();
+
         let mut total = 0;
         let resent = small.into_iter().take(MAX_RESENT_FILES).map_while(|(_, size, index)| {
             total += size;
             (total <= MAX_RESENT_BYTES).then_some(index)
         });
+
         let settled =
             now.duration_since(SystemTime::UNIX_EPOCH + MIN_MTIME_AGE).unwrap_or_default();
         Self { settled: i64::try_from(settled.as_nanos()).unwrap_or(0), resent: resent.collect() }

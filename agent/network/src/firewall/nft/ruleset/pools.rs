@@ -65,7 +65,10 @@ impl Pools {
         }
     }
 
+    /// Provides free slots for `selector` in a new pool, or in a rewritten one if too many pools
+    /// are unused.
     fn grow(&mut self, selector: Selector, change: &mut Change) {
+        // Double the selector's capacity, within the limits of one pool.
         let similar = self.pools.iter().filter(|pool| pool.selector == selector);
         let capacity: u32 = similar.map(|pool| pool.size).sum();
         let size = match selector.choices() {

@@ -55,7 +55,9 @@ impl PortRanges {
         let old = self.0.get(&key).copied();
         let (before, after) = (old.filter(Range::is_shifted), new.filter(Range::is_shifted));
         let target = |range: Option<Range>| range.map(|range| range.target);
-        let shifted = before.or(after).filter(|_| target(before) != target(after));
+        let shifted = if target(before) == target(after) { None } else { before.or(after) };
+
+        // Remove the old translations and add the new ones. Those that are equal cancel out.
         change.record(shifted.iter().flat_map(|range| self.shifts(range)), false);
         match new {
             Some(new) => self.0.insert(key, new),
