@@ -64,7 +64,9 @@ impl Loop for AlertLoop {
         if now.uptime < self.paused_until {
             return Step::sleep_until(self.paused_until);
         }
-        let (last, unreachable) = (&self.last, self.env.unreachable_managers());
+
+        let last = &self.last;
+        let unreachable = self.env.unreachable_managers();
         let inputs = Some((store.version(), unreachable.clone()));
         let is_due =
             last.evaluator.depends_on_time() && now.uptime >= last.uptime + RECHECK_INTERVAL;

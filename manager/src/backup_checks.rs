@@ -112,7 +112,10 @@ impl Loop for CheckLoop {
             Object::Volume(volume) => volume.backup.succeeded_at.is_some(),
             _ => matches!(object, Object::Stack(_) | Object::Cluster(_) | Object::BackupRun(_)),
         });
-        self.next_at = self.next_at.filter(|_| !is_relevant);
+        if is_relevant {
+            self.next_at = None;
+        }
+        // While there are schedules, the poll timer causes the next step.
         is_relevant && !self.has_schedules
     }
 

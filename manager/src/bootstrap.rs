@@ -53,7 +53,9 @@ impl Bootstrap {
             self.create_cluster(context, changes);
         }
 
-        if let Some(cluster) = store.cluster().filter(|_| self.force_new_cluster) {
+        if self.force_new_cluster
+            && let Some(cluster) = store.cluster()
+        {
             let mut new = (**cluster).clone();
             new.state.epoch = next_epoch(new.state.epoch, context.now);
             changes.update(context, new);

@@ -43,13 +43,16 @@ impl AddressLoop {
         if let Some(last) = self.attempts.get(&call.address) {
             let is_retry =
                 last.call.generation == call.generation && last.call.webhook == call.webhook;
-            if last.retry_at.is_none_or(|at| is_retry && uptime < at) {
+            let is_in_flight = last.retry_at.is_none();
+            let is_too_early = is_retry && last.retry_at.is_some_and(|at| uptime < at);
+            if is_in_flight || is_too_early {
                 return;
             }
             if is_retry {
                 delay = (last.delay * 2).min(MAX_RETRY_DELAY);
             }
         }
+
         self.attempts
             .insert(call.address.clone(), Attempt { call: call.clone(), delay, retry_at: None });
         let env = Arc::clone(&self.env);
@@ -68,6 +71,7 @@ impl Loop for AddressLoop {
             call.finish(store, error.as_deref(), &now.context, &mut changes);
             return Step::new(changes, Some(now.uptime));
         }
+
         self.attempts.retain(|address, last| {
             last.retry_at.is_none() || floating_address::contains(store, address)
         });

@@ -89,8 +89,8 @@ impl LeaderProxy {
                 }
             };
 
-            if let Some(response) =
-                response.filter(|response| !response.headers().contains_key(NOT_LEADER))
+            if let Some(response) = response
+                && !response.headers().contains_key(NOT_LEADER)
             {
                 return Ok(response);
             }
@@ -114,8 +114,8 @@ impl LeaderProxy {
 
         // Abort on a leader change, which may happen long before the connection to a dead leader
         // times out.
-        let leader_changed = self.raft.leadership_until(|now| match now {
-            Leadership::Follower { leader: now } => now != Some(leader),
+        let leader_changed = self.raft.leadership_until(|leadership| match leadership {
+            Leadership::Follower { leader: current } => current != Some(leader),
             Leadership::Leader { .. } => true,
         });
         tokio::pin!(leader_changed);
@@ -166,7 +166,7 @@ impl Service<Request<Body>> for LeaderProxy {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let gate = self.clone();
-        Box::pin(async move { Ok(gate.serve(request).await) })
+        let proxy = self.clone();
+        Box::pin(async move { Ok(proxy.serve(request).await) })
     }
 }

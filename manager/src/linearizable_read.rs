@@ -31,6 +31,7 @@ pub(crate) async fn barrier(raft: &Raft) -> Result<Store, Status> {
             Ok(Err(error @ (ProposeError::Stopped | ProposeError::Storage(_)))) => {
                 return Err(error.into());
             }
+            // The attempt failed or timed out. Retry until the deadline.
             Ok(Err(_)) | Err(_) if Instant::now() < deadline => {}
             Ok(Err(_)) | Err(_) => return Err(no_leader(raft)),
         }
@@ -60,6 +61,7 @@ pub(crate) fn no_leader(raft: &Raft) -> Status {
              the command on a manager",
         );
     }
+
     // A learner has incomplete state and cannot vote, so do not suggest `--force-new-cluster`.
     if !raft.members().voters.contains(&local_id) {
         return Status::unavailable(
@@ -67,9 +69,10 @@ pub(crate) fn no_leader(raft: &Raft) -> Status {
              moment, or use another manager",
         );
     }
+
     let describe = |&id: &u64| {
         let node =
-            store.nodes().find(|node| node.raft_id.is_some_and(|down_hint| down_hint.get() == id));
+            store.nodes().find(|node| node.raft_id.is_some_and(|raft_id| raft_id.get() == id));
         let name = node.map_or_else(|| format!("manager {id}"), |node| node.spec.name.clone());
         (name, id == local_id || raft.is_connected(id))
     };
@@ -88,7 +91,9 @@ fn no_leader_message(voters: &[(String, bool)]) -> String {
             format!("{name}: {}", if *is_reachable { "reachable" } else { "unreachable" })
         })
         .collect();
-    let (total, quorum) = (voters.len(), voters.len() / 2 + 1);
+
+    let total = voters.len();
+    let quorum = total / 2 + 1;
     let remedy = if voters.iter().filter(|(_, is_reachable)| *is_reachable).count() >= quorum {
         "Enough managers are reachable: try again, and check them for slow or full disks"
     } else {

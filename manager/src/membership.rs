@@ -39,9 +39,12 @@ impl Loop for MembershipLoop {
         if self.change.is_running() {
             return Step::default();
         }
-        if let Some(pause) = self.change.finished.pop().filter(|_| !self.is_outdated) {
+        if let Some(pause) = self.change.finished.pop()
+            && !self.is_outdated
+        {
             return Step::sleep_until(now.uptime + pause);
         }
+
         self.is_outdated = false;
         let members = self.env.raft().members();
         let all = members.voters.union(&members.learners).copied().collect();
@@ -55,6 +58,7 @@ impl Loop for MembershipLoop {
         if !changes.is_empty() {
             return Step::new(changes, Some(now.uptime));
         }
+
         let desired = raft_membership::desired_members(store);
         if members.voters == desired && all == desired {
             return Step::sleep_until(now.uptime + CHECK_INTERVAL);

@@ -77,11 +77,11 @@ pub(crate) fn sanitize(
     node: NodeId,
     reports: &BTreeMap<String, MirrorReport>,
 ) -> BTreeMap<String, MirrorReport> {
-    let mut own = BTreeSet::new();
+    let mut mirror_ids = BTreeSet::new();
     for volume in store.node_volumes(node) {
         let staged =
             volume.running_operation().and_then(|operation| operation.mirrors.get(&volume.name));
-        own.extend(volume.mirror.iter().chain(staged).map(|mirror| &mirror.id));
+        mirror_ids.extend(volume.mirror.iter().chain(staged).map(|mirror| &mirror.id));
     }
 
     let bounded = |report: &MirrorReport| MirrorReport {
@@ -98,7 +98,7 @@ pub(crate) fn sanitize(
         verification: report.verification.as_ref().map(bounded_verification),
         ..*report
     };
-    own.into_iter().filter_map(|id| Some((id.clone(), bounded(reports.get(id)?)))).collect()
+    mirror_ids.into_iter().filter_map(|id| Some((id.clone(), bounded(reports.get(id)?)))).collect()
 }
 
 fn bounded_verification(report: &MirrorVerificationReport) -> MirrorVerificationReport {

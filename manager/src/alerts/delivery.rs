@@ -79,9 +79,11 @@ impl Loop for DeliveryLoop {
                 send_at: Some(now.uptime + GROUP_INTERVAL),
             };
             let queue = self.queues.entry(notifier.id).or_insert(new);
-            if queue.send_at.take_if(|at| *at <= now.uptime).is_none() {
+            let is_due = queue.send_at.is_some_and(|at| at <= now.uptime);
+            if !is_due {
                 continue;
             }
+            queue.send_at = None;
 
             let heartbeat = queue.heartbeat_interval.map(|_| Batch::default());
             let Some(batch) = outbox::due(&notifier.outbox, now.context.now).or(heartbeat) else {

@@ -30,8 +30,9 @@ fn has_leader(leadership: Leadership) -> bool {
 
 /// Returns how long to wait for a leader, which is longer if host shutdowns explain its absence.
 fn grace_period(raft: &Raft) -> Duration {
-    let (store, own) = (raft.store(), raft.status().id);
-    let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own));
+    let store = raft.store();
+    let local_id = raft.status().id;
+    let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == local_id));
     // The first manager that shut down has not seen the announcements of the others.
     let is_planned =
         node.is_some_and(|node| node.is_shutting_down()) || node_shutdown::suspends_quorum(&store);
@@ -40,9 +41,11 @@ fn grace_period(raft: &Raft) -> Duration {
 
 /// Returns this manager's alert, or `None` if it is joining or leaving and so has no vote.
 pub(crate) fn alert(raft: &Raft, since: SystemTime) -> Option<Alert> {
-    let (store, own) = (raft.store(), raft.status().id);
-    let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own))?;
-    let is_voter = node.spec.role() == NodeRole::Manager && raft.members().voters.contains(&own);
+    let store = raft.store();
+    let local_id = raft.status().id;
+    let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == local_id))?;
+    let is_voter =
+        node.spec.role() == NodeRole::Manager && raft.members().voters.contains(&local_id);
     let id = AlertId::from_random(random::bits());
     is_voter.then(|| quorum_lost(id, node, no_leader(raft).message(), since))
 }
@@ -63,6 +66,7 @@ pub(crate) async fn watch(raft: Raft) {
             },
             () = overdue => {}
         }
+
         let Some(alert) = alert(&raft, since) else { continue };
         if silence::covers(&raft.store(), &alert, SystemTime::now()) {
             continue;

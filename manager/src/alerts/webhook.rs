@@ -58,8 +58,10 @@ pub(crate) fn parse_url(text: &str) -> Result<Url, WebhookError> {
 
 /// Returns the message format that the service behind `url` expects.
 pub(crate) fn detect_kind(url: &Url) -> NotifierKind {
+    if url.scheme().starts_with("smtp") {
+        return NotifierKind::Email;
+    }
     match url.host_str().unwrap_or_default() {
-        _ if url.scheme().starts_with("smtp") => NotifierKind::Email,
         "hooks.slack.com" | "hooks.slack-gov.com" => NotifierKind::Slack,
         "discord.com" | "discordapp.com" if url.path().ends_with("/slack") => NotifierKind::Slack,
         host if host.starts_with("ntfy.") => NotifierKind::Ntfy,
@@ -125,11 +127,18 @@ fn rejection_reason(kind: NotifierKind, url: &Url, body: &[u8]) -> Option<String
         // The body is a code, such as `channel_is_archived`.
         NotifierKind::Slack => {
             let is_code = body.iter().all(|byte| byte.is_ascii_lowercase() || *byte == b'_');
-            is_code.then(|| String::from_utf8_lossy(body).into_owned())?
+            if !is_code {
+                return None;
+            }
+            String::from_utf8_lossy(body).into_owned()
         }
         NotifierKind::Ntfy => {
             let error: Value = serde_json::from_slice(body).ok()?;
-            error["error"].as_str().filter(|_| error["http"].is_u64())?.to_owned()
+            let is_ntfy_error = error["http"].is_u64();
+            if !is_ntfy_error {
+                return None;
+            }
+            error["error"].as_str()?.to_owned()
         }
         _ => return None,
     };

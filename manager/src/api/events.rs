@@ -24,12 +24,16 @@ pub(super) fn stream(raft: Raft, request: WatchHistoryRequest, allows_stale: boo
         let time = entry.time.as_ref().map_or(SystemTime::UNIX_EPOCH, system_time);
         since.is_none_or(|since| time >= since) && until.is_none_or(|until| time <= until)
     };
+
     Box::pin(async_stream::try_stream! {
+        // The number of the last entry that was handled.
         let mut last = match (request.after, since) {
+            // A request without a starting point gets only new events, so skip the history.
             (0, None) => raft.store().history(0).last().map_or(0, |entry| entry.number),
             (after, _) => after,
         };
         let mut quorum_lost = Box::pin(quorum_lost(&raft));
+
         loop {
             let (index, entries) = entries_after(&raft.store(), last)?;
             for entry in entries {
@@ -38,17 +42,19 @@ pub(super) fn stream(raft: Raft, request: WatchHistoryRequest, allows_stale: boo
                     yield (*entry).clone();
                 }
             }
-            let left = until.map(|until| until.duration_since(SystemTime::now()));
-            if left.as_ref().is_some_and(Result::is_err) {
+
+            let now = SystemTime::now();
+            if until.is_some_and(|until| until < now) {
                 return;
             }
-            let left = left.and_then(Result::ok).unwrap_or_default();
+
+            let time_left = until.unwrap_or(now).duration_since(now).unwrap_or_default();
             let changed = tokio::select! {
                 is_running = raft.store_until(|store| store.version() != index) => {
                     if is_running { Ok(()) } else { Err(shutting_down()) }
                 }
                 status = &mut quorum_lost, if !allows_stale => Err(status),
-                () = tokio::time::sleep(left), if until.is_some() => return,
+                () = tokio::time::sleep(time_left), if until.is_some() => return,
             };
             changed?;
         }
@@ -59,7 +65,10 @@ pub(super) fn stream(raft: Raft, request: WatchHistoryRequest, allows_stale: boo
 /// expired, unless `last` is 0.
 fn entries_after(store: &Store, last: u64) -> Result<(u64, Vec<Arc<HistoryEntry>>), Status> {
     let entries = store.history(last);
-    let expired = entries.last().map_or(0, |newest| newest.number - last) - entries.len() as u64;
+    // Entries are numbered consecutively, so the newest number shows how many were recorded.
+    let recorded = entries.last().map_or(0, |newest| newest.number - last);
+    let retained = entries.len() as u64;
+    let expired = recorded - retained;
     if last > 0 && expired > 0 {
         return Err(Status::out_of_range(format!(
             "{expired} events expired before they were read; restart the stream from a point in time"

@@ -35,12 +35,12 @@ impl Api {
         check_configured(&self.store().await?, &request.remove)?;
 
         // An address is removed only once its replacement works.
-        let mut first = request.clone();
-        let mut last = FloatingAddressUpdate::default();
+        let mut initial_update = request.clone();
+        let mut deferred_removals = FloatingAddressUpdate::default();
         if !added.is_empty() {
-            last.remove = std::mem::take(&mut first.remove);
+            deferred_removals.remove = std::mem::take(&mut initial_update.remove);
         }
-        self.commit_addresses(&first).await?;
+        self.commit_addresses(&initial_update).await?;
 
         let inactive = |store: &Store| inactive_addresses(store, request, &added);
         let settled = self.shared.raft.store_until(|store| {
@@ -63,7 +63,7 @@ impl Api {
         }
 
         if errors.is_empty() {
-            return self.commit_addresses(&last).await;
+            return self.commit_addresses(&deferred_removals).await;
         }
         self.commit_addresses(&undo).await?;
         Err(Status::failed_precondition(errors.join("; ")))

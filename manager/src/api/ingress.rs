@@ -28,14 +28,18 @@ impl Ingress for Api {
             "" => None,
             name => Some(lookup::stack(&store, name).map_err(not_found)?.id),
         };
+
         let ports = ingress::settings(&store).ports().map(|port| format!("{port}/tcp"));
         let node_errors = shoal_core::rules::edge::nodes(&store).filter_map(|node| {
-            let error = Some(node.status.warnings.as_ref()?.ingress.clone());
+            let reported = &node.status.warnings.as_ref()?.ingress;
             let blocked = ports.iter().find_map(|port| host_firewall::blocking(node, port));
             let blocked = blocked.map(|finding| finding.summary());
-            Some((node.spec.name.clone(), error.filter(|error| !error.is_empty()).or(blocked)?))
+            let error = if reported.is_empty() { blocked? } else { reported.clone() };
+            Some((node.spec.name.clone(), error))
         });
-        let (routes, node_errors) = (ingress::list_routes(&store, stack), node_errors.collect());
+
+        let routes = ingress::list_routes(&store, stack);
+        let node_errors = node_errors.collect();
         let edge_nodes = shoal_core::rules::edge::summary(&store);
         Ok(Response::new(ListRoutesResponse { routes, node_errors, edge_nodes }))
     }
@@ -106,8 +110,10 @@ impl Ingress for Api {
             dashboard::set(store, request, &covers, context, changes).map_err(to_status)?;
             Ok(store.dashboard_domain().is_none())
         });
-        // A later change may disconnect its own caller, so the response must not wait for it.
-        if let (true, store) = changed.await? {
+        let (had_no_domain, store) = changed.await?;
+
+        // Changing an existing domain may disconnect the caller, so that response must not wait.
+        if had_no_domain {
             let applied = self.shared.dispatcher.applied_by_all(store.version());
             // Slow nodes open their ports later.
             let _ = tokio::time::timeout(super::maintenance::APPLY_TIMEOUT, applied).await;

@@ -100,6 +100,7 @@ pub(super) fn tasks(
     let page = Page::parse(request.page_size, &request.page_token)?;
     let scope =
         Scope::parse(store, &request.stack, &request.service, &request.node).map_err(not_found)?;
+
     // A full ID restricts the scan to the task's service.
     let owner =
         request.id_prefix.parse().ok().and_then(|id| store.task(id)).map(|task| task.service);
@@ -111,13 +112,16 @@ pub(super) fn tasks(
             && service.spec.name.starts_with(&request.name_prefix)
     });
     let services = sorted(services.map(|service| (service.spec.name.clone(), service)));
+
     let tasks = services.flat_map(|(name, service)| {
         let tasks = store.service_tasks(service.id).filter(|&task| {
             scope.contains(store, &Object::Task(task.clone()))
                 && matches_task(request, service, task)
         });
         sorted(tasks.map(|task| {
-            let (slot, age) = (task.slot.0, u64::MAX - task.meta.created_version);
+            // Within a slot, the newest task sorts first.
+            let slot = task.slot.0;
+            let age = u64::MAX - task.meta.created_version;
             (format!("{name}{SEPARATOR}{slot:016x}{age:016x}{}", task.id), task)
         }))
     });

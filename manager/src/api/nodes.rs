@@ -77,7 +77,8 @@ impl Api {
         let ((id, before), store) = self
             .change(|store, context, changes| {
                 let node = lookup::node(store, &request.node).map_err(not_found)?;
-                if ![0, node.meta.version].contains(&request.version) {
+                let is_outdated = request.version != 0 && request.version != node.meta.version;
+                if is_outdated {
                     let name = &node.spec.name;
                     return Err(Status::aborted(format!("node {name} has changed; try again")));
                 }

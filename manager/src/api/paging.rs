@@ -40,11 +40,15 @@ impl Page {
         objects: impl Iterator<Item = (String, T)>,
         view: impl Fn(T) -> M,
     ) -> (Vec<M>, String) {
-        let (mut items, mut bytes, mut last) = (Vec::new(), 0, String::new());
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        let mut last = String::new();
         for (key, object) in objects.filter(|(key, _)| *key > self.after) {
             let item = view(object);
             bytes += item.encoded_len();
-            if items.len() == self.max_items || bytes > MAX_PAGE_BYTES && !items.is_empty() {
+            // A page has at least one item, however large it is.
+            let is_too_large = bytes > MAX_PAGE_BYTES && !items.is_empty();
+            if items.len() == self.max_items || is_too_large {
                 return (items, format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(last)));
             }
             items.push(item);

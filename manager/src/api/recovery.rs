@@ -99,10 +99,10 @@ impl Api {
             match listed {
                 Ok(snapshots) => {
                     let conflict = recovery::choose_snapshot(store, draft, entry, &snapshots);
-                    let refusal = conflict
-                        .filter(|_| !force)
-                        .and_then(|conflict| conflict_message(conflict, &entry.name, ends_drill));
-                    if let Some(message) = refusal {
+                    if !force
+                        && let Some(conflict) = conflict
+                        && let Some(message) = conflict_message(conflict, &entry.name, ends_drill)
+                    {
                         return Err(Status::failed_precondition(message));
                     }
                 }

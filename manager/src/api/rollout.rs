@@ -50,7 +50,8 @@ struct Watcher {
 impl Watcher {
     /// Returns the status, and the time after which it must be evaluated again.
     fn poll(&mut self, store: &Store) -> (RolloutStatus, Duration) {
-        let (now, uptime) = (SystemTime::now(), self.started.elapsed());
+        let now = SystemTime::now();
+        let uptime = self.started.elapsed();
         let recorded =
             self.recorded.and_then(|(id, number)| stack_rollout::status(store, id, number, now));
         if let Some(status) = recorded {

@@ -81,8 +81,12 @@ async fn observe(check: &Check<'_>, prober: &Prober<'_>, seen: &mut Observations
     let mut verifications = Vec::new();
     let mut requests = Vec::new();
     for endpoint in check.confirmed(seen) {
-        verifications.extend(endpoint.https.then(|| prober.verify(endpoint)));
-        requests.extend(check.request_path().map(|path| prober.request(endpoint, path)));
+        if endpoint.https {
+            verifications.push(prober.verify(endpoint));
+        }
+        if let Some(path) = check.request_path() {
+            requests.push(prober.request(endpoint, path));
+        }
     }
     let (faults, responses) = tokio::join!(join_all(verifications), join_all(requests));
     seen.certificate_faults = faults.into_iter().flatten().collect();
@@ -91,9 +95,11 @@ async fn observe(check: &Check<'_>, prober: &Prober<'_>, seen: &mut Observations
 
 /// Parses `[SCHEME://]HOST[:PORT][/PATH]`. A wildcard stands for one of its hosts.
 fn parse_target(text: &str) -> Option<Target> {
+    if text.len() > MAX_URL_LEN {
+        return None;
+    }
     let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
     let https = match scheme.to_ascii_lowercase().as_str() {
-        _ if text.len() > MAX_URL_LEN => return None,
         "" => None,
         "http" => Some(false),
         "https" => Some(true),
@@ -102,13 +108,17 @@ fn parse_target(text: &str) -> Option<Target> {
 
     let url = reqwest::Url::parse(&format!("http://{rest}")).ok()?;
     let host = url.domain()?.trim_end_matches('.');
-    check_host(host).ok().filter(|()| !url.authority().contains('@'))?;
+    let has_credentials = url.authority().contains('@');
+    if check_host(host).is_err() || has_credentials {
+        return None;
+    }
+
     // The parser drops the default port.
     let has_port = rest.split(['/', '?', '#']).next()?.contains(':');
     Some(Target {
         https,
         host: host.replace('*', "shoal-check"),
-        port: url.port_or_known_default().filter(|_| has_port),
+        port: if has_port { url.port_or_known_default() } else { None },
         path: (https.is_some() || rest.contains('/')).then(|| url.path().to_owned()),
     })
 }

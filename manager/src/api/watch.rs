@@ -67,7 +67,9 @@ impl Api {
 
             loop {
                 watcher.advance();
-                while std::mem::take(&mut is_response_due) || watcher.has_pending() {
+                // The first response and the heartbeats are sent even if they are empty.
+                while is_response_due || watcher.has_pending() {
+                    is_response_due = false;
                     yield watcher.next_batch();
                 }
 
@@ -115,7 +117,8 @@ impl Watcher {
     fn changes_until(&self, frame: &Frame) -> Option<Vec<Subject>> {
         let filter = &self.filter;
         let store = &frame.store;
-        Some(match self.frame.map(|number| frame.number - number) {
+        let frames_behind = self.frame.map(|number| frame.number - number);
+        Some(match frames_behind {
             Some(0) => Vec::new(),
             Some(1) => {
                 let is_wanted = |&subject: &Subject| {
@@ -123,6 +126,7 @@ impl Watcher {
                 };
                 frame.changed.as_ref()?.iter().copied().filter(is_wanted).collect()
             }
+            // The client is new or has skipped frames, so the Raft journal must supply the changes.
             _ => {
                 let changed = self.raft.changed_since(self.index?, store)?.into_iter();
                 changed.filter(|&subject| filter.may_have_matched(store, subject)).collect()
@@ -151,7 +155,9 @@ impl Watcher {
             response.events.push(event);
         }
 
-        if let Some(index) = self.index.filter(|_| !self.has_pending()) {
+        if !self.has_pending()
+            && let Some(index) = self.index
+        {
             response.synced = true;
             response.index = index;
             response.resume_token = format!("{}.{index}", log_identity(&frame.store));

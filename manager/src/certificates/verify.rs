@@ -41,6 +41,7 @@ pub(super) fn verify(
     if pem.chain.len().max(pem.key.len()) > MAX_PEM_BYTES {
         return Err(VerifyError::TooLarge);
     }
+
     let chain = CertificateDer::pem_slice_iter(pem.chain.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain = chain.unwrap_or_default();
     let leaf = chain.first().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
@@ -48,6 +49,7 @@ pub(super) fn verify(
     let key = PrivateKeyDer::from_pem_slice(pem.key.as_bytes()).map_err(|_| VerifyError::NoKey)?;
     CertifiedKey::from_der(chain.clone(), key, &rustls::crypto::ring::default_provider())
         .map_err(|_| VerifyError::WrongKey)?;
+
     let names = leaf.subject_alternative_name().ok().flatten();
     let mut names = names.iter().flat_map(|names| &names.value.general_names);
     if !names.any(|name| matches!(name, GeneralName::DNSName(name) if covers(name, host))) {
@@ -57,6 +59,7 @@ pub(super) fn verify(
     if not_after <= now {
         return Err(VerifyError::Expired);
     }
+
     let issuer = leaf.issuer().iter_common_name().find_map(|name| name.as_str().ok());
     let issuer = issuer.unwrap_or_default().chars().filter(|c| !c.is_control());
     Ok(IssuedCertificate {

@@ -30,8 +30,8 @@ fn key(digest: &str) -> Result<ContentKey, Status> {
 impl Dispatcher {
     /// Applies a node's report of added and removed images.
     pub(super) fn record_images(&self, node: NodeId, session: SessionToken, report: &ImageReport) {
-        let [added, removed] = [&report.added, &report.removed];
-        let (added, removed) = (ContentKey::unpack(added), ContentKey::unpack(removed));
+        let added = ContentKey::unpack(&report.added);
+        let removed = ContentKey::unpack(&report.removed);
         self.image_locations().record_images(node, session, added, removed);
     }
 
@@ -57,7 +57,8 @@ impl Dispatcher {
             avoid: avoid.filter_map(|node| node.parse().ok()).collect(),
             registry_failed: request.registry_failed,
         };
-        let (random, now) = (random::bits(), self.now());
+        let random = random::bits();
+        let now = self.now();
         let found = self.image_locations().find_sources(node, &query, random, now);
         let source = |found: locations::Source| BlobSource {
             node_id: found.node.to_string(),
@@ -82,8 +83,8 @@ impl Dispatcher {
     ) -> Result<CheckImagesResponse, Status> {
         self.require_leader()?;
         let store = self.shared.raft.store();
-        let (needed, replicas) =
-            (RequiredImages::from_store(&store), replicas::kept_by(&store, node));
+        let needed = RequiredImages::from_store(&store);
+        let replicas = replicas::kept_by(&store, node);
         let holders = self.image_locations();
         let is_needed = |image: &KnownImage| {
             let documents: Vec<_> = ContentKey::unpack(&image.manifests).collect();

@@ -46,18 +46,22 @@ struct Timer {
 }
 
 impl Timer {
+    /// Returns when the next regular poll or retry is due, or `None` if there is none.
     fn scheduled_at(&self, interval: Option<Duration>) -> Option<Duration> {
         let limit = interval.unwrap_or(MAX_RETRY_DELAY);
         if !self.has_polled {
             return Some(self.since + limit.min(FIRST_POLL_PERIOD) * self.jitter / 1000);
         }
+
         let delay = match self.failures.checked_sub(1) {
             None => interval?,
+            // Retries back off exponentially, up to five poll intervals.
             Some(earlier) => {
                 let delay = limit.min(FIRST_RETRY_DELAY) * (1_u32 << earlier.min(8));
                 delay.min(limit * 5).min(MAX_RETRY_DELAY)
             }
         };
+        // The jitter shortens the delay by up to 10%.
         Some(self.since + delay - delay * self.jitter / 10_000)
     }
 }
@@ -76,6 +80,7 @@ impl Polls {
             let new = || Timer { since: now, jitter: (random() % 1000) as u32, ..Timer::default() };
             self.0.entry(remote.clone()).or_insert_with(new).is_notified |= demand.is_notified;
         }
+
         let running = self.0.values().filter(|timer| timer.is_running).count();
         let idle = self.0.iter_mut().filter(|(_, timer)| !timer.is_running);
         let queue = idle.filter_map(|(remote, timer)| {
@@ -86,13 +91,16 @@ impl Polls {
             })
         });
         let mut queue: Vec<_> = queue.collect();
+        // Requested polls go first, and then the earliest.
         queue.sort_by_key(|(is_requested, at, ..)| (!*is_requested, *at));
         let next = queue.iter().map(|(_, at, ..)| *at).filter(|at| *at > now).min();
+
         let mut started = Vec::new();
         for (is_requested, at, remote, timer) in queue {
             let limit = if is_requested { MAX_RUNNING } else { MAX_SCHEDULED };
             if at <= now && running + started.len() < limit {
-                (timer.is_running, timer.is_notified) = (true, false);
+                timer.is_running = true;
+                timer.is_notified = false;
                 if is_requested {
                     timer.next_request_at = now + REQUEST_INTERVAL;
                 }
@@ -105,7 +113,9 @@ impl Polls {
     /// Records the end of a poll.
     pub(super) fn finish(&mut self, remote: &GitRemote, has_succeeded: bool, now: Duration) {
         if let Some(timer) = self.0.get_mut(remote) {
-            (timer.is_running, timer.has_polled, timer.since) = (false, true, now);
+            timer.is_running = false;
+            timer.has_polled = true;
+            timer.since = now;
             timer.failures = if has_succeeded { 0 } else { timer.failures.saturating_add(1) };
         }
     }

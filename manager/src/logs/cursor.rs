@@ -41,7 +41,8 @@ impl LogCursor {
     pub(crate) fn mark_requested(&mut self, request_id: String, now: Timestamp) {
         if self.rest.tail == Some(0) {
             // With tail=0, a resumed request must return every line written from now on.
-            (self.rest.tail, self.rest.since) = (None, Some(now));
+            self.rest.tail = None;
+            self.rest.since = Some(now);
         }
         self.request_id = Some(request_id);
         self.to_skip = self.seen;
@@ -62,10 +63,13 @@ impl LogCursor {
         }
         let mut position = LinePosition::Next;
         if time != self.rest.since {
-            if self.to_skip > 0 && self.to_skip == self.seen {
+            let has_repeated_no_line = self.to_skip > 0 && self.to_skip == self.seen;
+            if has_repeated_no_line {
                 position = LinePosition::AfterGap;
             }
-            (self.rest.since, self.seen, self.to_skip) = (time, 0, 0);
+            self.rest.since = time;
+            self.seen = 0;
+            self.to_skip = 0;
         } else if self.to_skip > 0 {
             self.to_skip -= 1;
             return LinePosition::Duplicate;

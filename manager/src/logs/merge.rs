@@ -20,8 +20,12 @@ pub(super) struct Merge<T> {
 
 impl<T> Merge<T> {
     pub(super) fn new() -> Self {
-        let (queues, heads, expected, awaited) = Default::default();
-        Self { queues, heads, expected, awaited }
+        Self {
+            queues: BTreeMap::new(),
+            heads: BTreeSet::new(),
+            expected: BTreeSet::new(),
+            awaited: BTreeSet::new(),
+        }
     }
 
     /// Makes all lines wait for those of a new request.
@@ -68,7 +72,9 @@ impl<T> Merge<T> {
             self.heads.insert((*time, request.clone()));
         } else {
             self.queues.remove(&request);
-            self.awaited.extend(self.expected.get(&request).cloned());
+            if self.expected.contains(&request) {
+                self.awaited.insert(request.clone());
+            }
         }
         Some((request, line))
     }

@@ -88,7 +88,9 @@ impl Loop for BackupRunLoop {
         }
         let ready =
             run::unfinished(store).find(|record| record.run.phase() == BackupRunPhase::State);
-        if let Some(record) = ready.filter(|_| !self.saves.is_running()) {
+        if let Some(record) = ready
+            && !self.saves.is_running()
+        {
             let env = Arc::clone(&self.env);
             let store = store.clone();
             let run = record.run.clone();
@@ -107,6 +109,7 @@ impl Loop for BackupRunLoop {
     }
 
     fn poll_jobs(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
+        // `|` does not short-circuit, so both sets of jobs are polled.
         let is_ready = self.saves.poll(context).is_ready() | self.probes.poll(context).is_ready();
         if is_ready { Poll::Ready(()) } else { Poll::Pending }
     }

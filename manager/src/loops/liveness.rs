@@ -53,7 +53,8 @@ pub(super) fn awaited_nodes(store: &Store) -> impl Iterator<Item = NodeId> {
 
 impl Loop for LivenessLoop {
     fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
-        let (liveness, context) = (self.env.liveness(), &now.context);
+        let liveness = self.env.liveness();
+        let context = &now.context;
         let settings = Settings::from_store(store);
         let timeout = |id| node::heartbeat_timeout(store, &settings, id);
         liveness.lock().track(awaited_nodes(store), now.uptime);
@@ -63,12 +64,15 @@ impl Loop for LivenessLoop {
         if self.has_timeouts {
             tracing::warn!(target: LOG_TARGET, ?nodes, "nodes are down");
         }
+
         // These nodes reconnected while they were being marked down.
-        let back = store.down_nodes().filter(|id| liveness.lock().is_accepted(*id));
-        let back: Vec<NodeId> = back.collect();
+        let reconnected = store.down_nodes().filter(|id| liveness.lock().is_accepted(*id));
+        let reconnected: Vec<NodeId> = reconnected.collect();
+
         // A status is written without a version check, so it must not predate a registration that
         // has committed during this step.
-        let (latest, mut changes) = (self.env.raft().store(), Changes::default());
+        let latest = self.env.raft().store();
+        let mut changes = Changes::default();
         let known = nodes.iter().filter_map(|id| latest.node(*id));
         for old in known.filter(|node| node.status.state() != NodeState::Down) {
             let new = match self.unseen.remove(&old.id) && old.is_connected() {
@@ -77,15 +81,17 @@ impl Loop for LivenessLoop {
             };
             node::record_changes(old, new, context, &mut changes);
         }
+
         for old in latest.nodes().filter(|node| node.is_shutting_down()) {
             if now.uptime >= self.booting_until
-                && !back.contains(&old.id)
+                && !reconnected.contains(&old.id)
                 && let Some(new) = node_shutdown::overdue(old, context.now)
             {
                 node::record_changes(old, new, context, &mut changes);
             }
         }
-        let known = back.iter().filter_map(|id| latest.node(*id));
+
+        let known = reconnected.iter().filter_map(|id| latest.node(*id));
         for old in known.filter(|node| node.status.state() == NodeState::Down) {
             node::record_changes(old, node::marked_ready(old, context.now), context, &mut changes);
         }

@@ -61,7 +61,7 @@ impl Flow<'_> {
         let expiry = self.secret.split_once('.').and_then(|(time, _)| time.parse::<u64>().ok());
         // The timing of a comparison of hashes reveals nothing about the state.
         let is_valid = hash(state) == hash(&self.state()) && Some(unix_seconds(now)) < expiry;
-        is_valid.then_some(()).ok_or(ProviderError::State)
+        if is_valid { Ok(()) } else { Err(ProviderError::State) }
     }
 }
 

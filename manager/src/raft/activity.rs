@@ -29,7 +29,7 @@ impl State {
     }
 
     fn last_stall(&self) -> Option<Instant> {
-        self.is_stalled().then(Instant::now).or(self.stall_ended)
+        if self.is_stalled() { Some(Instant::now()) } else { self.stall_ended }
     }
 }
 
@@ -44,7 +44,8 @@ impl LastActivity {
     /// Records that the thread has completed a work cycle.
     pub(super) fn touch(&self) {
         let mut state = self.0.lock();
-        let (cycle_ended, stall_ended) = (Instant::now(), state.last_stall());
+        let cycle_ended = Instant::now();
+        let stall_ended = state.last_stall();
         *state = State { cycle_ended, stall_ended, unseen_term: None };
     }
 

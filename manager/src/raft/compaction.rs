@@ -83,17 +83,20 @@ impl Snapshots {
         members: &Members,
         wanted: bool,
     ) {
-        let new = applied.index - self.newest.index;
-        let due = new >= self.every || (wanted && new > 0);
+        let new_entries = applied.index - self.newest.index;
+        let due = new_entries >= self.every || (wanted && new_entries > 0);
         let waiting = self.not_before.is_some_and(|until| Instant::now() < until);
         if !due || waiting || self.job.is_some() {
             return;
         }
-        let (files, previous) = (self.files.clone(), self.newest);
-        let (store, members) = (store.clone(), members.clone());
-        let within = members.clone();
+
+        let files = self.files.clone();
+        let previous = self.newest;
+        let store = store.clone();
+        let members = members.clone();
+        let snapshot_members = members.clone();
         let write = move || {
-            files.write(applied, &snapshot::encode(&store, &within))?;
+            files.write(applied, &snapshot::encode(&store, &snapshot_members))?;
             files.keep_only([previous, applied])
         };
         match std::thread::Builder::new().name("raft-snapshot".to_owned()).spawn(write) {
@@ -152,7 +155,8 @@ impl Snapshots {
         self.not_before = Some(Instant::now() + RETRY_INTERVAL);
     }
 
-    /// Waits for the background snapshot, so that the directory is no longer being written.
+    /// Waits for the background snapshot, so that the directory is no longer being written. Unlike
+    /// [`Self::join_writer`], this discards the result.
     pub(super) fn wait(&mut self) {
         if let Some(job) = self.job.take()
             && let Err(error) = job.writing.end()

@@ -21,9 +21,9 @@ impl Member {
         let all = self.node.raft.prs().iter();
         // A member that has replicated nothing may not be running at all.
         let is_caught_up = |matched: u64| matched > 0 && matched + MAX_LAG >= self.applied.index;
-        let own = self.config.raft_id;
+        let local_id = self.config.raft_id;
         let caught_up = all.filter(|(id, member)| {
-            (member.recent_active || **id == own) && is_caught_up(member.matched)
+            (member.recent_active || **id == local_id) && is_caught_up(member.matched)
         });
         Ok(caught_up.map(|(id, _)| *id).collect())
     }
@@ -36,6 +36,7 @@ impl Member {
         if self.node.raft.has_pending_conf() {
             return respond(reply, refuse("another change is in progress"));
         }
+
         let members = self.node.store().members();
         let (kind, member) = match change {
             MemberChange::Learner(member) => (ConfChangeType::AddLearnerNode, member),
@@ -45,6 +46,7 @@ impl Member {
         if kind != ConfChangeType::AddNode && members.voters == BTreeSet::from([member]) {
             return respond(reply, refuse("this member is the only voter"));
         }
+
         let is_new = !members.voters.contains(&member) && !members.learners.contains(&member);
         // The log does not record the initial membership, so a new member must start from a
         // snapshot.
@@ -56,6 +58,7 @@ impl Member {
             }
             self.node.mut_store().set_snapshot(self.applied, members.clone());
         }
+
         let mut change = ConfChange { node_id: member, ..ConfChange::default() };
         change.set_change_type(kind);
         let proposal = self.pending.next_id();

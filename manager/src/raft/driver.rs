@@ -65,7 +65,7 @@ impl Driver {
         let mut next_tick = Instant::now() + self.tick;
         while self.stopping.is_empty() {
             let wait = next_tick.saturating_duration_since(Instant::now());
-            if !self.handle_orders(wait) {
+            if !self.handle_messages(wait) {
                 return;
             }
 
@@ -81,18 +81,18 @@ impl Driver {
         self.member.fail_pending(&ProposeError::Stopped);
     }
 
-    /// Waits at most `timeout` for an order, and handles it with those that are queued behind it.
+    /// Waits at most `timeout` for a message, and handles it with those that are queued behind it.
     /// Returns `false` if the inbox is closed.
-    fn handle_orders(&mut self, timeout: Duration) -> bool {
+    fn handle_messages(&mut self, timeout: Duration) -> bool {
         match self.inbox.recv_timeout(timeout) {
-            Ok(order) => self.handle(order),
+            Ok(message) => self.handle(message),
             Err(RecvTimeoutError::Timeout) => return true,
             Err(RecvTimeoutError::Disconnected) => return false,
         }
 
         for _ in 0..MAX_BATCH {
-            let Ok(order) = self.inbox.try_recv() else { break };
-            self.handle(order);
+            let Ok(message) = self.inbox.try_recv() else { break };
+            self.handle(message);
         }
         true
     }
@@ -121,8 +121,8 @@ impl Driver {
         }
     }
 
-    fn handle(&mut self, order: DriverMessage) {
-        match order {
+    fn handle(&mut self, message: DriverMessage) {
+        match message {
             DriverMessage::Do(command) => self.member.handle_command(command),
             DriverMessage::Step { bytes, permit } => {
                 self.member.handle_command(Command::Step { bytes });

@@ -34,7 +34,7 @@ impl PendingRequests {
             reads: BTreeMap::new(),
             barriers: Vec::new(),
             // Start at a random ID so that entries proposed before a restart do not match new
-            // requests.
+            // requests. The high 32 bits are random, and the low 32 bits count the requests.
             last_id: u64::from((random >> 96) as u32) << 32,
         }
     }

@@ -148,11 +148,13 @@ impl PublishedState {
         Some(Journal::expand(entries, store))
     }
 
+    /// Waits until `done` accepts the leadership state. Returns `false` if Raft stops first.
     pub(super) async fn leadership_until(&self, done: impl Fn(Leadership) -> bool) -> bool {
         let mut leadership = self.leadership.clone();
         leadership.wait_for(|leadership| done(*leadership)).await.is_ok()
     }
 
+    /// Waits until `done` accepts the store. Returns `false` if Raft stops first.
     pub(super) async fn store_until(&self, done: impl Fn(&Store) -> bool) -> bool {
         let mut state = self.state.clone();
         state.wait_for(|state| done(&state.store)).await.is_ok()

@@ -40,12 +40,12 @@ impl Policy<'_> {
                 self.require_grant(GrantKind::Domain, host, &format!("a route for {host}"))?;
             }
 
-            let is_kept = |old: &&HttpRoute| {
+            let has_same_secrets = |old: &&HttpRoute| {
                 (&old.host, &old.certificate, &old.key, &old.basic_auth)
                     == (host, &route.certificate, &route.key, &route.basic_auth)
                     && old.secrets().eq(route.secrets())
             };
-            if !current.iter().any(is_kept) {
+            if !current.iter().any(has_same_secrets) {
                 route.secrets().try_for_each(|secret| self.check_reference(secret))?;
             }
         }
@@ -66,9 +66,9 @@ impl Policy<'_> {
             return Ok(());
         }
 
-        let own = self.stack_name(service.stack).unwrap_or_default();
+        let own_stack = self.stack_name(service.stack).unwrap_or_default();
         let (name, stack) = url.service();
-        let stack = stack.unwrap_or(&own);
+        let stack = stack.unwrap_or(&own_stack);
         let target = format!("{name}.{stack}:{}", url.port);
         let subject = format!("forward_auth with {target}, which is outside your stacks,");
         match self.require_grant(GrantKind::Auth, &target, &subject) {
@@ -88,7 +88,7 @@ impl Policy<'_> {
         let granted: Vec<_> = self.grants().filter_map(|grant| grant.ports()).collect();
 
         for port in &service.spec.ports {
-            // Another address is another port: the host may use it there.
+            // Owning a port on one address gives no claim on another, where the host may use it.
             let kept = owned.iter().filter(|own| {
                 own.protocol == port.protocol
                     && (own.host_ip.is_empty() || address(own) == address(port))
@@ -119,7 +119,7 @@ impl Policy<'_> {
         numbers: &RangeInclusive<u32>,
     ) -> Result<(), Denied> {
         let overlaps = |other: &PortSpec| is_overlapping(port, numbers, other);
-        let owned = |name: &str, owner: String, remedy: String| {
+        let deny = |name: &str, owner: String, remedy: String| {
             Err(Denied::Owned { subject: format!("port {name}"), owner, remedy })
         };
 
@@ -128,20 +128,24 @@ impl Policy<'_> {
             let name = &stack.spec.name;
             has_routes |= !stack.reserved.hosts.is_empty() && !self.manages(name);
             let reserved = stack.reserved.ports.iter().find(|other| overlaps(other));
-            if let Some(port) = reserved.filter(|_| !self.manages(name)) {
+            if let Some(port) = reserved
+                && !self.manages(name)
+            {
                 let port = port.reservation_name();
                 let remedy =
                     format!("an admin can release it with \"ctl stack release {name} {port}\"");
-                return owned(&port, format!("stack {name}"), remedy);
+                return deny(&port, format!("stack {name}"), remedy);
             }
         }
 
         for other in self.store.services() {
             let published = other.chosen_ports().find(overlaps);
-            if let Some(port) = published.filter(|_| !self.manages_id(other.stack)) {
+            if let Some(port) = published
+                && !self.manages_id(other.stack)
+            {
                 let owner = format!("service {}", other.spec.name);
                 let remedy = "use another port";
-                return owned(&port.reservation_name(), owner, remedy.to_owned());
+                return deny(&port.reservation_name(), owner, remedy.to_owned());
             }
         }
 
@@ -149,7 +153,7 @@ impl Policy<'_> {
         match proxy_ports.find(|number| numbers.contains(number)) {
             Some(number) if has_routes && port.protocol() == PortProtocol::Tcp => {
                 let remedy = "give the service a route with x-shoal-ingress".to_owned();
-                owned(&format!("{number}/tcp"), "the HTTP ingress".to_owned(), remedy)
+                deny(&format!("{number}/tcp"), "the HTTP ingress".to_owned(), remedy)
             }
             _ => Ok(()),
         }

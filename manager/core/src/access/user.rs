@@ -118,6 +118,7 @@ pub fn invite(
     name: &str,
     access: Access,
 ) -> Result<Token, UserError> {
+    // User names follow the rules for other names, but may also contain '@'.
     if !is_name(&name.replace('@', "-")) {
         return Err(UserError::Name(name.to_owned()));
     }

@@ -91,13 +91,15 @@ fn select<T: Clone>(
 ) -> (Vec<T>, u64) {
     items.retain(|item| {
         let entry = entry(item);
-        let has_stack = ["", entry.stack].contains(&filter.stack.as_str());
-        let has_name = ["", entry.name, entry.subject_id].contains(&filter.name.as_str());
+        let has_stack = filter.stack.is_empty() || filter.stack == entry.stack;
+        let has_name =
+            filter.name.is_empty() || filter.name == entry.name || filter.name == entry.subject_id;
         let ends_after_since = entry.ended_at.is_none() || entry.ended_at >= time(filter.since);
         let starts_before_until = filter.until.is_none() || entry.started_at <= time(filter.until);
         has_stack && has_name && ends_after_since && starts_before_until
     });
 
+    // Unfinished entries come first, and then the newest.
     items.sort_by_cached_key(|item| {
         let entry = entry(item);
         (entry.ended_at.is_some(), Reverse(entry.started_at))

@@ -89,7 +89,7 @@ pub fn heartbeat_interval(notifier: &Notifier) -> Option<Duration> {
 
 /// Returns `message` as an error unless `is_valid`.
 pub(super) fn ensure(is_valid: bool, message: &'static str) -> Result<(), NotifierError> {
-    is_valid.then_some(()).ok_or(NotifierError::Invalid(message))
+    if is_valid { Ok(()) } else { Err(NotifierError::Invalid(message)) }
 }
 
 fn check_options(

@@ -42,10 +42,13 @@ fn problem(notification: &Notification) -> Option<(i32, &str)> {
 /// Returns whether a notification passes the notifier's filters.
 #[must_use]
 pub fn is_wanted(notifier: &Notifier, notification: &Notification) -> bool {
+    if notifier.kind == NotifierKind::Heartbeat {
+        return false;
+    }
+
     let options = &notifier.options;
     let has_stack = |stack: &String| options.stacks.is_empty() || options.stacks.contains(stack);
     match (&notification.alert, &notification.deploy) {
-        _ if notifier.kind == NotifierKind::Heartbeat => false,
         (Some(alert), _) => {
             alert.severity() >= options.min_severity()
                 && alert.subject.as_ref().is_some_and(|subject| has_stack(&subject.stack))
@@ -83,10 +86,14 @@ pub(super) fn enqueue(notifier: &mut Notifier, notifications: &[Notification], n
         }
 
         let outbox = &mut notifier.outbox;
-        if let Some(deploy) = new.deploy.as_mut().filter(|_| !notifier.include_output) {
+        if !notifier.include_output
+            && let Some(deploy) = &mut new.deploy
+        {
             deploy.detail.clear();
         }
-        if let Some(alert) = new.alert.as_mut().filter(|_| !notifier.include_output) {
+        if !notifier.include_output
+            && let Some(alert) = &mut new.alert
+        {
             alert.detail.clear();
         }
 

@@ -38,8 +38,8 @@ pub(crate) fn applies(
         return true;
     }
     active(store, now).filter_map(|silence| silence.scope.as_ref()).any(|scope| {
-        ["", stack].contains(&scope.stack.as_str())
-            && ["", subject].contains(&scope.subject.as_str())
+        (scope.stack.is_empty() || scope.stack == stack)
+            && (scope.subject.is_empty() || scope.subject == subject)
             && [AlertCondition::Unspecified, condition].contains(&scope.condition())
     })
 }
@@ -69,6 +69,7 @@ pub fn create(
     )?;
 
     let silence = Silence {
+        // 48 random bits fill the 12 hex digits.
         id: format!("{:012x}", context.bits() % (1 << 48)),
         scope: Some(scope),
         ends_at: Some(timestamp(context.now + duration)),

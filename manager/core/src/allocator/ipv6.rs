@@ -86,7 +86,7 @@ impl Ipv6Map {
             return Ok(());
         }
 
-        let derived = self.pruned(usage).to_ipv6(address).filter(|_| derives);
+        let derived = if derives { self.pruned(usage).to_ipv6(address) } else { None };
         let range = dual_stack::range(&usage.network.spec).ok().flatten().unwrap_or(self.subnet6);
         let free = derived
             .into_iter()

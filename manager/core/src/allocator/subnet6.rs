@@ -30,7 +30,7 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
     let pool = pool(store);
     let cluster_subnets = RouteSet::from_networks(other_cluster_networks(store, spec));
     let local_subnets = RouteSet::from_networks(local_networks(store, spec));
-    let free = |routed: RouteSet, avoid_local: bool| {
+    let find_free = |routed: RouteSet, avoid_local: bool| {
         let ranges = pool.subnets(PREFIX_LENGTH).into_iter().flatten();
         allocation_order(store, ranges, PREFIX_LENGTH - pool.prefix_len()).find(|subnet| {
             let is_taken_locally = avoid_local && local_subnets.overlaps(*subnet);
@@ -39,10 +39,11 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
     };
 
     // A worker whose routes or local networks cover the whole pool must not block allocation.
-    match free(RouteSet::from_nodes(store.nodes()), true)
-        .or_else(|| free(RouteSet::from_managers(store), !spec.node_id.is_empty()))
+    let is_local_network = !spec.node_id.is_empty();
+    match find_free(RouteSet::from_nodes(store.nodes()), true)
+        .or_else(|| find_free(RouteSet::from_managers(store), is_local_network))
     {
-        Some(free) => Ok(Some(free)),
+        Some(subnet) => Ok(Some(subnet)),
         None => Err(SubnetError::ExhaustedIpv6 { pool }),
     }
 }
@@ -56,6 +57,7 @@ fn pool(store: &Store) -> Ipv6Net {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
     let global_id = (hash ^ (hash >> 40)) & 0xff_ffff_ffff;
+    // The prefix is the byte 0xfd, followed by the 40 bits of the global ID.
     Ipv6Net::new_assert(Ipv6Addr::from((0xfd_u128 << 120) | (u128::from(global_id) << 80)), 48)
 }
 

@@ -19,9 +19,11 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
         let Change::Put { object, .. } = change else { continue };
         match object {
             Object::Service(service) if !service.removing => {
-                services.extend([(&service.spec.name, service)])
+                services.insert(&service.spec.name, service);
             }
-            Object::Network(network) => networks.extend([(network.id, &*network.spec)]),
+            Object::Network(network) => {
+                networks.insert(network.id, &*network.spec);
+            }
             Object::Stack(stack) => {
                 let volumes = stack.spec.volumes.iter();
                 policies
@@ -34,10 +36,10 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
     }
 
     let is_backed_up = |mount: &Mount| {
-        let own: Option<&BackupPolicy> = policies.get(mount.source.as_str()).copied();
+        let declared: Option<&BackupPolicy> = policies.get(mount.source.as_str()).copied();
         mount.r#type() == MountType::Volume
             && !mount.source.is_empty()
-            && own.or(cluster_policy(store)).is_some_and(|policy| !policy.disabled)
+            && declared.or(cluster_policy(store)).is_some_and(|policy| !policy.disabled)
     };
     let ports = crate::rules::edge::port_warnings(store, services.values().copied());
 

@@ -13,35 +13,37 @@ pub(crate) const STACK_LABELS: [&str; 2] = [STACK_LABEL, "com.docker.compose.pro
 /// unchanged.
 pub(super) fn with_stack(mut stack: StackSpec) -> StackSpec {
     let name = stack.name.clone();
-    let own = || STACK_LABELS.map(|label| (label.to_owned(), name.clone()));
+    let stack_labels = || STACK_LABELS.map(|label| (label.to_owned(), name.clone()));
 
     let networks = stack.networks.iter_mut().filter(|network| !network.external);
-    networks.filter_map(|network| network.spec.as_mut()).for_each(|spec| spec.labels.extend(own()));
+    networks
+        .filter_map(|network| network.spec.as_mut())
+        .for_each(|spec| spec.labels.extend(stack_labels()));
 
     let payloads = stack.payloads.iter_mut().filter(|payload| !payload.external);
     // Docker tools do not know project files, so they are not labeled.
     let payloads = payloads.filter_map(|payload| payload.spec.as_mut());
     payloads
         .filter(|spec| spec.kind() != PayloadKind::Files)
-        .for_each(|spec| spec.labels.extend(own()));
+        .for_each(|spec| spec.labels.extend(stack_labels()));
 
     let mut volumes = BTreeSet::new();
     for volume in stack.volumes.iter_mut().filter(|volume| !volume.external) {
         volumes.insert(volume.name.clone());
-        volume.options.iter_mut().for_each(|options| options.labels.extend(own()));
+        volume.options.iter_mut().for_each(|options| options.labels.extend(stack_labels()));
     }
 
     for spec in stack.services.iter_mut().filter_map(|service| service.spec.as_mut()) {
-        spec.labels.extend(own());
+        spec.labels.extend(stack_labels());
         let container = spec.task.as_mut().and_then(|task| task.container.as_mut());
         let Some(container) = container else { continue };
-        container.labels.extend(own());
+        container.labels.extend(stack_labels());
 
         // Nodes create volumes from the options in the mounts.
         let is_own = |mount: &&mut Mount| volumes.contains(&mount.source);
         let mounts = container.mounts.iter_mut().filter(is_own);
         let options = mounts.filter_map(|mount| mount.volume.as_mut());
-        options.for_each(|options| options.labels.extend(own()));
+        options.for_each(|options| options.labels.extend(stack_labels()));
     }
     stack
 }
@@ -54,10 +56,10 @@ mod tests {
     use crate::testing::{declared, stack_spec};
 
     fn has<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> bool {
-        let own = |(label, name): &(&String, &String)| {
+        let is_stack_label = |(label, name): &(&String, &String)| {
             STACK_LABELS.contains(&label.as_str()) && *name == "app"
         };
-        labels.into_iter().filter(own).count() == STACK_LABELS.len()
+        labels.into_iter().filter(is_stack_label).count() == STACK_LABELS.len()
     }
 
     #[test]

@@ -10,7 +10,8 @@ use crate::store::Store;
 
 /// Returns a warning unless Traefik and the containers that it routes to are bound to one node.
 pub(super) fn placement_warning(store: &Store, stack: &StackSpec) -> Option<String> {
-    let (mut names, mut nodes) = (Vec::new(), BTreeSet::new());
+    let mut names = Vec::new();
+    let mut nodes = BTreeSet::new();
     for spec in stack.services.iter().filter_map(|declared| declared.spec.as_ref()) {
         let Some(task) = &spec.task else { continue };
         if task.container.as_ref().is_some_and(depends_on_docker_provider) {
@@ -18,7 +19,9 @@ pub(super) fn placement_warning(store: &Store, stack: &StackSpec) -> Option<Stri
             nodes.insert(node_constraint(task));
         }
     }
-    if nodes.len() <= 1 && !nodes.contains(&None) {
+
+    let are_bound_to_one_node = nodes.len() <= 1 && !nodes.contains(&None);
+    if are_bound_to_one_node {
         return None;
     }
     if !may_run_traefik(store, stack) {
@@ -28,6 +31,7 @@ pub(super) fn placement_warning(store: &Store, stack: &StackSpec) -> Option<Stri
             names.join(", ")
         ));
     }
+
     let mut all = store.nodes();
     let (when, node) = match (all.next(), all.next()) {
         (Some(only), None) => ("before you add a node, ", only.spec.name.as_str()),
@@ -63,6 +67,7 @@ fn depends_on_docker_provider(container: &ContainerSpec) -> bool {
 
 fn runs_docker_provider(container: &ContainerSpec) -> bool {
     let words = container.command.iter().chain(&container.args).chain(&container.env);
+    // Convert variables such as TRAEFIK_PROVIDERS_DOCKER to flags such as --providers.docker.
     let options: Vec<String> =
         words.map(|word| word.to_lowercase().replace("traefik_", "--").replace('_', ".")).collect();
     let is_enabled = |name: &str| {

@@ -69,8 +69,9 @@ pub(super) fn check_conflicts(
             return Err(DeployError::VolumeCollision { name: volume.name.clone(), stack });
         }
 
-        let mut before = old.iter().flat_map(|old| &old.spec.volumes);
-        let before = before.find(|earlier| earlier.name == volume.name).and_then(source);
+        // Mounting other storage in place of a plain directory would hide the directory's files.
+        let mut old_volumes = old.iter().flat_map(|old| &old.spec.volumes);
+        let before = old_volumes.find(|earlier| earlier.name == volume.name).and_then(source);
         let (Some(before), Some(now)) = (before, source(volume)) else { continue };
         if before.kind == Kind::Dir
             && now.kind != Kind::Dir

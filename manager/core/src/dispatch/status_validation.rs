@@ -32,11 +32,11 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
     });
 
     // Accept only the port numbers, and only for ports that the node was meant to assign.
-    let left = task.ports.iter().filter(|port| port.is_node_assigned());
-    let picked = left.zip(report.ports.iter().map(|reported| reported.published_port));
+    let node_assigned = task.ports.iter().filter(|port| port.is_node_assigned());
+    let picked = node_assigned.zip(report.ports.iter().map(|reported| reported.published_port));
     let picked = picked.filter(|(_, number)| (1..=u32::from(u16::MAX)).contains(number));
     let ports =
-        picked.map(|(own, published_port)| PortSpec { published_port, ..own.clone() }).collect();
+        picked.map(|(port, published_port)| PortSpec { published_port, ..port.clone() }).collect();
 
     let volumes = report.anonymous_volumes.iter().take(MAX_ANONYMOUS_VOLUMES);
     let routed_ports = report.routed_ports.iter().take(MAX_ROUTED_PORTS).map(|port| RoutedPort {

@@ -40,34 +40,39 @@ pub(crate) fn is_name(kind: PayloadKind, name: &str) -> bool {
 /// names.
 pub fn prune(store: &Store, changes: &mut Changes) -> Vec<String> {
     let of = |kind| store.payloads().filter(move |payload| payload.kind() == kind);
-    let mut left: BTreeMap<&str, &Arc<Payload>> =
+    let mut unreferenced: BTreeMap<&str, &Arc<Payload>> =
         of(PayloadKind::Manifest).map(|manifest| (manifest.spec.name.as_str(), manifest)).collect();
     let tagged: BTreeSet<String> = of(PayloadKind::Tag).filter_map(|tag| tagged(tag)).collect();
     let used = used(store);
     let is_named = |name: &str| {
-        tagged.contains(name) || name.split_once('@').is_some_and(|(_, own)| used.contains(own))
+        tagged.contains(name)
+            || name.split_once('@').is_some_and(|(_, digest)| used.contains(digest))
     };
 
-    let mut named: Vec<String> =
-        left.keys().filter(|name| is_named(name)).map(|&name| name.to_owned()).collect();
-    while let Some(name) = named.pop() {
-        let Some(stays) = left.remove(name.as_str()) else { continue };
+    // Take every reachable manifest out of `unreferenced`. The rest is garbage.
+    let mut to_visit: Vec<String> =
+        unreferenced.keys().filter(|name| is_named(name)).map(|&name| name.to_owned()).collect();
+    while let Some(name) = to_visit.pop() {
+        let Some(retained) = unreferenced.remove(name.as_str()) else { continue };
         let Some((repository, digest)) = name.split_once('@') else { continue };
-        let inner = stays.spec.labels.get(MANIFESTS).map(String::as_str).unwrap_or_default();
-        named.extend(inner.split_whitespace().map(|inner| format!("{repository}@{inner}")));
+        let children = retained.spec.labels.get(MANIFESTS).map(String::as_str).unwrap_or_default();
+        to_visit.extend(children.split_whitespace().map(|child| format!("{repository}@{child}")));
         let is_referrer = |manifest: &Payload| {
             manifest.spec.labels.get(SUBJECT).is_some_and(|subject| subject == digest)
                 && manifest.spec.name.starts_with(&format!("{repository}@"))
         };
-        named.extend(
-            left.values()
+        to_visit.extend(
+            unreferenced
+                .values()
                 .filter(|manifest| is_referrer(manifest))
                 .map(|manifest| manifest.spec.name.clone()),
         );
     }
 
-    left.values().for_each(|manifest| changes.delete(&Object::Payload(Arc::clone(manifest))));
-    left.into_keys().map(str::to_owned).collect()
+    unreferenced
+        .values()
+        .for_each(|manifest| changes.delete(&Object::Payload(Arc::clone(manifest))));
+    unreferenced.into_keys().map(str::to_owned).collect()
 }
 
 /// Returns the name of the manifest that a tag points to.

@@ -130,6 +130,7 @@ impl Mirrors {
         self.timers.due.map(|due| due.saturating_sub(uptime))
     }
 
+    /// Advances the mirrors of one group. A takeover step replaces all other steps in this pass.
     fn advance(
         &mut self,
         group: &Group<'_>,

@@ -31,7 +31,9 @@ pub(super) fn recover(
     if newest.epoch > pair.mirror.epoch {
         return follow(store, &pair, newest, ports, context);
     }
-    if known.len() < 1 + usize::from(pair.mirror.standby.is_some()) {
+
+    let expected_reports = if pair.mirror.standby.is_some() { 2 } else { 1 };
+    if known.len() < expected_reports {
         return None;
     }
 
@@ -65,7 +67,9 @@ pub(super) fn recover(
 /// Starts the first epoch after a restore. The standby stays only if the two nodes remember each
 /// other, which `is_mutual` says.
 fn resume(pair: &Pair<'_>, mirror: &mut VolumeMirror, is_mutual: bool) {
-    mirror.standby.take_if(|_| !is_mutual);
+    if !is_mutual {
+        mirror.standby = None;
+    }
 
     // The standby must prove again that it is up to date.
     let is_alone = mirror.state() == MirrorState::Standalone;
@@ -90,7 +94,8 @@ fn resume(pair: &Pair<'_>, mirror: &mut VolumeMirror, is_mutual: bool) {
     mirror.next_standby_id.clear();
 
     // Either copy may have grown first, and DRBD refuses a connection that would shrink a copy.
-    let reports = [pair.primary.last, pair.standby.last.filter(|_| is_mutual)];
+    let standby_report = if is_mutual { pair.standby.last } else { None };
+    let reports = [pair.primary.last, standby_report];
     let sizes = reports.into_iter().flatten().map(|report| report.size_bytes);
     mirror.size_bytes = sizes.fold(mirror.size_bytes, u64::max);
 }

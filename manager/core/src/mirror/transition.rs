@@ -109,5 +109,7 @@ fn acknowledge(pair: &Pair<'_>, mirror: &mut VolumeMirror) {
     // A node that seals later could have been restored from a snapshot of its memory meanwhile.
     let has_had_its_turn =
         !pair.standby.is_ready() || pair.standby.confirms(|report| report.error.is_empty());
-    standby.sealing &= !(is_excluded && has_had_its_turn);
+    if is_excluded && has_had_its_turn {
+        standby.sealing = false;
+    }
 }

@@ -110,7 +110,7 @@ impl Verifications {
                 verification.running = true;
                 self.busy.extend(nodes(pair.volume));
             }
-        } else if let Some(differing_bytes) = evaluate(pair, verification) {
+        } else if let Some(differing_bytes) = process_reports(pair, verification) {
             finish(verification, differing_bytes, context);
             if differing_bytes == 0 {
                 note_equal_copies(pair, mirror, context);
@@ -139,7 +139,7 @@ fn is_due(verification: &MirrorVerification, timers: &mut Timers, context: &Cont
 
 /// Returns the size of the confirmed differences, once it is known. Starts the recheck if the scan
 /// has found suspect blocks.
-fn evaluate(pair: &Pair<'_>, verification: &mut MirrorVerification) -> Option<u64> {
+fn process_reports(pair: &Pair<'_>, verification: &mut MirrorVerification) -> Option<u64> {
     let primary = finished_report(pair.primary, verification)?;
     if !primary.rechecking {
         verification.suspect_blocks.clone_from(&primary.suspect_blocks);
@@ -161,7 +161,8 @@ fn finished_report<'a>(
     verification: &MirrorVerification,
 ) -> Option<&'a MirrorVerificationReport> {
     let report = side.current?.verification.as_ref()?;
-    let is_same_phase = report.rechecking != verification.suspect_blocks.is_empty();
+    let is_recheck_phase = !verification.suspect_blocks.is_empty();
+    let is_same_phase = report.rechecking == is_recheck_phase;
     (report.run == verification.run && is_same_phase && report.finished).then_some(report)
 }
 
@@ -170,6 +171,7 @@ fn finish(verification: &mut MirrorVerification, differing_bytes: u64, context: 
     verification.differing_bytes = differing_bytes;
     verification.finished_at = Some(context.stamp());
 
-    (verification.running, verification.requested) = (false, false);
+    verification.running = false;
+    verification.requested = false;
     verification.suspect_blocks.clear();
 }

@@ -136,6 +136,8 @@ pub fn check_demotion(store: &Store, node: &Node) -> Result<(), DataAtRisk> {
     })
 }
 
+/// Fails if there are `consequences`, or services that cannot move. Anonymous volumes alone do not
+/// fail the check.
 fn check(
     store: &Store,
     node: &Node,

@@ -88,8 +88,10 @@ fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUp
 /// Explains why the tag's image is rejected.
 fn objection(service: &Service) -> &str {
     let status = &service.image_update;
+    if !status.hazard.is_empty() {
+        return &status.hazard;
+    }
     match image_policy::rejection(service, &status.digest).map(|rejection| rejection.reason()) {
-        _ if !status.hazard.is_empty() => &status.hazard,
         Some(ImageRejection::Failed) => "the update failed and was rolled back",
         Some(ImageRejection::NotStarted) => "the image did not start, and is skipped for an hour",
         Some(ImageRejection::RolledBack) => "a user rolled the new image back",

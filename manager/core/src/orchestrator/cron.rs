@@ -23,6 +23,7 @@ pub(super) fn evaluate(store: &Store, service: &Service, context: &Context<'_>) 
     // Invalid schedules are rejected when the spec is validated.
     let Ok(schedule) = Schedule::from_spec(spec) else { return CronDecision::Wait(None) };
     let mut new = service.clone();
+
     // Do not catch up on runs that were due before this schedule was set.
     let revisions = store.revisions(service.id).rev();
     let scheduled_since =
@@ -45,12 +46,14 @@ pub(super) fn evaluate(store: &Store, service: &Service, context: &Context<'_>) 
             handled.into_iter().chain(scheduled_since).max().unwrap_or(context.now)
         }
     };
+
     let due = schedule.until(context.now).filter(|due| *due > from);
     if let Some(due) = due {
         new.job.due_at = Some(timestamp(due));
         begin(&mut new, due, context);
     }
-    let next = next.filter(|_| !spec.suspended);
+
+    let next = if spec.suspended { None } else { next };
     new.job.next_at = next.map(timestamp);
     match new.job == service.job {
         true => CronDecision::Wait(earliest(None, next)),

@@ -50,6 +50,7 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
     let mut found = Diagnosis { has_failed_run, ..Diagnosis::default() };
     for mut tasks in slots::by_slot(store, service).into_values() {
         let Some(last) = slots::last(service, &tasks) else { continue };
+        // Keep the recent exits of the current spec and job run.
         tasks.retain(|task| {
             task.state().is_terminal()
                 && !service.has_retired(task)
@@ -63,8 +64,11 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
         found.oom_killed = found.oom_killed.or(oom_killed.map(Arc::as_ref));
 
         // A slow loop has not ended until a task has clearly outlived the previous task.
-        let looping = tasks.last().filter(|_| tasks.len() >= MAX_CONSECUTIVE_EXITS as usize);
-        let period = looping.map_or(STABLE_PERIOD, |task| STABLE_PERIOD.max(2 * run_time(task)));
+        let is_looping = tasks.len() >= MAX_CONSECUTIVE_EXITS as usize;
+        let period = match tasks.last() {
+            Some(previous) if is_looping => STABLE_PERIOD.max(2 * run_time(previous)),
+            _ => STABLE_PERIOD,
+        };
         let is_stable = last.is_healthy() && time_in_state(last, now) >= period;
         let is_complete = match service.is_job() {
             true => last.state() == TaskState::Complete,

@@ -37,13 +37,14 @@ impl<'a> Eligibility<'a> {
         Self { rules, hosts: ProviderNodes::for_spec(store, task), project_nodes }
     }
 
+    /// Returns whether `node` should run the service. A paused node only keeps a task that it has.
     fn fits(&self, node: &Node, has_task: bool) -> bool {
-        let takes = match node.spec.availability() {
+        let is_available = match node.spec.availability() {
             NodeAvailability::Active => true,
             NodeAvailability::Pause => has_task,
             NodeAvailability::Drain => false,
         };
-        takes
+        is_available
             && self.project_nodes.iter().all(|id| *id == Some(node.id))
             && self.rules.violation(node).is_none()
             && self.hosts.missing_on(node.id).is_none()
@@ -64,19 +65,20 @@ fn is_up(node: &Node) -> bool {
 /// untouched, because their tasks may still be running.
 pub(super) fn desired_slots(store: &Store, service: &Service, slots: &Slots<'_>) -> DesiredSlots {
     let eligible = Eligibility::for_service(store, service);
-    let mut own: BTreeMap<NodeId, Slot> = BTreeMap::new();
+    let mut slot_by_node: BTreeMap<NodeId, Slot> = BTreeMap::new();
     let mut taken: BTreeSet<Slot> = BTreeSet::new();
     for (slot, tasks) in slots {
         taken.insert(*slot);
         let desired = tasks.iter().rfind(|task| task.desired < TaskState::Remove);
         if let Some(node) = desired.and_then(|task| task.pinned_node) {
-            own.entry(node).or_insert(*slot);
+            slot_by_node.entry(node).or_insert(*slot);
         }
     }
+
     let mut desired = DesiredSlots::default();
     let mut next = 1;
     for node in store.nodes() {
-        let slot = own.get(&node.id).copied();
+        let slot = slot_by_node.get(&node.id).copied();
         if node.status.state() == NodeState::Down || node.is_shutting_down() {
             desired.frozen.extend(slot);
             continue;
@@ -90,6 +92,8 @@ pub(super) fn desired_slots(store: &Store, service: &Service, slots: &Slots<'_>)
             desired.paused.extend(slot);
             continue;
         }
+
+        // A node without a slot gets the lowest free number.
         let slot = slot.unwrap_or_else(|| {
             while !taken.insert(Slot(next)) {
                 next += 1;
@@ -128,13 +132,13 @@ pub(super) fn make_dormant(
 /// Counts the ready nodes that should run a task of the service.
 pub(super) fn count(store: &Store, service: &Service) -> u64 {
     let eligible = Eligibility::for_service(store, service);
-    let paused: BTreeSet<NodeId> = store
+    let nodes_with_task: BTreeSet<NodeId> = store
         .service_tasks(service.id)
         .filter(|task| task.is_live())
         .filter_map(|task| task.pinned_node)
         .collect();
     let nodes = store.nodes().filter(|node| is_up(node));
-    nodes.filter(|node| eligible.fits(node, paused.contains(&node.id))).count() as u64
+    nodes.filter(|node| eligible.fits(node, nodes_with_task.contains(&node.id))).count() as u64
 }
 
 /// Returns the stop reason for a task whose node is no longer eligible.
@@ -146,9 +150,12 @@ pub(super) fn stop_reason(store: &Store, service: &Service, node: Option<NodeId>
     if let Some(Violation::Image(platforms)) = &violation {
         return format!("node cannot run an image for {platforms}");
     }
-    let fit = node.filter(|_| violation.is_none());
-    match fit.and_then(|node| hosts.missing_on(node.id)) {
-        _ if is_drained => "node is drained".to_owned(),
+    if is_drained {
+        return "node is drained".to_owned();
+    }
+
+    let suitable_node = if violation.is_none() { node } else { None };
+    match suitable_node.and_then(|node| hosts.missing_on(node.id)) {
         Some(other) => format!("node no longer has a task of co-located service {other}"),
         None => "node no longer meets the placement constraints".to_owned(),
     }

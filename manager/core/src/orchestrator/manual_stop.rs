@@ -72,5 +72,6 @@ pub(crate) fn slots(store: &Store, service: &Service) -> BTreeSet<Slot> {
 /// Returns whether an operator has stopped the service, or each of its containers.
 #[must_use]
 pub fn is_stopped_by_operator(store: &Store, service: &Service) -> bool {
-    service.is_stopped() || !slots(store, service).is_empty() && counts(store, service).desired == 0
+    service.is_stopped()
+        || (!slots(store, service).is_empty() && counts(store, service).desired == 0)
 }

@@ -59,7 +59,11 @@ pub(super) fn retry(
 /// Returns when to stop waiting for `service`, if it uses a mirror and is replacing a task that
 /// neither failed nor was updated.
 fn deadline(store: &Store, service: &Service, now: SystemTime) -> Option<SystemTime> {
-    store.service_volumes(&service.spec.name).find(|volume| volume.standby().is_some())?;
+    let has_standby =
+        store.service_volumes(&service.spec.name).any(|volume| volume.standby().is_some());
+    if !has_standby {
+        return None;
+    }
     let tasks = || store.service_tasks(service.id).filter(|task| !service.has_retired(task));
     let starting = tasks().filter(|task| task.is_live() && task.state() < TaskState::Running);
     let replacements = starting.filter(|new| {
@@ -67,7 +71,7 @@ fn deadline(store: &Store, service: &Service, now: SystemTime) -> Option<SystemT
             tasks().filter(|old| old.slot == new.slot && old.node.is_some() && old.id != new.id);
         earlier.max_by_key(|old| old.order()).is_some_and(|old| {
             let is_stopped = old.state() == TaskState::Shutdown
-                || old.desired > TaskState::Running && !old.state().is_terminal();
+                || (old.desired > TaskState::Running && !old.state().is_terminal());
             old.spec_version == new.spec_version && (is_stopped || store.is_lost(old))
         })
     });

@@ -23,10 +23,10 @@ pub(super) fn reconcile(
     let mut services = BTreeSet::new();
     for network in store.stack_networks(stack.id) {
         let Some(spec) = network_change::pending_spec(store, network) else { continue };
-        let own: Vec<Key> = store.address_holders(network.id).collect();
-        if !own.is_empty() {
+        let holders: Vec<Key> = store.address_holders(network.id).collect();
+        if !holders.is_empty() {
             networks.insert(network.id);
-            services.extend(own.into_iter().filter_map(|holder| match holder {
+            services.extend(holders.into_iter().filter_map(|holder| match holder {
                 Key::Service(id) => Some(id),
                 Key::Task(id) => store.task(id).map(|task| task.service),
                 _ => None,

@@ -72,7 +72,10 @@ pub(crate) fn remaining<'a>(
 /// Returns a one-shot that a running service depends on and that has not completed, such as a failed
 /// migration. Once stopped, the service would wait for it.
 pub(crate) fn incomplete_dependency<'a>(store: &Store, service: &'a Service) -> Option<&'a str> {
-    remaining(store, service).find(|task| task.state() == TaskState::Running)?;
+    let is_running = remaining(store, service).any(|task| task.state() == TaskState::Running);
+    if !is_running {
+        return None;
+    }
     dependency::pending_one_shots(store, service).next()
 }
 
@@ -88,6 +91,7 @@ pub(super) fn reconcile<'a>(
     let mut active = stopped.clone();
     active.retain(|service| remaining(store, service).next().is_some());
     let needed = dependencies(store, active.clone(), |_| true);
+    // A service stops after its dependents. In a cycle, none could go first, so all stop together.
     let is_cycle = active.iter().all(|service| needed.contains_key(&service.id));
 
     let mut is_finished = active.is_empty();
@@ -128,7 +132,7 @@ pub(super) fn unmet_indirectly(store: &Store, service: &Service) -> Option<Strin
         return None;
     }
     let is_idle =
-        |other: &Service| other.job.skipped || is_starting && counts(store, other).completed > 0;
+        |other: &Service| other.job.skipped || (is_starting && counts(store, other).completed > 0);
     let idle = dependencies(store, vec![service], is_idle);
     idle.into_values().find_map(|other| dependency::unmet(store, other))
 }

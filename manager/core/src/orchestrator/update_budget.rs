@@ -32,7 +32,7 @@ impl Budget {
     /// none is left.
     pub(super) fn try_take_over(&mut self, slot: Slot) -> bool {
         let has_failed = self.failed.contains(&slot);
-        let allowed = self.take_over > 0 && !(has_failed && self.retry == 0);
+        let allowed = self.take_over > 0 && (!has_failed || self.retry > 0);
         if allowed {
             self.take_over -= 1;
         }

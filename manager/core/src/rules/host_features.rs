@@ -52,15 +52,19 @@ pub(crate) fn required(
         features.insert(HostFeature::UserNamespaces);
     }
 
+    let has_several_nodes = || store.nodes().nth(1).is_some();
     let find = |id: NetworkId| new.get(&id).copied().or_else(|| Some(&*store.network(id)?.spec));
     for network in
         spec.networks.iter().filter_map(|attached| find(attached.network_id.parse().ok()?))
     {
-        features.extend(network.enable_ipv6.then_some(HostFeature::Ipv6));
+        if network.enable_ipv6 {
+            features.insert(HostFeature::Ipv6);
+        }
         features.extend(match &network.lan {
             Some(lan) if lan.driver == "ipvlan" => Some(HostFeature::Ipvlan),
             Some(_) => Some(HostFeature::Macvlan),
-            None => store.nodes().nth(1).map(|_| HostFeature::Vxlan),
+            None if has_several_nodes() => Some(HostFeature::Vxlan),
+            None => None,
         });
     }
     features
@@ -90,7 +94,9 @@ fn in_use(store: &Store) -> BTreeSet<HostFeature> {
     {
         used.insert(HostFeature::Restic);
     }
-    used.extend(crate::rules::encryption::is_on(store).then_some(HostFeature::Wireguard));
+    if crate::rules::encryption::is_on(store) {
+        used.insert(HostFeature::Wireguard);
+    }
     used
 }
 
@@ -129,7 +135,9 @@ pub fn status_notes(store: &Store) -> Vec<String> {
                 _ => {}
             }
         }
-        texts.extend((!missing.is_empty()).then(|| format!("missing {}", missing.join(", "))));
+        if !missing.is_empty() {
+            texts.insert(format!("missing {}", missing.join(", ")));
+        }
         texts.into_iter().for_each(|text| groups.entry(text).or_default().push(node));
     }
 

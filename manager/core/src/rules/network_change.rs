@@ -85,11 +85,11 @@ pub(crate) fn detach_containers(
 ) {
     let is_gone = |held: &Attachment| gone.contains(&held.network);
     for container in store.containers().filter(|container| container.networks.iter().any(is_gone)) {
-        let mut left = (**container).clone();
-        left.networks.retain(|held| !is_gone(held));
-        match left.networks.is_empty() {
+        let mut detached = (**container).clone();
+        detached.networks.retain(|held| !is_gone(held));
+        match detached.networks.is_empty() {
             true => changes.delete(&Object::Container(Arc::clone(container))),
-            false => changes.update(context, left),
+            false => changes.update(context, detached),
         }
     }
 }

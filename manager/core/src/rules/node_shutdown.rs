@@ -21,7 +21,10 @@ const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Returns how much longer to delay placement, `elapsed` after the managers have returned from a
 /// shutdown. The first host to boot would otherwise get all tasks.
 pub(crate) fn placement_delay(store: &Store, elapsed: Duration) -> Option<Duration> {
-    store.nodes().nth(1)?;
+    let has_several_nodes = store.nodes().nth(1).is_some();
+    if !has_several_nodes {
+        return None;
+    }
     let limit = match store.nodes().any(|node| node.is_shutting_down()) {
         true => PLACEMENT_TIMEOUT,
         // A node that could not announce its shutdown appears ready until it times out.

@@ -28,7 +28,8 @@ pub(crate) fn spread_levels(spec: &TaskSpec) -> Vec<Subject> {
 /// Returns whether tasks with this spec may change nodes just to even out their service. The caller
 /// must also check a task for anonymous volumes, which its image may declare.
 pub(crate) fn is_movable(spec: &TaskSpec) -> bool {
-    let (placement, mounts) = (spec.placement(), &spec.container().mounts);
+    let placement = spec.placement();
+    let mounts = &spec.container().mounts;
     placement.strategy() == PlacementStrategy::Spread
         && placement.affinities.iter().all(|affinity| affinity.preferred)
         && mounts.iter().all(|mount| !mount.is_node_local() && mount.node_id.is_empty())
@@ -140,9 +141,9 @@ pub(crate) fn flapping_until(node: &Node, now: SystemTime) -> Option<SystemTime>
     if node.status.state() != NodeState::Ready || node.status.recent_down_count < 2 {
         return None;
     }
-    let back = system_time(node.status.changed_at.as_ref()?);
+    let returned_at = system_time(node.status.changed_at.as_ref()?);
     let doublings = (node.status.recent_down_count - 2).min(16);
-    let until = back + (INITIAL_FLAP_BACKOFF * 2u32.pow(doublings)).min(MAX_FLAP_BACKOFF);
+    let until = returned_at + (INITIAL_FLAP_BACKOFF * 2u32.pow(doublings)).min(MAX_FLAP_BACKOFF);
     // Ignore future timestamps from a wrong clock, which would extend the backoff.
-    (back <= now && until > now).then_some(until)
+    (returned_at <= now && until > now).then_some(until)
 }

@@ -55,7 +55,7 @@ pub(crate) fn quorum_depends_on(store: &Store, node: &Node) -> bool {
 pub fn status_notes(store: &Store) -> Vec<String> {
     let note = "the cluster has two managers, and loses its quorum if either fails; add a third, \
                 which can be small and drained, or demote one";
-    Vec::from_iter((desired_members(store).len() == 2).then(|| note.to_owned()))
+    if desired_members(store).len() == 2 { vec![note.to_owned()] } else { Vec::new() }
 }
 
 /// Returns the next membership change, or `None` if the group has converged or is waiting for a
@@ -63,38 +63,45 @@ pub fn status_notes(store: &Store) -> Vec<String> {
 /// preserves fault tolerance.
 #[must_use]
 pub fn next_step(group: &Group, desired: &BTreeSet<u64>) -> Option<Step> {
-    let is_in = |id: &u64| group.voters.contains(id) || group.learners.contains(id);
+    let is_member = |id: &u64| group.voters.contains(id) || group.learners.contains(id);
     let ready =
         group.learners.iter().find(|id| desired.contains(id) && group.caught_up.contains(id));
-    let missing = desired.iter().find(|id| !is_in(id));
+    let missing = desired.iter().find(|id| !is_member(id));
     let is_leaving = |id: &&u64| !desired.contains(id) && **id != group.leader;
     // A majority of the remaining voters must be reachable to commit further changes, including
     // promotions.
-    let can_go = |id: &&u64| {
-        let left = || group.voters.iter().filter(|other| other != id);
+    let keeps_quorum = |id: &&u64| {
+        let remaining = || group.voters.iter().filter(|other| other != id);
         let is_reachable =
             |other: &&u64| **other == group.leader || group.caught_up.contains(other);
-        left().filter(is_reachable).count() > left().count() / 2
+        remaining().filter(is_reachable).count() > remaining().count() / 2
     };
+
     if let Some(id) = ready {
         return Some(Step::Promote(*id));
     }
     if let Some(id) = missing {
         return Some(Step::AddLearner(*id));
     }
+
     // Remove no member until at least one desired manager is a voter.
     if !group.voters.iter().any(|id| desired.contains(id)) {
         return None;
     }
-    let voter = group.voters.iter().filter(is_leaving).find(can_go);
+    let voter = group.voters.iter().filter(is_leaving).find(keeps_quorum);
     if let Some(id) = group.learners.iter().find(is_leaving).or(voter) {
         return Some(Step::Remove(*id));
     }
-    let leader_goes = !desired.contains(&group.leader) && group.voters.contains(&group.leader);
+
+    let is_leader_leaving =
+        !desired.contains(&group.leader) && group.voters.contains(&group.leader);
+    if !is_leader_leaving {
+        return None;
+    }
     // Transferring leadership to an unreachable member would block all writes.
     let fit = |id: &&u64| desired.contains(id) && group.caught_up.contains(id);
     let successor = group.voters.iter().find(fit);
-    successor.filter(|_| leader_goes).map(|id| Step::TransferLeadership(*id))
+    successor.map(|id| Step::TransferLeadership(*id))
 }
 
 #[cfg(test)]

@@ -21,7 +21,8 @@ pub(super) struct AuthIndex(OrdSet<Link>);
 fn links(user: &Service) -> impl Iterator<Item = Link> {
     user.routes().iter().filter_map(HttpRoute::auth_url).map(move |url| {
         let (name, stack) = url.service();
-        (name.to_owned(), user.stack.filter(|_| stack.is_none()), user.id)
+        let implied_stack = if stack.is_none() { user.stack } else { None };
+        (name.to_owned(), implied_stack, user.id)
     })
 }
 

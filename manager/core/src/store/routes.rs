@@ -108,7 +108,7 @@ impl Store {
     #[must_use]
     pub fn route_conflict(&self, by: Key, host: &str, path: &str) -> Option<&Arc<Service>> {
         if let Some(holder) = self.claims.routes.get(host, path) {
-            return self.service_by_key(holder).filter(|_| holder != by);
+            return if holder == by { None } else { self.service_by_key(holder) };
         }
         let service = self.service_by_key(by)?;
         self.host_conflict(service, host)

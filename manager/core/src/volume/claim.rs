@@ -29,7 +29,10 @@ pub(crate) fn claim(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<VolumeClaim> {
-    let Requirement { name, target, .. } = requirement.is_tracked.then_some(requirement)?;
+    if !requirement.is_tracked {
+        return None;
+    }
+    let Requirement { name, target, .. } = requirement;
 
     let followed = requirement.record.and_then(|id| store.volume(id));
     let old = store.volume_on(name, node.id).or(followed);
@@ -57,7 +60,7 @@ pub(crate) fn claim(
         volume.slot = requirement.slot;
     }
     // Jobs number their slots without bound.
-    let slot = (task.job_iteration == 0).then_some(task.slot).or(requirement.slot);
+    let slot = if task.job_iteration == 0 { Some(task.slot) } else { requirement.slot };
     volume.add_user(&task.service_name, slot, target);
 
     let claim = VolumeClaim {

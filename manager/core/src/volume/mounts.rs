@@ -38,10 +38,15 @@ pub(crate) fn has_slot_template(service: &Service, mount: &Mount) -> bool {
 
 /// Returns the choice in the mount, or else the choice recorded for its volume.
 pub(crate) fn replicas(store: &Store, service: &Service, mount: &Mount) -> VolumeReplicas {
+    if service.is_global() {
+        return VolumeReplicas::Unspecified;
+    }
+    if has_slot_template(service, mount) {
+        return VolumeReplicas::Separate;
+    }
+
     let recorded = || Some(store.volume_by_name(&source(service, mount, FIRST_SLOT)?)?.replicas);
     match mount.replicas() {
-        _ if service.is_global() => VolumeReplicas::Unspecified,
-        _ if has_slot_template(service, mount) => VolumeReplicas::Separate,
         VolumeReplicas::Unspecified => recorded().unwrap_or_default(),
         choice => choice,
     }

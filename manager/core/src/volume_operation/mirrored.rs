@@ -53,8 +53,9 @@ pub(super) fn new_devices(
             return Err(OperationError::MirrorTarget { name, node, reason });
         }
 
-        let device = mirror::new_device(&wanted, target, context);
-        devices.extend(device.map(|device| (wanted.name, device)));
+        if let Some(device) = mirror::new_device(&wanted, target, context) {
+            devices.insert(wanted.name, device);
+        }
     }
     Ok(devices)
 }
@@ -85,7 +86,8 @@ pub(super) fn check_sources(
 
     let originals =
         operation.originals.values().filter_map(|original| store.volume_by_name(&original.name));
-    for volume in volumes.iter().filter(|_| reads_volume(operation.kind())).chain(originals) {
+    let read_volumes: &[Arc<Volume>] = if reads_volume(operation.kind()) { volumes } else { &[] };
+    for volume in read_volumes.iter().chain(originals) {
         use VolumeProtection::{FailingOver, Switching, Waiting};
         let is_out_of_service = mirror::status(store, volume)
             .is_some_and(|status| matches!(status.protection(), FailingOver | Switching | Waiting));

@@ -35,12 +35,14 @@ pub fn start_move(
 
     let mut volumes = group::closure(store, std::slice::from_ref(volume));
     volumes.retain(|volume| !volume.is_path());
-    for service in group::services(store, &volumes).filter(|_| !request.force) {
-        let mut tasks = group::tasks(store, service, &volumes).filter(|task| {
-            task.node == volume.node && !task.storage_superseded && !service.is_global()
-        });
-        if tasks.any(|task| !task.status.anonymous_volumes.is_empty()) {
-            return Err(OperationError::AnonymousVolumes(service.spec.name.clone()));
+    if !request.force {
+        for service in group::services(store, &volumes) {
+            let mut tasks = group::tasks(store, service, &volumes).filter(|task| {
+                task.node == volume.node && !task.storage_superseded && !service.is_global()
+            });
+            if tasks.any(|task| !task.status.anonymous_volumes.is_empty()) {
+                return Err(OperationError::AnonymousVolumes(service.spec.name.clone()));
+            }
         }
     }
 

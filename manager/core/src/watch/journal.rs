@@ -60,19 +60,19 @@ impl Journal {
     #[must_use]
     pub fn expand(entries: Vec<Subject>, store: &Store) -> BTreeSet<Subject> {
         let mut subjects = BTreeSet::from_iter(entries);
-        let has_nodes = subjects.iter().any(|subject| matches!(subject.key, Key::Node(_)));
+        let has_changed_nodes = subjects.iter().any(|subject| matches!(subject.key, Key::Node(_)));
         let mut keys = Vec::new();
         for service in store.services() {
             let key = Key::Service(service.id);
             let is_listed = Subject::from_key(key).is_some_and(|own| subjects.contains(&own));
             // The desired count of a global service depends on the nodes.
-            if is_listed || has_nodes && service.is_global() {
+            if is_listed || (has_changed_nodes && service.is_global()) {
                 keys.push(key);
                 keys.extend(service.stack.map(Key::Stack));
             }
         }
         // The status of a mirror depends on the nodes' reports and capabilities.
-        if has_nodes {
+        if has_changed_nodes {
             keys.extend(store.mirror_candidates().map(|volume| Key::Volume(volume.id)));
         }
         // Leadership and voting rights change without a commit.

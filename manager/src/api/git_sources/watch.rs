@@ -42,7 +42,8 @@ impl Cursor {
         let source =
             git_source::find(&store, &request.stack).map_err(|error| api.source_status(error))?;
 
-        let is_new = std::mem::replace(&mut self.attempt, source.attempt()) != self.attempt;
+        let is_new = self.attempt != source.attempt();
+        self.attempt = source.attempt();
         if is_new {
             self.log_offset = 0;
         }
@@ -56,7 +57,8 @@ impl Cursor {
         let rollout = store.stack_by_name(&request.stack).and_then(|stack| stack.rollout.as_ref());
         let is_waiting =
             source.sync_state() == Pending && rollout.is_some_and(|rollout| rollout.is_guarded());
-        if !std::mem::replace(&mut self.is_waiting, is_waiting) && is_waiting {
+        let was_waiting = std::mem::replace(&mut self.is_waiting, is_waiting);
+        if is_waiting && !was_waiting {
             log.push_str("Waiting for the stack's current rollout to end\n");
         }
 

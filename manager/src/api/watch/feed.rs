@@ -52,7 +52,8 @@ impl Frame {
                 differs
             });
         }
-        let (number, previous_store) = (self.number + 1, self.store.clone());
+        let number = self.number + 1;
+        let previous_store = self.store.clone();
         Self { number, store, previous_store, changed, group, computed }
     }
 
@@ -110,6 +111,7 @@ async fn publish_frames(raft: Raft, frames: watch::Sender<Arc<Frame>>) {
         match timeout(GROUP_POLL_INTERVAL, committed).await {
             Ok(false) => return,
             Err(_) if raft.group() == last.group => continue,
+            // There is a new commit, or the Raft group has changed.
             Ok(true) | Err(_) => {}
         }
         let raft = raft.clone();

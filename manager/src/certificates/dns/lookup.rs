@@ -111,12 +111,14 @@ impl Resolver {
                         is_visible = true;
                         lagging.remove(&server.ip());
                     }
-                    Some(_) => _ = lagging.insert(server.ip()),
+                    Some(_) => {
+                        lagging.insert(server.ip());
+                    }
                     None => {}
                 }
             }
 
-            if lagging.is_empty() && (is_visible || self.sees(name, value).await) {
+            if lagging.is_empty() && (is_visible || self.resolves_to_value(name, value).await) {
                 return Ok(());
             }
             if started.elapsed() >= limit {
@@ -128,7 +130,7 @@ impl Resolver {
         }
     }
 
-    async fn sees(&self, name: &Name, value: &str) -> bool {
+    async fn resolves_to_value(&self, name: &Name, value: &str) -> bool {
         self.ask(name, RecordType::TXT).await.is_ok_and(|response| has_value(&response, value))
     }
 }

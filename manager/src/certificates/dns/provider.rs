@@ -43,16 +43,21 @@ pub(super) struct Provider {
 impl Provider {
     pub(super) fn new(account: &DnsAccount) -> Result<Self, ProviderError> {
         let settings = account.provider.clone().unwrap_or_default();
-        let (endpoint, credentials) = (settings.endpoint.as_str(), account.credentials.clone());
+        let endpoint = settings.endpoint.as_str();
+        let credentials = account.credentials.clone();
         let invalid = |expected| Err(ProviderError::Invalid("credentials", expected));
+        if credentials.len() > MAX_CREDENTIALS_LEN {
+            return invalid("at most 4 KiB");
+        }
+
         let (api, delay) = match settings.kind() {
-            _ if credentials.len() > MAX_CREDENTIALS_LEN => return invalid("at most 4 KiB"),
             DnsProviderKind::Unspecified => {
                 return Err(ProviderError::Invalid("type", "rfc2136, cloudflare or webhook"));
             }
             DnsProviderKind::Rfc2136 => {
                 (Api::Rfc2136(Primary::new(endpoint, &credentials)?), Duration::ZERO)
             }
+            // The remaining kinds send the credentials in an HTTP header.
             _ if credentials.contains(char::is_control) => return invalid("one line of text"),
             DnsProviderKind::Cloudflare if credentials.is_empty() => {
                 return invalid("an API token");
@@ -65,6 +70,7 @@ impl Provider {
                 (Api::Webhook { url: base_url(endpoint)?, credentials }, Duration::ZERO)
             }
         };
+
         let resolvers: Option<Vec<_>> =
             settings.resolvers.iter().map(|text| transport::parse_address(text)).collect();
         let limit = settings.propagation_timeout.as_ref();

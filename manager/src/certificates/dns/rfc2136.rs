@@ -57,16 +57,19 @@ impl Primary {
         let server = self.address().await?;
         let zone = Resolver(vec![server]).zone(&name).await;
         let zone = zone.ok_or_else(|| ProviderError::NoZone(name.to_ascii()))?;
+
         let data = RData::TXT(TXT::new(vec![value.to_owned()]));
         let records = RecordSet::from(Record::from_rdata(name.clone(), TTL, data));
         let mut request = match action {
             Action::Create => update_message::append(records, zone, false, false),
             Action::Delete => update_message::delete_by_rdata(records, zone, false),
         };
+
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let verifier = request.finalize(&self.signer, now)?;
         let bytes = transport::over_tcp(server, &request.to_vec()?).await?;
         let response = Message::from_vec(&bytes).map_err(hickory_proto::ProtoError::from)?;
+
         let is_signed = || verifier.is_some_and(|mut verifier| verifier.verify(&bytes).is_ok());
         let reason = match response.signature().and_then(|record| record.data.error.as_ref()) {
             Some(TsigError::BadKey) => "the key is unknown or may not change this record (BADKEY)",

@@ -74,6 +74,7 @@ fn holds(condition: &str, claim: &str) -> bool {
     })
 }
 
+/// Combines permissions. The higher role wins, and equal roles add up their stacks and grants.
 fn union(mut access: Access, other: &Access) -> Access {
     if other.role() > access.role() {
         return other.clone();
@@ -107,7 +108,7 @@ pub fn admits(rules: &[OidcRule], claims: &[String]) -> bool {
 pub fn verified_email(document: &Value) -> Option<&str> {
     let flag = document.get("email_verified").or_else(|| document.get("xms_edov"))?;
     let is_verified = *flag == true || matches!(flag.as_str(), Some("true" | "1"));
-    document["email"].as_str().filter(|_| is_verified)
+    if is_verified { document["email"].as_str() } else { None }
 }
 
 /// Looks up a claim, whose name may contain dots of its own.

@@ -49,11 +49,12 @@ pub fn issue(
     }
 
     // Admins on the socket have no record.
-    let issuer_id =
-        match !is_own && matches!(caller.name.split_once(':'), Some(("token" | "user", _))) {
-            true => sessions::owner(store, caller.name)?.id.to_string(),
-            false => String::new(),
-        };
+    let caller_has_record = matches!(caller.name.split_once(':'), Some(("token" | "user", _)));
+    let issuer_id = if !is_own && caller_has_record {
+        sessions::owner(store, caller.name)?.id.to_string()
+    } else {
+        String::new()
+    };
 
     let code = format!("{}-{:032x}", user.id, context.bits());
     let expires_at = Some(timestamp(context.now + lifetime));

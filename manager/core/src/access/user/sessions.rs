@@ -76,7 +76,10 @@ pub fn end(
     now: SystemTime,
 ) -> Result<Token, UserError> {
     let ends_all = request.id.is_empty();
-    if ends_all == request.user.is_empty() {
+    let names_session = !request.id.is_empty();
+    let names_user = !request.user.is_empty();
+    // The request must name exactly one of the two.
+    if names_session == names_user {
         return Err(UserError::SessionSelector);
     }
 
@@ -87,7 +90,7 @@ pub fn end(
 
     let mut record = Token::clone(record.ok_or_else(missing)?);
     record.sessions.retain(|session| !is_selected(session));
-    if let Some(user) = record.user.as_mut().filter(|_| ends_all) {
+    if ends_all && let Some(user) = &mut record.user {
         user.link = None;
     }
     Ok(record)

@@ -65,7 +65,7 @@ impl Scan<'_> {
 
         let subject = self.volume_subject(volume);
         if reports_check {
-            self.check(&subject, &volume.unique_name(), &check);
+            self.report_check_problems(&subject, &volume.unique_name(), &check);
         }
         if !reports_backup {
             return;
@@ -102,10 +102,11 @@ impl Scan<'_> {
             format!("has an overdue backup, because its {} has not finished", operation.kind());
         let subject = self.volume_subject(volume);
         let step = next_step::slow(volume, operation);
-        self.overdue(subject, &text, &step, start, limit);
+        self.report_overdue(subject, &text, &step, start, limit);
     }
 
-    fn overdue(
+    /// Reports a running backup, as an expected condition until it exceeds `limit`.
+    fn report_overdue(
         &mut self,
         subject: AlertSubject,
         text: &str,
@@ -125,13 +126,17 @@ impl Scan<'_> {
         let sender = Sender::from_store(store);
         let status = run::status(store);
         let subject = subject("cluster", &sender.id, &sender.name);
-        self.check(&subject, CLUSTER_REPOSITORY, &check::status(store, CLUSTER_REPOSITORY));
+        self.report_check_problems(
+            &subject,
+            CLUSTER_REPOSITORY,
+            &check::status(store, CLUSTER_REPOSITORY),
+        );
 
         if let Some(start) = run::running(store).and_then(|run| run.started_at) {
             let text = "has an overdue backup, because a backup has not finished";
             let step =
                 "Look for a busy volume in `ctl volume ls --all-nodes`, and check the repository.";
-            self.overdue(
+            self.report_overdue(
                 subject.clone(),
                 text,
                 step,
@@ -154,7 +159,7 @@ impl Scan<'_> {
         }
     }
 
-    fn check(&mut self, subject: &AlertSubject, name: &str, check: &BackupCheck) {
+    fn report_check_problems(&mut self, subject: &AlertSubject, name: &str, check: &BackupCheck) {
         if !check.damage.is_empty() {
             let text = format!("has damaged backups: {}", check.damage);
             let step = format!(

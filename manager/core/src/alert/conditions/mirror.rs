@@ -64,7 +64,8 @@ impl Scan<'_> {
         let text = format!("is degraded: {reason}");
         let problem = self.report(MirrorDegraded, self.volume_subject(volume), &text, &step);
         if device.planned && !has_stalled {
-            (problem.grace_period, problem.is_expected) = (RETURN_TIMEOUT, is_resyncing);
+            problem.grace_period = RETURN_TIMEOUT;
+            problem.is_expected = is_resyncing;
         }
     }
 
@@ -72,7 +73,8 @@ impl Scan<'_> {
     fn mirror_difference(&mut self, volume: &Volume, device: &VolumeMirror) {
         const UNREPAIRED: &str = "has copies that differ";
         let Some(verification) = &device.verification else { return };
-        let (subject, size) = (self.volume_subject(volume), ByteSize(verification.differing_bytes));
+        let subject = self.volume_subject(volume);
+        let size = ByteSize(verification.differing_bytes);
 
         match verification.result() {
             Different => {

@@ -22,7 +22,7 @@ pub(in crate::deploy) fn check_users(
     for change in changes.as_slice() {
         match change {
             Change::Put { object: Object::Service(service), .. } => {
-                changed.extend([(service.id, &**service)])
+                changed.insert(service.id, &**service);
             }
             Change::Put { object: Object::Stack(stack), .. } if !stack.is_implicit() => {
                 deployed = Some(&**stack);
@@ -47,8 +47,8 @@ pub(in crate::deploy) fn check_users(
         |mount: &Mount| mount.r#type() == MountType::Volume && mirrored.contains(&*mount.source);
 
     for user in &services {
-        for own in mounts::of_service(user).filter(|mount| is_mirrored(mount)) {
-            let name = &own.source;
+        for mirrored_mount in mounts::of_service(user).filter(|mount| is_mirrored(mount)) {
+            let name = &mirrored_mount.source;
             let group = Vec::from_iter(services.iter().filter(|other| share_node(user, other)));
             let is_declared = deployed
                 .iter()
@@ -58,14 +58,14 @@ pub(in crate::deploy) fn check_users(
                 continue;
             }
 
-            check_mount(user, own).map_err(|why| why.of(name))?;
-            let was_mounted = deployed.is_none() && is_current(store, user, own);
+            check_mount(user, mirrored_mount).map_err(|why| why.of(name))?;
+            let was_mounted = deployed.is_none() && is_current(store, user, mirrored_mount);
             for member in group {
                 for other in mounts::of_service(member).filter(|mount| !is_mirrored(mount)) {
                     if let Some(tie) = tie_to_node(store, member, other) {
                         let error = tie.of(name);
-                        let is_kept = was_mounted && is_current(store, member, other);
-                        if !is_rollback && !is_kept {
+                        let is_existing_tie = was_mounted && is_current(store, member, other);
+                        if !is_rollback && !is_existing_tie {
                             return Err(error);
                         }
                         warnings.insert(error.to_string());
@@ -143,7 +143,7 @@ fn check_mount(user: &Service, mount: &Mount) -> Result<(), MirrorProblem> {
         Err(MirrorProblem::Conflict("x-shoal-disposable"))
     } else if mount.shared_storage {
         Err(MirrorProblem::Conflict("x-shoal-shared"))
-    } else if mount.volume.as_ref().is_some_and(|own| !own.options.is_empty()) {
+    } else if mount.volume.as_ref().is_some_and(|volume| !volume.options.is_empty()) {
         Err(MirrorProblem::Conflict("driver_opts"))
     } else {
         Ok(())

@@ -18,7 +18,7 @@ impl StackPass<'_, '_, '_> {
     /// Creates new versions of secrets and configs as needed.
     pub(super) fn apply_payloads(&mut self) -> Result<Payloads, DeployError> {
         let mut ids = Payloads::new();
-        let mut own = BTreeMap::new();
+        let mut declared_by_name = BTreeMap::new();
 
         for declared in &self.spec.payloads {
             let spec = declared.spec.clone().unwrap_or_default();
@@ -27,14 +27,15 @@ impl StackPass<'_, '_, '_> {
 
             // Two keys may have the same name if they declare the same content.
             if !declared.external
-                && let Some(first) = own.insert((kind, name.clone()), declared)
+                && let Some(first) = declared_by_name.insert((kind, name.clone()), declared)
             {
                 if (&first.spec, &first.data) != (&declared.spec, &declared.data) {
                     let keys = [&first.key, &declared.key].map(String::clone);
                     return Err(DeployError::SameName { kind: kind_name(kind), name, keys });
                 }
-                let known = ids.get(&(kind, first.key.clone())).cloned();
-                ids.extend(known.map(|known| ((kind, declared.key.clone()), known)));
+                if let Some(known) = ids.get(&(kind, first.key.clone())).cloned() {
+                    ids.insert((kind, declared.key.clone()), known);
+                }
                 continue;
             }
 

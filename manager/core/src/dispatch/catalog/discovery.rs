@@ -20,7 +20,11 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
     // The allocated ports lag behind the spec, but host-mode ports must match the spec version.
     let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
     let host = service.spec.ports.iter().filter(|port| port.mode() == PublishMode::Host);
-    let ports = ingress.chain(host.filter(|_| !service.removing)).cloned().collect();
+    let ports = if service.removing {
+        ingress.cloned().collect()
+    } else {
+        ingress.chain(host).cloned().collect()
+    };
 
     ServiceFrontend {
         password_files: backends::files(store, service, &routes),
@@ -54,12 +58,12 @@ pub(crate) fn http_ingress(object: &Object) -> Option<Change> {
                 .map(Change::IngressSettings)
         }
         Object::Certificate(certificate) if !certificate.unused => {
+            let is_for_dashboard =
+                crate::rules::ingress::certificates::is_for_dashboard(certificate);
             Some(Change::Certificate(ProxyCertificate {
                 id: certificate.id.to_string(),
                 host: certificate.status.host.clone(),
-                pem: certificate.pem.clone().filter(|_| {
-                    !crate::rules::ingress::certificates::is_for_dashboard(certificate)
-                }),
+                pem: if is_for_dashboard { None } else { certificate.pem.clone() },
                 challenges: certificate.challenges.clone(),
             }))
         }

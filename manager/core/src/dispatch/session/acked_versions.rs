@@ -38,9 +38,9 @@ impl DeliveryState {
     /// memory for nodes that never acknowledge.
     fn sent(&mut self, sequence: u64, version: u64) {
         let is_full = self.in_flight.len() >= MAX_IN_FLIGHT;
-        match self.in_flight.back_mut().filter(|_| is_full) {
-            Some(newest) => *newest = (sequence, version.min(newest.1)),
-            None => self.in_flight.push_back((sequence, version)),
+        match self.in_flight.back_mut() {
+            Some(newest) if is_full => *newest = (sequence, version.min(newest.1)),
+            _ => self.in_flight.push_back((sequence, version)),
         }
     }
 
@@ -140,6 +140,7 @@ impl AckedVersions {
         self.nodes.get(&node).is_some_and(|state| state.session == session)
     }
 
+    /// Applies `change` to the node's state, and keeps `behind` consistent with it.
     fn change(&mut self, node: NodeId, change: impl FnOnce(&mut DeliveryState)) {
         let state = self.nodes.entry(node).or_default();
         let before = state.oldest_unacked();

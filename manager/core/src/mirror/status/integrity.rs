@@ -27,7 +27,10 @@ pub(super) fn disk_problem(pair: &Pair<'_>) -> Option<String> {
 
 /// Describes a difference between the copies that is not repaired yet, and what happens next.
 pub(super) fn difference(store: &Store, pair: &Pair<'_>) -> Option<String> {
-    let verification = pair.mirror.verification.as_ref().filter(|_| pair.differs())?;
+    let verification = pair.mirror.verification.as_ref()?;
+    if !pair.differs() {
+        return None;
+    }
     let (primary, standby) = (&pair.volume.node_name, pair.standby_name());
     let found = format!("the copies differ in {}", ByteSize(verification.differing_bytes));
 

@@ -16,8 +16,10 @@ const MAX_SECRETS_BYTES: usize = 512 << 10;
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 fn require(is_valid: bool, field: &str, expected: &'static str) -> Result<(), SourceError> {
-    let invalid = || SourceError::Invalid { field: truncate(field, MAX_NAME_LEN), expected };
-    is_valid.then_some(()).ok_or_else(invalid)
+    if is_valid {
+        return Ok(());
+    }
+    Err(SourceError::Invalid { field: truncate(field, MAX_NAME_LEN), expected })
 }
 
 /// Checks a name by the rules of Compose, which would otherwise deploy under another name.

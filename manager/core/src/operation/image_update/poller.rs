@@ -75,6 +75,7 @@ impl Poller {
         due.into_iter().map(|(_, check)| check).collect()
     }
 
+    /// Returns the services that follow the tag, and schedules a wakeup for their update windows.
     fn followers(
         &mut self,
         check: &Check,
@@ -116,7 +117,10 @@ impl Poller {
         } else {
             tag.failures = 0;
         }
-        tag.due_at = uptime + delay * (900 + (random % 100) as u32) / 1000;
+
+        // The jitter shortens the delay by up to 10%.
+        let permille = 900 + (random % 100) as u32;
+        tag.due_at = uptime + delay * permille / 1000;
     }
 
     /// Returns the changes that start at most one update. Call it after [`Self::due_checks`].
@@ -130,7 +134,10 @@ impl Poller {
         let mut examined = BTreeSet::new();
         for service in store.services().filter(|service| is_due(store, service, now)) {
             let stack = service.stack.and_then(|id| store.stack(id));
-            let Some(stack) = stack.filter(|_| !examined.contains(&service.id)) else { continue };
+            let Some(stack) = stack else { continue };
+            if examined.contains(&service.id) {
+                continue;
+            }
             let group = group(store, stack, service, |other| is_due(store, other, now));
             examined.extend(group.iter().map(|member| member.id));
 

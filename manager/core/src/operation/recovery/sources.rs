@@ -49,8 +49,10 @@ impl Sources {
             let state = &backups[*index].1;
             state.services().all(|service| {
                 let stack = stack_of(state, service);
-                let own = backups[..=*index].iter().rfind(|(backup, _)| backup.stack == stack);
-                super::is_cloned(state, service) || is_in(service, &own.unwrap_or(&backups[0]).1)
+                let stack_backup =
+                    backups[..=*index].iter().rfind(|(backup, _)| backup.stack == stack);
+                super::is_cloned(state, service)
+                    || has_same_version_in(service, &stack_backup.unwrap_or(&backups[0]).1)
             })
         };
 
@@ -62,7 +64,10 @@ impl Sources {
                 .services()
                 .filter(|service| stack_of(later, service) == stack.as_str())
                 .collect();
-            if services.iter().all(|service| is_in(service, &backups[sources.state].1)) {
+            if services
+                .iter()
+                .all(|service| has_same_version_in(service, &backups[sources.state].1))
+            {
                 let volumes =
                     services.iter().flat_map(|service| later.service_volumes(&service.spec.name));
                 sources.snapshots.extend(
@@ -94,6 +99,6 @@ fn stack_of<'a>(store: &'a Store, service: &Service) -> &'a str {
     service.stack.and_then(|id| store.stack(id)).map_or("", |stack| &stack.spec.name)
 }
 
-fn is_in(service: &Service, store: &Store) -> bool {
+fn has_same_version_in(service: &Service, store: &Store) -> bool {
     store.service(service.id).is_some_and(|other| other.spec_version == service.spec_version)
 }

@@ -98,7 +98,9 @@ fn project_paths(original: &Original<'_>, names: CloneNames<'_>) -> BTreeMap<Str
         let file_name = path.file_name().unwrap_or_default().to_string_lossy();
         let mut slug = file_name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         slug.truncate(MAX_SLUG_LEN);
-        let name = match *counts.entry(slug.clone()).and_modify(|count| *count += 1).or_insert(1) {
+        // Paths with the same file name are numbered.
+        let occurrence = *counts.entry(slug.clone()).and_modify(|count| *count += 1).or_insert(1);
+        let name = match occurrence {
             1 => format!("{}_path-{slug}", names.clone),
             count => format!("{}_path-{slug}.{count}", names.clone),
         };

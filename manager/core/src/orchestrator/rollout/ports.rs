@@ -49,7 +49,9 @@ pub fn awaits_port_rollback(store: &Store, awaited: &RolloutTarget) -> bool {
 pub fn port_rollback_hint(store: &Store, awaited: &RolloutTarget) -> Option<String> {
     let service = store.service(awaited.service)?;
     let conflicts = new_ports::conflicts(store, service, &revision::new_ports(store, service));
-    conflicts.first()?;
+    if conflicts.is_empty() {
+        return None;
+    }
 
     let mut earlier = store.revisions(service.id).rev().skip(1);
     let target = earlier.find(|old| !new_ports::shares_conflict(old, service, &conflicts))?;

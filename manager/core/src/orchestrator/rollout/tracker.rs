@@ -22,8 +22,8 @@ pub struct Tracker {
     /// Names of the volumes whose conversions must succeed too.
     conversions: Vec<String>,
     monitor: Duration,
-    /// When the nodes have had time to report conflicts on new ports.
-    reported_at: Option<Duration>,
+    /// Deadline for the nodes to report conflicts on new ports. The first poll sets it.
+    port_report_deadline: Option<Duration>,
     /// When the current port conflicts fail the rollout.
     fails_at: Option<Duration>,
     /// When the monitor period ends, if all services have converged.
@@ -41,7 +41,7 @@ impl Tracker {
             ids,
             conversions: Vec::new(),
             monitor,
-            reported_at: None,
+            port_report_deadline: None,
             fails_at: None,
             stable_at: None,
         }
@@ -68,36 +68,77 @@ impl Tracker {
 
     /// Returns the current status.
     pub fn poll(&mut self, store: &Store, now: SystemTime, uptime: Duration) -> RolloutStatus {
-        let targets = &self.targets;
-        let reported_at = *self.reported_at.get_or_insert_with(|| {
-            let is_new = |target| super::has_new_ingress_port(store, target, now);
-            if targets.iter().any(is_new) { uptime + PORT_REPORT_DELAY } else { uptime }
-        });
+        self.start_port_report_timer(store, now, uptime);
 
-        let (mut status, waits_for_ports) = evaluate(store, targets, now);
-        self.conversions.iter().for_each(|name| add_conversion(store, name, &mut status));
+        let CombinedStatus { mut status, waits_only_for_ports } =
+            combine_services(store, &self.targets, now);
+        for name in &self.conversions {
+            add_conversion(store, name, &mut status);
+        }
 
-        self.fails_at =
-            waits_for_ports.then(|| self.fails_at.unwrap_or(uptime + PORT_CONFLICT_TIMEOUT));
+        self.update_conflict_timer(waits_only_for_ports, uptime);
         if self.fails_at.is_some_and(|at| at <= uptime) {
             status.set_state(RolloutState::Failed);
             let hint = |target| super::port_rollback_hint(store, target);
-            status.reasons.extend(targets.iter().filter_map(hint));
+            status.reasons.extend(self.targets.iter().filter_map(hint));
         }
 
-        // Time that the tasks have already been running counts toward the monitor period. If
-        // nothing is running, nothing can exit.
-        let end_of_monitor = || {
-            let since = targets.iter().filter_map(|target| super::up_since(store, target)).max();
-            let ran = since.map_or(MAX_MONITOR, |at| now.duration_since(at).unwrap_or_default());
-            reported_at.max(uptime + self.monitor.saturating_sub(ran))
-        };
         let has_converged = status.state() == RolloutState::Done;
-        self.stable_at = has_converged.then(|| self.stable_at.unwrap_or_else(end_of_monitor));
+        self.update_monitor_timer(has_converged, store, now, uptime);
         if self.stable_at.is_some_and(|at| at > uptime) {
             status.set_state(RolloutState::InProgress);
         }
         status
+    }
+
+    /// Sets the deadline for port reports, once. Without a new port, there is nothing to wait for.
+    fn start_port_report_timer(&mut self, store: &Store, now: SystemTime, uptime: Duration) {
+        if self.port_report_deadline.is_some() {
+            return;
+        }
+        let has_new_port =
+            self.targets.iter().any(|target| super::has_new_ingress_port(store, target, now));
+        let delay = if has_new_port { PORT_REPORT_DELAY } else { Duration::ZERO };
+        self.port_report_deadline = Some(uptime + delay);
+    }
+
+    /// Runs the conflict timeout for as long as the rollout waits only for ports.
+    fn update_conflict_timer(&mut self, waits_only_for_ports: bool, uptime: Duration) {
+        if !waits_only_for_ports {
+            self.fails_at = None;
+        } else if self.fails_at.is_none() {
+            self.fails_at = Some(uptime + PORT_CONFLICT_TIMEOUT);
+        }
+    }
+
+    /// Runs the monitor period for as long as all services stay converged. The period does not end
+    /// before the deadline for port reports.
+    fn update_monitor_timer(
+        &mut self,
+        has_converged: bool,
+        store: &Store,
+        now: SystemTime,
+        uptime: Duration,
+    ) {
+        if !has_converged {
+            self.stable_at = None;
+        } else if self.stable_at.is_none() {
+            let monitor_end = uptime + self.remaining_monitor_period(store, now);
+            self.stable_at = Some(monitor_end.max(self.port_report_deadline.unwrap_or_default()));
+        }
+    }
+
+    /// Returns the monitor period, less the time that the tasks have already been running.
+    fn remaining_monitor_period(&self, store: &Store, now: SystemTime) -> Duration {
+        let up_since =
+            self.targets.iter().filter_map(|target| super::up_since(store, target)).max();
+        match up_since {
+            Some(since) => {
+                self.monitor.saturating_sub(now.duration_since(since).unwrap_or_default())
+            }
+            // If nothing is running, nothing can exit.
+            None => Duration::ZERO,
+        }
     }
 
     /// Returns the uptime at which the rollout ends, unless the store changes first.
@@ -115,13 +156,15 @@ fn add_conversion(store: &Store, name: &str, status: &mut RolloutStatus) {
         .as_ref()
         .filter(|operation| operation.kind() == VolumeOperationKind::Convert);
     let has_failed = status.state() == RolloutState::Failed;
+    let has_mirror = volume.mirror.is_some();
+    let wants_mirror = volume.mirror_bytes > 0;
 
     if operation.is_some_and(|operation| operation.is_running()) {
         if !has_failed {
             status.set_state(RolloutState::InProgress);
             status.reasons.push(format!("{volume} is being converted"));
         }
-    } else if volume.mirror.is_some() != (volume.mirror_bytes > 0) {
+    } else if has_mirror != wants_mirror {
         if !has_failed {
             status.set_state(RolloutState::Failed);
             status.reasons.clear();
@@ -131,13 +174,20 @@ fn add_conversion(store: &Store, name: &str, status: &mut RolloutStatus) {
     }
 }
 
-/// Evaluates the combined rollout status of all services, and whether it waits only for ports.
-fn evaluate(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -> (RolloutStatus, bool) {
+/// The rollout status of all services together.
+struct CombinedStatus {
+    status: RolloutStatus,
+    /// Whether the rollout is in progress only because of port conflicts that no rollback will end.
+    waits_only_for_ports: bool,
+}
+
+/// Evaluates the rollout of each service, and combines the outcomes.
+fn combine_services(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -> CombinedStatus {
     let mut status = RolloutStatus::default();
     let mut failures = Vec::new();
     let mut missing = Vec::new();
     let mut all_converged = true;
-    let mut others_converged = true;
+    let mut only_conflicts_remain = true;
 
     for service in awaited {
         let (outcome, progress) = super::evaluate(store, service, now);
@@ -153,7 +203,7 @@ fn evaluate(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -> (Rollo
         let conflicts = super::port_conflicts(store, service);
         let is_converged = outcome == RolloutOutcome::Converged;
         all_converged &= is_converged && conflicts.is_empty();
-        others_converged &= match conflicts.is_empty() {
+        only_conflicts_remain &= match conflicts.is_empty() {
             true => is_converged,
             // The failure is reported once the rollback finishes.
             false => !super::awaits_port_rollback(store, service),
@@ -173,5 +223,6 @@ fn evaluate(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -> (Rollo
     };
     status.set_state(state);
     status.reasons = reasons;
-    (status, state == RolloutState::InProgress && others_converged)
+    let waits_only_for_ports = state == RolloutState::InProgress && only_conflicts_remain;
+    CombinedStatus { status, waits_only_for_ports }
 }

@@ -51,12 +51,18 @@ pub enum AddressError {
 /// Returns an error for anything else, such as a subnet or a loopback address.
 pub fn parse(text: &str) -> Result<IpAddr, AddressError> {
     let address = text.parse::<IpAddr>().ok().map(|address| address.to_canonical());
-    let address = address.filter(|address| match address {
-        _ if address.is_loopback() || address.is_multicast() || address.is_unspecified() => false,
+    address.filter(is_host_address).ok_or_else(|| AddressError::Invalid(text.to_owned()))
+}
+
+fn is_host_address(address: &IpAddr) -> bool {
+    if address.is_loopback() || address.is_multicast() || address.is_unspecified() {
+        return false;
+    }
+    match address {
+        // 0.0.0.0/8 means "this network" (RFC 1122).
         IpAddr::V4(v4) => !v4.is_link_local() && !v4.is_broadcast() && v4.octets()[0] != 0,
         IpAddr::V6(v6) => !v6.is_unicast_link_local(),
-    });
-    address.ok_or_else(|| AddressError::Invalid(text.to_owned()))
+    }
 }
 
 /// Names the node or the network that has `address`.
@@ -68,7 +74,7 @@ pub fn owner(store: &Store, address: IpAddr) -> Option<String> {
             || node.status.address.parse::<SocketAddr>().is_ok_and(|own| own.ip() == address)
     });
     // A macvlan or ipvlan network shares the subnet of the nodes.
-    let has_it = |network: &Network| match network.spec.lan {
+    let has_address = |network: &Network| match network.spec.lan {
         Some(_) => store.address_holder(network.id, address).is_some(),
         None => [network.subnet, network.subnet6.map(IpNet::V6)]
             .iter()
@@ -76,7 +82,7 @@ pub fn owner(store: &Store, address: IpAddr) -> Option<String> {
             .any(|net| net.contains(&address)),
     };
     node.map(|node| format!("node {}", node.spec.name)).or_else(|| {
-        let network = store.networks().find(|network| has_it(network))?;
+        let network = store.networks().find(|network| has_address(network))?;
         Some(format!("network {}", network.spec.name))
     })
 }

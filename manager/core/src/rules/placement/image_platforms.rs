@@ -35,13 +35,16 @@ pub fn can_look_up(spec: &TaskSpec) -> bool {
 pub fn recorded<'a>(service: &'a Service, spec: &TaskSpec) -> Option<&'a [v1::Platform]> {
     let found =
         service.image_platforms.iter().find(|record| record.image == spec.container().image);
-    found.filter(|_| can_look_up(spec)).map(|record| record.platforms.as_slice())
+    let record = found?;
+    if can_look_up(spec) { Some(record.platforms.as_slice()) } else { None }
 }
 
 /// Returns whether the first lookup of the task's image has yet to finish.
 pub(crate) fn is_awaited(store: &Store, task: &Task) -> bool {
     can_look_up(&task.spec)
-        && store.service(task.service).is_some_and(|own| recorded(own, &task.spec).is_none())
+        && store
+            .service(task.service)
+            .is_some_and(|service| recorded(service, &task.spec).is_none())
 }
 
 /// Returns the platforms to which the image limits a task, or none if it does not.
@@ -80,6 +83,7 @@ pub fn merged(store: &Store, service: &Service, found: &[ImagePlatforms]) -> Vec
     let records = images.into_iter().filter_map(|image| {
         let known =
             found.iter().chain(&service.image_platforms).filter(|record| record.image == image);
+        // Prefer a successful lookup to a failed lookup, and then a new record to an old record.
         let mut record = known.min_by_key(|record| record.platforms.is_empty())?.clone();
         if !record.platforms.is_empty() {
             add_proven(store, service, &mut record);
@@ -95,11 +99,13 @@ fn add_proven(store: &Store, service: &Service, record: &mut ImagePlatforms) {
     let running = store.service_tasks(service.id).filter(|task| {
         task.state() == TaskState::Running && task.spec.container().image == record.image
     });
-    for own in running.filter_map(|task| store.node(task.node?)?.description.platform.as_ref()) {
+    for node_platform in
+        running.filter_map(|task| store.node(task.node?)?.description.platform.as_ref())
+    {
         if record.platforms.len() < MAX_PLATFORMS
-            && !record.platforms.iter().any(|platform| own.can_run(platform))
+            && !record.platforms.iter().any(|platform| node_platform.can_run(platform))
         {
-            record.platforms.push(own.clone());
+            record.platforms.push(node_platform.clone());
         }
     }
 }
@@ -126,15 +132,18 @@ fn warning(store: &Store, service: &Service) -> Option<String> {
     let mut nodes = Vec::new();
     let mut missing = BTreeSet::new();
     for node in store.nodes() {
-        if let Some(own) = &node.description.platform
+        if let Some(platform) = &node.description.platform
             && matches!(rules.violation(node), Some(Violation::Image(_)))
         {
             nodes.push(&**node);
-            missing.insert(Platform::new(&own.os, &own.architecture, None));
+            missing.insert(Platform::new(&platform.os, &platform.architecture, None));
         }
     }
-    let nodes = (!nodes.is_empty()).then(|| name_nodes(&nodes))?;
+    if nodes.is_empty() {
+        return None;
+    }
 
+    let nodes = name_nodes(&nodes);
     let image = without_digest(service.image());
     let missing = list(missing);
     let remedy = match spec.image_origin() {

@@ -54,6 +54,7 @@ pub(super) fn stack(before: &StackSpec, deployed: &StackSpec, current: &StackSpe
     merged
 }
 
+/// Returns the value from before the deploy, unless the value has changed since the deploy.
 fn select<T: PartialEq>([before, deployed, current]: [T; 3]) -> T {
     if current == deployed { before } else { current }
 }
@@ -78,6 +79,7 @@ fn payloads(stack: &StackSpec) -> BTreeMap<(i32, String), &StackPayload> {
         .collect()
 }
 
+/// Merges a service. If both the deploy and a later change have modified it, merges each field.
 fn service(versions: [&ServiceSpec; 3]) -> ServiceSpec {
     let merge = || {
         let [old, new, now] = versions.map(|spec| {
@@ -88,9 +90,13 @@ fn service(versions: [&ServiceSpec; 3]) -> ServiceSpec {
     };
     let [before, deployed, current] = versions;
     let is_contested = deployed != before && deployed != current;
-    is_contested.then(merge).flatten().unwrap_or_else(|| select(versions).clone())
+    if is_contested && let Some(merged) = merge() {
+        return merged;
+    }
+    select(versions).clone()
 }
 
+/// Merges a message field by field. Where a conflict cannot be merged, the current value wins.
 fn message(versions: [&DynamicMessage; 3]) -> DynamicMessage {
     let mut merged = DynamicMessage::new(versions[0].descriptor());
     for field in versions[0].descriptor().fields() {

@@ -97,8 +97,8 @@ pub(super) fn is_equivalent(recorded: &StackSpec, current: &StackSpec) -> bool {
     let mut current = current.clone();
     for (old, new) in recorded.services.iter().zip(&mut current.services) {
         let count = old.spec.as_ref().and_then(replicas);
-        let count = count.filter(|_| old.replicas_omitted() && new.replicas_omitted());
-        if let Some((spec, count)) = new.spec.as_mut().zip(count) {
+        let keeps_count = old.replicas_omitted() && new.replicas_omitted();
+        if keeps_count && let Some((spec, count)) = new.spec.as_mut().zip(count) {
             set_replicas(spec, count);
         }
     }

@@ -17,7 +17,8 @@ pub(super) fn describe(store: &Store, events: &[Event]) -> Vec<EntryBuilder> {
             }
             Event::Put { old, new: Object::Task(new) } => {
                 let was_placed = matches!(old, Some(Object::Task(old)) if old.node.is_some());
-                if let Some(target) = new.node.filter(|_| !was_placed)
+                if !was_placed
+                    && let Some(target) = new.node
                     && let Some(previous) = store.previous_task_elsewhere(new, target)
                     && let Some(node) = previous.node.and_then(|node| store.node(node))
                 {
@@ -36,8 +37,10 @@ pub(super) fn describe(store: &Store, events: &[Event]) -> Vec<EntryBuilder> {
 }
 
 fn replaced_copy(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
+    if old.copy_id == new.copy_id || old.is_unwritten() {
+        return None;
+    }
     let action = match new.state {
-        _ if old.copy_id == new.copy_id || old.is_unwritten() => return None,
         VolumeState::Reset => "reset",
         VolumeState::Adopting => "adopt",
         VolumeState::New | VolumeState::Ready | VolumeState::Removed => return None,
@@ -48,8 +51,11 @@ fn replaced_copy(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
 
 fn mirror_transition(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
     let (before, mirror) = old.mirror.as_ref().zip(new.mirror.as_ref())?;
+    if before.id != mirror.id || before.restored {
+        return None;
+    }
+
     let action = match mirror.state() {
-        _ if before.id != mirror.id || before.restored => return None,
         MirrorState::Standalone
             if before.state() == MirrorState::FailingOver && old.node != new.node =>
         {
@@ -71,8 +77,11 @@ fn mirror_transition(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
 
 /// Also covers a scheduled backup that could not start, which has no operation.
 fn ended_backup(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
-    let status =
-        Some(&new.backup).filter(|status| status.attempted_at != old.backup.attempted_at)?;
+    let status = &new.backup;
+    if status.attempted_at == old.backup.attempted_at {
+        return None;
+    }
+
     let entry = |action| {
         EntryBuilder::new("volume", action, new.id, &new.name).with("node", &new.node_name)
     };

@@ -15,6 +15,7 @@ use crate::volume::node_names;
 use crate::volume::written_sources::SlotSources;
 
 impl Request<'_> {
+    /// Narrows `requirement` to the nodes on which the bind mount finds its data.
     pub(super) fn restrict_path(
         &self,
         mount: &Mount,
@@ -38,10 +39,13 @@ impl Request<'_> {
         requirement.excluded = taken.filter_map(|record| record.node).collect();
 
         let project_node = store.host(&mount.node_id).map(|node| node.id);
-        let own = records.iter().filter(is_own);
-        let own = own.min_by_key(|own| (own.is_unwritten(), own.node != project_node, own.slot));
-        if let Some(own) = own {
-            require_record(store, own, requirement)?;
+        // Prefer a record with data, then a record on the project's node, then the lowest slot.
+        let own_record = records
+            .iter()
+            .filter(is_own)
+            .min_by_key(|record| (record.is_unwritten(), record.node != project_node, record.slot));
+        if let Some(record) = own_record {
+            require_record(store, record, requirement)?;
         }
         if requirement.only.is_some() {
             return Ok(());
@@ -54,7 +58,7 @@ impl Request<'_> {
         if !requirement.is_tracked {
             return Ok(());
         }
-        match own.filter(|own| own.state == VolumeState::Reset) {
+        match own_record.filter(|record| record.state == VolumeState::Reset) {
             Some(reset) => {
                 // Unlike a volume, a host directory is never renamed to free its place.
                 requirement.excluded.extend(reset.nodes().filter(|id| Some(*id) != reset.node));
@@ -74,8 +78,9 @@ impl Request<'_> {
 
         // The files of a lost node may have been restored on another.
         let is_up = host.is_some_and(|node| node.status.state() == NodeState::Ready);
-        if let Some(record) =
-            self.backup_record(mount).filter(|_| !is_up && !requirement.is_tracked)
+        if let Some(record) = self.backup_record(mount)
+            && !is_up
+            && !requirement.is_tracked
         {
             return require_record(self.store, record, requirement);
         }
@@ -134,7 +139,9 @@ impl Request<'_> {
         if nodes.is_empty() {
             let is_unconstrained =
                 self.spec.placement.iter().all(|placement| placement.constraints.is_empty());
-            if let Some(on_removed_node) = bound().next().filter(|_| is_unconstrained) {
+            if let Some(on_removed_node) = bound().next()
+                && is_unconstrained
+            {
                 return require_record(store, on_removed_node, requirement);
             }
 

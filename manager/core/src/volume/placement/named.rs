@@ -104,7 +104,9 @@ impl Request<'_> {
         if let Some(record) = store.volume_on(&name, node).filter(|own| !own.storage.backup_only) {
             // After a restore, the node may have created the volume already.
             let unreported = store.node(node).filter(|node| node.description.volumes_outdated);
-            if let Some(node) = unreported.filter(|_| record.is_unwritten()) {
+            if let Some(node) = unreported
+                && record.is_unwritten()
+            {
                 return Err(Unavailable::Unreported { name, node: node.shell_safe_name() });
             }
             return require_record(store, record, requirement);

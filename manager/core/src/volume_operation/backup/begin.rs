@@ -43,7 +43,8 @@ pub(crate) fn begin(
     let mut operation =
         new(if policy.stop { Kind::OfflineBackup } else { Kind::Backup }, node, context);
     let mut volumes = Vec::new();
-    for (volume, policy) in group(store, volume, policy, !run_id.is_empty(), changes) {
+    let is_run = !run_id.is_empty();
+    for (volume, policy) in group(store, volume, policy, is_run, changes) {
         operation.jobs.insert(volume.name.clone(), new_job(store, &volume, policy, run_id));
         volumes.push(Arc::new(volume));
     }
@@ -88,12 +89,13 @@ fn group(
 ) -> Vec<(Volume, BackupPolicy)> {
     let can_pause =
         |volume: &Volume, policy: &BackupPolicy| pauses(policy) && !has_remote_users(store, volume);
-    let is_regular =
-        policy::effective(store, &first, None).is_ok_and(|own| own.repository == policy.repository);
+    let uses_usual_repository = policy::effective(store, &first, None)
+        .is_ok_and(|volume_policy| volume_policy.repository == policy.repository);
     let is_captured = policy.stop || can_pause(&first, &policy);
-    let Some(node) = first.node.filter(|_| is_regular && is_captured) else {
+    if !uses_usual_repository || !is_captured {
         return vec![(first, policy)];
-    };
+    }
+    let Some(node) = first.node else { return vec![(first, policy)] };
 
     let is_scheduled = store
         .volume(first.id)
@@ -105,24 +107,29 @@ fn group(
             && other.running_operation().is_none()
     });
 
+    // Add the volumes that share a task with a member, until the group stops growing.
     let mut group = vec![(first.clone(), policy.clone())];
     let mut next = 0;
     while let Some((member, _)) = group.get(next).cloned() {
         for other in others.extract_if(.., |other| share_a_task(&member, other)) {
-            let Ok(own) = policy::effective(store, other, None) else { continue };
+            let Ok(volume_policy) = policy::effective(store, other, None) else { continue };
             let fits = match policy.stop {
-                true => (own.stop || can_pause(other, &own)) && stops_with(other, &first),
-                false => can_pause(other, &own),
+                true => {
+                    (volume_policy.stop || can_pause(other, &volume_policy))
+                        && stops_with(other, &first)
+                }
+                false => can_pause(other, &volume_policy),
             };
-            let is_due =
-                is_run || (&own.schedule, &own.time_zone) == (&policy.schedule, &policy.time_zone);
+            let is_due = is_run
+                || (&volume_policy.schedule, &volume_policy.time_zone)
+                    == (&policy.schedule, &policy.time_zone);
 
             if fits && is_due && newer_copy(store, other).is_none() && !is_changed(changes, other) {
                 let mut other = (**other).clone();
                 if is_scheduled {
                     other.backup.scheduled_at = first.backup.scheduled_at;
                 }
-                group.push((other, own));
+                group.push((other, volume_policy));
             }
         }
         next += 1;

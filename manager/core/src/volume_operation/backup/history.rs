@@ -24,7 +24,7 @@ pub(crate) fn stamp(store: &Store, volume: &Volume, job: &mut BackupJob) {
 
     let usual = policy::effective(store, volume, None).ok().and_then(|policy| policy.repository);
     job.manual =
-        repository(job).map(|own| &own.location) != usual.as_ref().map(|usual| &usual.location);
+        repository(job).map(|used| &used.location) != usual.as_ref().map(|usual| &usual.location);
 }
 
 fn revisions(store: &Store, volume: &Volume) -> String {
@@ -88,13 +88,13 @@ pub(crate) fn record_result(
     // An operation that release 0.1 started has no `jobs`.
     let job = operation.jobs.get(&volume.name);
     status.result = Some(result).filter(|result| job.is_some() || !result.inconsistency.is_empty());
-    if let Some(own) = job.filter(|job| job.manual).and_then(repository) {
+    if let Some(manual) = job.filter(|job| job.manual).and_then(repository) {
         // Remember the location as the user gave it, without the volume's name.
-        let parent = own.location.rsplit_once('/').map(|(parent, _)| parent);
+        let parent = manual.location.rsplit_once('/').map(|(parent, _)| parent);
         let location = parent.filter(|parent| !parent.is_empty()).unwrap_or("/").to_owned();
         let known = &mut status.manual_repositories;
         known.retain(|other| other.location != location);
-        known.insert(0, BackupRepository { location, ..own.clone() });
+        known.insert(0, BackupRepository { location, ..manual.clone() });
         known.truncate(MAX_MANUAL_REPOSITORIES);
     }
 }

@@ -84,7 +84,7 @@ pub(super) fn awaits_start(
 }
 
 pub(super) fn has_own_schedule(store: &Store, volume: &Volume) -> bool {
-    policy::declared_for(store, volume).is_some_and(|(_, own)| !own.schedule.is_empty())
+    policy::declared_for(store, volume).is_some_and(|(_, declared)| !declared.schedule.is_empty())
 }
 
 /// Records that the backup of `volume` could not start.
@@ -103,7 +103,7 @@ fn reconcile(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
-    if store.is_paused() || policy::all(store).all(|(.., own)| own.schedule.is_empty()) {
+    if store.is_paused() || policy::all(store).all(|(.., declared)| declared.schedule.is_empty()) {
         return None;
     }
 
@@ -111,8 +111,8 @@ fn reconcile(
     let mut taken: BTreeSet<_> = run::awaited(store);
     let mut next_at = None;
     for volume in store.volumes().filter(|volume| !volume.is_unwritten()) {
-        let Some((stack, own)) = policy::declared_for(store, volume) else { continue };
-        if own.schedule.is_empty()
+        let Some((stack, declared)) = policy::declared_for(store, volume) else { continue };
+        if declared.schedule.is_empty()
             || volume.running_operation().is_some()
             || taken.contains(&volume.id)
         {
@@ -123,7 +123,7 @@ fn reconcile(
         if matches!(effective, Err(PolicyError::Missing(_) | PolicyError::Excluded { .. })) {
             continue;
         }
-        let Ok(Some(schedule)) = policy::schedule(effective.as_ref().unwrap_or(own)) else {
+        let Ok(Some(schedule)) = policy::schedule(effective.as_ref().unwrap_or(declared)) else {
             continue;
         };
 
@@ -139,10 +139,11 @@ fn reconcile(
         let due = schedule.after(last.max(system_time(&stack.meta.created_at)));
         if due.is_none_or(|due| due > context.now) {
             next_at = earliest(next_at, due);
-        } else if awaits_start(store, volume, own, context.now) {
+        } else if awaits_start(store, volume, declared, context.now) {
             next_at = earliest(next_at, Some(context.now + START_CHECK_INTERVAL));
         } else {
-            let start = |policy| begin(store, updated.clone(), policy, "", context, changes);
+            let no_run_id = "";
+            let start = |policy| begin(store, updated.clone(), policy, no_run_id, context, changes);
             match effective.map_err(OperationError::from).and_then(start) {
                 Ok(started) => taken.extend(started.volumes),
                 Err(error) => record_failure(updated, &error, context, changes),

@@ -89,6 +89,10 @@ pub fn list(store: &Store) -> Vec<DnsChallengeRecord> {
 /// Returns the pending cleanups. A copy of a cluster leaves the records to the original.
 #[must_use]
 pub fn cleanups(store: &Store, now: SystemTime) -> Vec<Cleanup> {
+    if store.is_paused() {
+        return Vec::new();
+    }
+
     let due_at = |challenge: &DnsChallenge| {
         challenge.next_cleanup.as_ref().map_or(now, system_time).max(now)
     };
@@ -98,7 +102,7 @@ pub fn cleanups(store: &Store, now: SystemTime) -> Vec<Cleanup> {
         if has_same_server(old, &new) { new } else { old.clone() }
     };
 
-    let cleanups = store.certificates().filter(|_| !store.is_paused()).filter_map(|record| {
+    let cleanups = store.certificates().filter_map(|record| {
         Some(Cleanup {
             due_at: record.dns_challenges.iter().map(due_at).min()?,
             host: record.status.host.clone(),
@@ -133,6 +137,7 @@ impl Cleanup {
             let delay = (age / 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
             stored.next_cleanup = Some(timestamp(context.now + delay));
             stored.error = result.as_ref().err().map(Failure::printable).unwrap_or_default();
+            // Keep a deleted record while a late request could create it again.
             match result {
                 Ok(()) => !stored.confirmed && age < LATE_REQUEST_PERIOD,
                 Err(_) => age < MAX_AGE,

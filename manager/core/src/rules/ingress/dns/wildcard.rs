@@ -31,14 +31,16 @@ pub(crate) fn find<'a>(store: &'a Store, host: &str) -> Option<(&'a DnsProvider,
 /// Returns whether an ACME host of `owner` uses a shared wildcard instead of its own certificate.
 pub(crate) fn is_used_by(store: &Store, host: &str, owner: &str) -> bool {
     let Some((provider, wildcard)) = find(store, host) else { return false };
+    if host == wildcard {
+        return true;
+    }
+    if !admits(provider, owner) {
+        return false;
+    }
+
     let has_own = store.certificate_by_host(host).is_some_and(|own| own.pem.is_some());
-    match store
-        .certificate_by_host(wildcard)
-        .filter(|record| !record.unused)
-        .map(|record| &record.status)
-    {
-        _ if host == wildcard => true,
-        _ if !admits(provider, owner) => false,
+    let wildcard_record = store.certificate_by_host(wildcard).filter(|record| !record.unused);
+    match wildcard_record.map(|record| &record.status) {
         // An older wildcard route has brought its own certificate.
         Some(status) if status.tls() != RouteTls::Acme => false,
         Some(status) if !status.dns_provider.is_empty() => !is_running_out(status),

@@ -35,10 +35,12 @@ pub(crate) fn of_service(spec: &ServiceSpec) -> Fields {
     take_policies(task, spec.schedule.is_some(), &mut fields);
     let rules = std::mem::take(&mut task.placement.get_or_insert_default().affinities);
     for (anti, key) in [(false, "x-shoal-affinity"), (true, "x-shoal-anti-affinity")] {
-        let own = rules.iter().filter(|rule| rule.anti == anti);
-        let own =
-            own.map(|rule| Affinity { service: short(&rule.service), anti: false, ..rule.clone() });
-        let items: Vec<Value> = own.map(|rule| to_json(&rule)).collect();
+        let items: Vec<Value> = rules
+            .iter()
+            .filter(|rule| rule.anti == anti)
+            .map(|rule| Affinity { service: short(&rule.service), anti: false, ..rule.clone() })
+            .map(|rule| to_json(&rule))
+            .collect();
         add_list(&mut fields, "affinities", &format!("deploy.placement.{key}"), &items);
     }
 
@@ -49,14 +51,16 @@ pub(crate) fn of_service(spec: &ServiceSpec) -> Fields {
     }
     let has_one_network = task.networks.len() == 1;
 
-    // The walk replaces these values unless the lists are empty.
+    // `flatten` below replaces these values unless the lists are empty.
     for (key, is_set) in [("entrypoint", container.set_command), ("command", container.set_args)] {
-        fields.extend(is_set.then(|| (key.to_owned(), Field::new("[]", Class::Plain))));
+        if is_set {
+            fields.insert(key.to_owned(), Field::new("[]", Class::Plain));
+        }
     }
     add_payloads(&std::mem::take(&mut container.payloads), &mut fields);
 
     fields.extend(flatten(to_json(&spec)));
-    if let Some(network) = fields.get_mut("networks[default]").filter(|_| has_one_network) {
+    if has_one_network && let Some(network) = fields.get_mut("networks[default]") {
         network.class = Class::Default;
     }
     fields
@@ -89,7 +93,8 @@ fn take_mode(spec: &mut ServiceSpec, fields: &mut Fields) {
 fn take_policies(task: &mut TaskSpec, is_scheduled: bool, fields: &mut Fields) {
     let is_compose = task.semantics() == Semantics::Compose;
     let reports = task.on_unhealthy() == UnhealthyAction::Report;
-    let class = if reports == is_compose { Class::Derived } else { Class::Plain };
+    let is_default_action = if is_compose { reports } else { !reports };
+    let class = if is_default_action { Class::Derived } else { Class::Plain };
     let action = Field::new(if reports { "report" } else { "restart" }, class);
     fields.insert("x-shoal-on-unhealthy".to_owned(), action);
     task.on_unhealthy = 0;

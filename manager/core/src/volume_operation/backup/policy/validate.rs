@@ -153,8 +153,11 @@ pub fn check_location(location: &str) -> Result<(), PolicyError> {
         None => location.starts_with('/'),
         Some(url) => {
             let address = url.trim_start_matches("https://").trim_start_matches("http://");
-            let parts = address.split_once('/').filter(|_| !address.contains('@'));
-            parts.is_some_and(|(host, bucket)| !host.is_empty() && !bucket.is_empty())
+            let has_credentials = address.contains('@');
+            !has_credentials
+                && address
+                    .split_once('/')
+                    .is_some_and(|(host, bucket)| !host.is_empty() && !bucket.is_empty())
         }
     };
     if !is_valid || location.contains(char::is_control) || location.len() > MAX_LOCATION_LEN {
