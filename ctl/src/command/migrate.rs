@@ -106,6 +106,7 @@ pub(super) async fn run(client: &mut Client, args: Migrate) -> anyhow::Result<Ex
         "cannot migrate through a remote connection; run the command on the Linux host that runs \
          both Docker and a Shoal manager"
     );
+
     let docker = Docker::connect(args.docker_host.clone()).await?;
     let data_dir = Path::new(&info.data_dir);
     let Some(project) = args.project.as_deref() else {
@@ -115,10 +116,12 @@ pub(super) async fn run(client: &mut Client, args: Migrate) -> anyhow::Result<Ex
         rustix::process::geteuid().is_root(),
         "a migration reads Docker's volumes and must run as root; use sudo"
     );
+
     let file = JournalFile::new(data_dir, project)?;
     let _lock = file.lock()?;
     let mut journal = file.read()?;
     let mut migration = Migration::new(client.clone(), docker, info, file, project, &args);
+
     if args.undo {
         undo::run(&mut migration, &mut journal).await?;
     } else if args.dry_run {

@@ -28,6 +28,8 @@ exec sudo -n "$@""#;
 /// A compromised host must not gain access to the user's keys or ports.
 const SSH_OPTIONS: [&str; 4] =
     ["ServerAliveInterval=15", "ForwardAgent=no", "ForwardX11=no", "ClearAllForwardings=yes"];
+/// The exit code with which `ssh` reports its own errors (ssh(1)).
+const SSH_FAILURE_CODE: i32 = 255;
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 /// Time to print the remaining errors. The background process of `ControlPersist` may keep their
 /// pipe open after `ssh` has exited.
@@ -125,12 +127,18 @@ impl Script<'_> {
         drop(input);
         let status = child.wait()?;
         let _ = printed.recv_timeout(STDERR_TIMEOUT);
-        outcome.unwrap_or_else(|| match sent {
-            _ if status.code() == Some(255) => bail!(SshFailed(status)),
+        if let Some(outcome) = outcome {
+            return outcome;
+        }
+
+        if status.code() == Some(SSH_FAILURE_CODE) {
+            bail!(SshFailed(status));
+        }
+        match sent {
             // Do not keep the cause: `main` takes a broken pipe for a closed standard output.
             Err(error) => bail!("cannot send the files: {error}"),
             Ok(()) => bail!("the installation script failed ({status})"),
-        })
+        }
     }
 
     /// Starts the script as root, with all three standard streams piped.

@@ -60,13 +60,15 @@ pub(crate) fn current() -> anyhow::Result<String> {
 
 /// Selects an existing context for later commands.
 pub(crate) fn set_current(name: &str) -> anyhow::Result<()> {
+    // Fail if the context is missing or invalid.
     load(name)?;
     Ok(atomic::write(&config_dir()?.join(CURRENT_FILE), format!("{name}\n"))?)
 }
 
 /// Lists the names of all contexts, starting with the built-in context.
 pub(crate) fn names() -> anyhow::Result<Vec<String>> {
-    let (dir, mut names) = (config_dir()?.join(CONTEXTS_DIR), vec![DEFAULT.to_owned()]);
+    let dir = config_dir()?.join(CONTEXTS_DIR);
+    let mut names = vec![DEFAULT.to_owned()];
     let entries = match fs::read_dir(&dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(names),
         entries => entries.with_context(|| format!("cannot read {}", dir.display()))?,

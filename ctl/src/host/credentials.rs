@@ -108,7 +108,7 @@ pub(crate) fn erase(registry: &str) -> anyhow::Result<bool> {
         Some(helper) => helper::get(helper, registry)?.is_some(),
         None => file.get(registry).is_some(),
     };
-    if let Some(helper) = helper.filter(|_| existed) {
+    if existed && let Some(helper) = helper {
         helper::erase(&helper, registry)?;
     }
     if file.remove(registry) {

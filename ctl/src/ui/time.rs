@@ -72,13 +72,13 @@ pub(crate) fn rfc3339_fixed(stamp: &Timestamp) -> String {
 ///
 /// Returns an error if `text` has none of these forms.
 pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
-    let of_epoch = || {
+    let parse_unix_time = || {
         let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
         let nanos = format!("{fraction:0<9}");
         Instant::new(seconds.parse().ok()?, nanos.parse().ok()?).ok()
     };
     // Try Unix timestamps first: as in Docker, `0` means 1970 rather than a zero duration.
-    let at = of_epoch();
+    let at = parse_unix_time();
     if at.is_none()
         && let Ok(age) = shoal_proto::units::duration::parse(text)
     {
@@ -91,6 +91,7 @@ pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
     {
         return Ok(timestamp(then));
     }
+
     let at = at.or_else(|| text.parse().ok()).or_else(|| local(text));
     let at: Instant = at.ok_or_else(|| {
         format!(
@@ -114,10 +115,11 @@ pub(crate) fn since(text: &str) -> Result<Timestamp, String> {
 /// Parses a time without a zone or time of day: `2026-01-31T12:00`, `2026-01-31`,
 /// `2026-01-31+01:00`.
 fn local(text: &str) -> Option<Instant> {
-    let of_day = |day: &str| day.parse::<Date>().ok().map(|day| day.at(0, 0, 0, 0));
-    let here = |at: DateTime| at.to_zoned(TimeZone::system()).ok().map(|at| at.timestamp());
-    if let Some(at) = text.parse::<DateTime>().ok().or_else(|| of_day(text)) {
-        return here(at);
+    let parse_date = |day: &str| day.parse::<Date>().ok().map(|day| day.at(0, 0, 0, 0));
+    let in_local_zone =
+        |at: DateTime| at.to_zoned(TimeZone::system()).ok().map(|at| at.timestamp());
+    if let Some(at) = text.parse::<DateTime>().ok().or_else(|| parse_date(text)) {
+        return in_local_zone(at);
     }
     // `YYYY-MM-DD` is ten characters long.
     let (day, zone) = text.split_at_checked(10)?;

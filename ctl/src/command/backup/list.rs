@@ -43,8 +43,9 @@ impl List {
         let rows: Vec<Row> = listed.backups.iter().map(row).collect();
         self.ids.print(TABLE, &rows, &listed.backups)?;
         for run in listed.running {
-            let (id, age) = (output::short(&run.id, false), time::ago(run.started_at.as_ref()));
-            let (scope, age) = (scope(&run.stack), age.to_lowercase());
+            let id = output::short(&run.id, false);
+            let age = time::ago(run.started_at.as_ref()).to_lowercase();
+            let scope = scope(&run.stack);
             output::note(format_args!("Backup {id} ({scope}) started {age} and is in progress"));
         }
         Ok(ExitCode::SUCCESS)

@@ -56,9 +56,14 @@ impl Display {
             Style::Auto | Style::Tty if !output::on_terminal() => Style::Plain,
             style => style,
         };
-        let started = SystemTime::now();
-        let (steps, begun, frame) = (Steps::new(names), Vec::new(), Frame::default());
-        Self { style, started, steps, begun, frame, drawn: None }
+        Self {
+            style,
+            started: SystemTime::now(),
+            steps: Steps::new(names),
+            begun: Vec::new(),
+            frame: Frame::default(),
+            drawn: None,
+        }
     }
 
     pub(super) fn show(&mut self, build: usize, event: &Progress) {
@@ -72,6 +77,7 @@ impl Display {
             }
             _ => {}
         }
+        // This also updates `steps`, so it runs for every style.
         let lines = plain::lines(&mut self.steps, &mut self.begun, (build, event), now);
         if self.style == Style::Plain {
             lines.iter().for_each(output::note);

@@ -83,17 +83,17 @@ impl Attempt<'_> {
         let spec = Request::Spec(self.request()?);
         requests.send(BuildRequest { request: Some(spec) }).await?;
 
-        let (failed, failure) = oneshot::channel();
-        let (answer, answers) = std::sync::mpsc::channel();
+        let (upload_error_tx, upload_error_rx) = oneshot::channel();
+        let (cached_files_tx, cached_files_rx) = std::sync::mpsc::channel();
         if self.upload {
             let contexts = self.contexts.clone();
             let is_fresh = self.spec.no_cache;
             let requests = requests.clone();
             // The thread is detached so that Ctrl-C works while it is blocked on stdin.
             thread::spawn(move || {
-                if let Err(error) = pack::send(&contexts, &requests, &answers, is_fresh) {
+                if let Err(error) = pack::send(&contexts, &requests, &cached_files_rx, is_fresh) {
                     // If the receiver is closed, the build has already finished.
-                    let _ = failed.send(error);
+                    let _ = upload_error_tx.send(error);
                 }
             });
         }
@@ -105,7 +105,7 @@ impl Attempt<'_> {
                 has_begun = true;
                 match step.progress {
                     Some(Progress::Archive(piece)) => sink.write(&piece)?,
-                    Some(Progress::CachedFiles(files)) => drop(answer.send(files)),
+                    Some(Progress::CachedFiles(files)) => drop(cached_files_tx.send(files)),
                     Some(Progress::Ssh(request)) => {
                         if let Some(response) = self.ssh.respond(request).await {
                             let request = Some(Request::Ssh(response));
@@ -126,7 +126,7 @@ impl Attempt<'_> {
 
         let result = tokio::select! {
             biased;
-            Ok(error) = failure => return Err(error),
+            Ok(error) = upload_error_rx => return Err(error),
             result = work => result,
         };
 
@@ -151,7 +151,9 @@ impl Attempt<'_> {
             let context = source.to_proto(self.upload)?;
             match name.as_str() {
                 "" => spec.context = Some(context),
-                name => drop(spec.additional_contexts.insert(name.to_owned(), context)),
+                name => {
+                    spec.additional_contexts.insert(name.to_owned(), context);
+                }
             }
         }
         Ok(spec)

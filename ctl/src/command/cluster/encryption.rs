@@ -25,7 +25,8 @@ pub(super) async fn switch(client: &mut Client, on: bool) -> anyhow::Result<()> 
         "cannot turn encryption on; nothing was changed:{}",
         list(&setting.failures)
     );
-    ensure!((setting.mode() == EncryptionMode::On) == on, "another request reverted the change");
+    let is_on = setting.mode() == EncryptionMode::On;
+    ensure!(is_on == on, "another request reverted the change");
     let consequence = match on {
         true => "cannot reach other nodes, and may still send plaintext,",
         false => "cannot reach other nodes",

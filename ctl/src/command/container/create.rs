@@ -40,7 +40,9 @@ pub(super) async fn create(
     // Open the ID file first so that a failure does not leave a container behind.
     let id_file = options.cidfile.as_deref().map(IdFile::new).transpose()?;
     options.ignored.warn();
-    let (others, platform) = (options.references.clone(), options.platform.clone());
+
+    let references = options.references.clone();
+    let platform = options.platform.clone();
     let like = options.like.clone();
     let mut config = options.config()?;
     if let Some(service) = like {
@@ -49,15 +51,16 @@ pub(super) async fn create(
     change(&mut config);
     let spec = config.spec.get_or_insert_default();
     shoal_proto::spec::selinux::drop_unused_relabeling(spec);
+
     // Do not send the user's proxy settings or credentials to a node that the user did not choose.
     let is_trusted = !client.is_proxied;
     if is_trusted {
         add_proxies(&mut spec.env, credentials::proxies());
     }
-    others.apply(&mut client.containers, spec).await?;
-    let image =
-        config.spec.as_ref().map(|spec| &spec.image).filter(|_| is_trusted && pull != "never");
-    let registry_auth = image.and_then(|image| credentials::for_image(image));
+    references.apply(&mut client.containers, spec).await?;
+    let needs_credentials = is_trusted && pull != "never";
+    let registry_auth = if needs_credentials { credentials::for_image(&spec.image) } else { None };
+
     let request =
         CreateContainerRequest { config: Some(config.clone()), pull, registry_auth, platform };
     let created = client.containers.create_container(request).await?.into_inner();

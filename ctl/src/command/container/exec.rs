@@ -78,7 +78,7 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
         stdin: args.interactive,
         privileged: args.privileged,
         detach: args.detach,
-        size: terminal::size().filter(|_| args.tty),
+        size: if args.tty { terminal::size() } else { None },
     };
     let session = Session {
         signals_to: Some(&container),
@@ -111,7 +111,7 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
         return Ok(ExitCode::SUCCESS);
     }
 
-    let signals_to = session.signals_to.filter(|_| exec > 0);
+    let signals_to = if exec > 0 { session.signals_to } else { None };
     let session = Session { exec, signals_to, ..session };
     Ok(session.run(client, output, input, caught, None).await?.code())
 }

@@ -135,12 +135,13 @@ impl LinePrinter {
         timestamps: bool,
         details: Option<&String>,
     ) -> io::Result<()> {
-        let is_rest = self.continues && self.open == Some(entry.stream());
-        match self.open.take() {
-            Some(stream) if !is_rest => write(stream, b"\n")?,
-            _ => {}
+        let is_continuation = self.continues && self.open == Some(entry.stream());
+        if let Some(stream) = self.open.take()
+            && !is_continuation
+        {
+            write(stream, b"\n")?;
         }
-        let mut line = match is_rest {
+        let mut line = match is_continuation {
             true => Vec::new(),
             false => line_prefix(entry, Vec::new(), timestamps, details),
         };

@@ -56,9 +56,9 @@ pub(crate) struct List {
 
 /// Formats a command as Docker does: single-quotes arguments with spaces, then quotes the result as
 /// a Go string.
-fn command(words: &[String], whole: bool) -> String {
+fn command(words: &[String], no_trunc: bool) -> String {
     let line = command_line(words);
-    quoted(&if whole { line } else { output::truncate(&line, MAX_COMMAND_WIDTH) })
+    quoted(&if no_trunc { line } else { output::truncate(&line, MAX_COMMAND_WIDTH) })
 }
 
 pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitCode> {
@@ -68,15 +68,17 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitC
     let all = args.all || last.is_some() || filter::implies_all(&filters);
     // Computing sizes is slow, so do it only if they are displayed.
     let sizes = args.size || args.ids.listing.format.has_field("Size");
+
     // List all containers, because `before` and `since` may name a stopped container.
     let request = ListContainersRequest { all: true, sizes, ..Default::default() };
     let mut shown = client.containers.list_containers(request).await?.into_inner().containers;
-    let built =
+    let descendants =
         ancestor::find_descendants(&filters, &shown, |image| client.image_config(image)).await;
-    filter::retain_matching(&filters, &built, &mut shown)?;
+    filter::retain_matching(&filters, &descendants, &mut shown)?;
     shown.retain(|container| all || is_up(container));
     shown.truncate(last.unwrap_or(usize::MAX));
-    let columns = TABLE.shown.len() - usize::from(!args.size);
+
+    let columns = if args.size { TABLE.shown.len() } else { TABLE.shown.len() - 1 };
     let table = Table { shown: &TABLE.shown[..columns], ..TABLE };
     let rows: Vec<Row> = shown.iter().map(|container| row(container, args.no_trunc)).collect();
     args.ids.print(table, &rows, &shown)?;
@@ -107,35 +109,35 @@ pub(in crate::command) const TABLE: Table<'_> = Table {
 /// Formats sizes as Docker does, such as `12B (virtual 1.5MiB)`, or `0B` if they were not
 /// requested.
 fn size(container: &ContainerSummary) -> String {
-    let own = ByteSize(container.size_rw.unwrap_or(0));
+    let writable = ByteSize(container.size_rw.unwrap_or(0));
     match container.size_root_fs {
-        None => own.to_string(),
-        Some(whole) => format!("{own} (virtual {})", ByteSize(whole)),
+        None => writable.to_string(),
+        Some(total) => format!("{writable} (virtual {})", ByteSize(total)),
     }
 }
 
 /// Formats the image name, or the image ID if the name no longer refers to that image.
-fn image(image: &str, whole: bool) -> String {
+fn image(image: &str, no_trunc: bool) -> String {
     match image.starts_with("sha256:") {
-        true => short_id(image, whole),
+        true => short_id(image, no_trunc),
         false => image_name::without_digest(image).to_owned(),
     }
 }
 
-pub(in crate::command) fn row(container: &ContainerSummary, whole: bool) -> Row {
-    let id = output::short(&container.id, whole);
+pub(in crate::command) fn row(container: &ContainerSummary, no_trunc: bool) -> Row {
+    let id = output::short(&container.id, no_trunc);
     let state = container.state.clone().unwrap_or_default();
     let name = |mount: &ContainerMountInfo| {
         let name = if mount.name.is_empty() { &mount.source } else { &mount.name };
-        if whole { name.clone() } else { output::truncate(name, MAX_MOUNT_WIDTH) }
+        if no_trunc { name.clone() } else { output::truncate(name, MAX_MOUNT_WIDTH) }
     };
     let mounts: Vec<String> =
         container.mounts.iter().map(name).filter(|name| !name.is_empty()).collect();
     let volumes = container.mounts.iter().filter(|mount| mount.r#type == "volume").count();
     let fields = object! {
         "ID": &id,
-        "Image": image(&container.image, whole),
-        "Command": command(&container.command, whole),
+        "Image": image(&container.image, no_trunc),
+        "Command": command(&container.command, no_trunc),
         "RunningFor": time::ago(container.created_at.as_ref()),
         "CreatedAt": time::format_go(container.created_at.as_ref()),
         "Status": status_text(&state, &timestamp(SystemTime::now())),

@@ -38,7 +38,7 @@ pub(super) async fn run(client: &mut Client, args: Port) -> anyhow::Result<ExitC
         }
         any = true;
     }
-    if let (false, Some(wanted)) = (any, &args.port) {
+    if !any && let Some(wanted) = &args.port {
         anyhow::bail!("container {} does not publish port {wanted}", args.container);
     }
     Ok(ExitCode::SUCCESS)

@@ -99,14 +99,16 @@ async fn publish(
         output::note(format!("Links and single sign-on now use {new} instead of {old}"));
     }
 
-    let kept = after.next_dashboard.and(after.dashboard);
-    let kept = kept.map(|old| format!("{} stays in use until {host} has a certificate", old.url));
+    let is_pending = after.next_dashboard.is_some();
+    let old_domain = if is_pending { after.dashboard } else { None };
+    let pending_note =
+        old_domain.map(|old| format!("{} stays in use until {host} has a certificate", old.url));
     let status = waited.with_context(|| {
-        let state = kept.as_deref().unwrap_or("the domain is set, but may not work yet");
+        let state = pending_note.as_deref().unwrap_or("the domain is set, but may not work yet");
         format!("{state} (see \"ctl ingress check {host}\")")
     })?;
-    match kept {
-        Some(kept) => output::line(kept),
+    match pending_note {
+        Some(pending_note) => output::line(pending_note),
         None => print_published(client, status).await,
     }
 }
@@ -159,7 +161,8 @@ async fn wait(client: &mut Client, detach: bool) -> anyhow::Result<RouteStatus> 
         }
 
         ensure!(started.elapsed() < CERTIFICATE_TIMEOUT, "the certificate is still pending");
-        if tls == Some(RouteTls::Acme) && !std::mem::replace(&mut is_announced, true) {
+        if tls == Some(RouteTls::Acme) && !is_announced {
+            is_announced = true;
             output::note("Waiting for the certificate");
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -60,11 +60,14 @@ impl Archive {
     where
         Answer: Future<Output = Result<Response<T>, Status>>,
     {
-        if let Some(file_ref) = self.file_ref().filter(|_| !is_remote) {
+        if let Some(file_ref) = self.file_ref()
+            && !is_remote
+        {
             let (sender, parts) = mpsc::channel(1);
             sender.send(ArchivePart { part: Some(Part::File(file_ref)) }).await?;
             drop(sender);
             match call(ReceiverStream::new(parts)).await {
+                // The agent cannot access the file, so it is streamed below.
                 Err(status) if status.code() == Code::FailedPrecondition => {}
                 response => return Ok(response?.into_inner()),
             }
@@ -79,7 +82,8 @@ impl Archive {
     /// Returns a reference by which the agent can open the file, or `None` for a pipe or a partly
     /// read file.
     fn file_ref(&self) -> Option<ClientFile> {
-        let (found, mut file) = (self.file.metadata().ok()?, &self.file);
+        let found = self.file.metadata().ok()?;
+        let mut file = &self.file;
         let is_whole = found.is_file() && file.stream_position().ok()? == 0;
         is_whole.then(|| ClientFile {
             descriptor: self.file.as_raw_fd().unsigned_abs(),

@@ -95,7 +95,9 @@ pub(crate) async fn report_routes(client: &mut Client, stack: String) {
 
 /// Prints which nodes serve the routes, unless all do, and why routes fail.
 fn print_remarks(listed: &ListRoutesResponse) {
-    if let Some(nodes) = listed.edge_nodes.as_ref().filter(|_| !listed.routes.is_empty()) {
+    if !listed.routes.is_empty()
+        && let Some(nodes) = &listed.edge_nodes
+    {
         output::note(format!("Served only by the edge nodes: {}", edge::describe(nodes)));
     }
     let in_maintenance = listed.routes.iter().filter(|route| route.maintenance);
@@ -105,6 +107,7 @@ fn print_remarks(listed: &ListRoutesResponse) {
              --stack {stack}\""
         ));
     }
+
     let certificates = listed.routes.iter().filter_map(|route| route.certificate.as_ref());
     let failures: BTreeSet<String> = certificates.filter_map(failure).collect();
     let nodes = listed.node_errors.iter().map(|(node, error)| format!("node {node}: {error}"));
@@ -126,16 +129,25 @@ fn row(status: &RouteStatus) -> Row {
     let failure = status.failure().name().replace('_', " ");
     let error = if status.error.is_empty() { &certificate.error } else { &status.error };
 
-    let state = match &certificate.not_after {
-        _ if status.maintenance => "maintenance",
-        _ if !status.error.is_empty() => failure.as_str(),
-        None if certificate.failures > 0 => "certificate failed",
-        None if route.tls() != RouteTls::None => "certificate pending",
-        Some(at) if !time::is_pending(Some(at)) => "certificate expired",
-        _ if status.ready_tasks == 0 && route.target_port().is_some() => "no healthy task",
-        _ if certificate.failures > 0 => "renewal failed",
-        _ if !certificate.error.is_empty() => "expires soon",
-        _ => "ready",
+    let is_issued = certificate.not_after.is_some();
+    let state = if status.maintenance {
+        "maintenance"
+    } else if !status.error.is_empty() {
+        failure.as_str()
+    } else if !is_issued && certificate.failures > 0 {
+        "certificate failed"
+    } else if !is_issued && route.tls() != RouteTls::None {
+        "certificate pending"
+    } else if is_issued && !time::is_pending(certificate.not_after.as_ref()) {
+        "certificate expired"
+    } else if status.ready_tasks == 0 && route.target_port().is_some() {
+        "no healthy task"
+    } else if certificate.failures > 0 {
+        "renewal failed"
+    } else if !certificate.error.is_empty() {
+        "expires soon"
+    } else {
+        "ready"
     };
 
     let target = route.target_port().map(|port| format!("{}:{port}", status.service));

@@ -49,7 +49,9 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
     let addresses = args.addresses.into_update()?;
     let shows_addresses = addresses.is_some();
     let current = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
-    let (settings, acme) = (current.settings.unwrap_or_default(), current.acme.unwrap_or_default());
+    let settings = current.settings.unwrap_or_default();
+    let acme = current.acme.unwrap_or_default();
+
     let mut trusted_proxies = [settings.trusted_proxies, args.trusted_proxy_add].concat();
     for range in &args.trusted_proxy_rm {
         ensure!(trusted_proxies.contains(range), "{range} is not a trusted proxy");
@@ -57,6 +59,7 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
     trusted_proxies.retain(|range| !args.trusted_proxy_rm.contains(range));
     trusted_proxies.sort();
     trusted_proxies.dedup();
+
     let settings = IngressSettings {
         http_port: args.http_port.unwrap_or(settings.http_port),
         https_port: args.https_port.unwrap_or(settings.https_port),
@@ -76,6 +79,7 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
             }
         },
     };
+
     let request = UpdateIngressRequest { settings: Some(settings), acme: Some(acme), addresses };
     client.ingress.update_ingress(request).await?;
     if shows_addresses {

@@ -41,11 +41,11 @@ pub(super) async fn copy(
 
     let mut loaded = BTreeMap::new();
     for id in images.values().collect::<BTreeSet<_>>() {
-        let own = match id_of(client, id).await {
-            Some(own) => own,
+        let shoal_id = match id_of(client, id).await {
+            Some(existing) => existing,
             None => load(client, docker, id).await?,
         };
-        loaded.insert(id, own);
+        loaded.insert(id, shoal_id);
     }
 
     for service in &mut stack.services {
@@ -62,7 +62,7 @@ pub(super) async fn copy(
             image = pin(client, &name).await;
         }
         if image.is_none() {
-            image = pin_under_own_name(client, id, &name, &service.name).await?;
+            image = pin_under_derived_name(client, id, &name, &service.name).await?;
         }
 
         task.container.get_or_insert_default().image =
@@ -75,19 +75,20 @@ pub(super) async fn copy(
 }
 
 /// Tags and pins image `id` under a name derived from `name`, if `name` itself cannot be used.
-async fn pin_under_own_name(
+async fn pin_under_derived_name(
     client: &mut Client,
     id: &str,
     name: &str,
     service: &str,
 ) -> anyhow::Result<Option<String>> {
     let short = output::short(id.trim_start_matches("sha256:"), false);
-    let own = format!("{}:docker-{short}", repository(name));
+    let derived_name = format!("{}:docker-{short}", repository(name));
     output::note(format!(
-        "warning: {service} runs Docker's image as {own}; the next deploy uses Shoal's {name}"
+        "warning: {service} runs Docker's image as {derived_name}; \
+         the next deploy uses Shoal's {name}"
     ));
-    tag(client, id, &own).await?;
-    Ok(pin(client, &own).await)
+    tag(client, id, &derived_name).await?;
+    Ok(pin(client, &derived_name).await)
 }
 
 /// Returns the ID of an image, if this node has it.

@@ -92,6 +92,7 @@ impl JournalFile {
     pub(super) fn lock(&self) -> anyhow::Result<File> {
         let open = || {
             fs::create_dir_all(&self.dir)?;
+            // Make the new directory's entry durable.
             File::open(self.dir.join(".."))?.sync_all()?;
             File::create(self.dir.join("lock"))
         };

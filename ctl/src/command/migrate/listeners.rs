@@ -33,9 +33,11 @@ fn listening(pid: u64) -> BTreeSet<u32> {
         |file: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{file}")).unwrap_or_default();
     let table = read("tcp") + &read("tcp6");
     let port = |line: &str| {
+        // The columns are the entry's number, the local address, the remote address and the state.
         let mut fields = line.split_whitespace();
         let (_, port) = fields.nth(1)?.split_once(':')?;
-        u32::from_str_radix(port, 16).ok().filter(|_| fields.nth(1) == Some(LISTEN))
+        let state = fields.nth(1);
+        if state == Some(LISTEN) { u32::from_str_radix(port, 16).ok() } else { None }
     };
     table.lines().filter_map(port).collect()
 }
@@ -71,7 +73,9 @@ pub(super) async fn wait(
                 deadline.is_none_or(|deadline| Instant::now() < deadline),
                 "timed out waiting for {service} to listen on port {port}, as it did in Docker"
             );
-            if shown.replace(port) != Some(port) {
+
+            if shown != Some(port) {
+                shown = Some(port);
                 output::note(format!("waiting: {service} does not listen on port {port} yet"));
             }
             sleep(POLL_INTERVAL).await;

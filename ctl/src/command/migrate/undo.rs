@@ -107,7 +107,8 @@ async fn writes(migration: &mut Migration<'_>, journal: &Journal) -> anyhow::Res
 /// Describes what was modified after `since`. A copy keeps the original's modification times.
 fn changes(volume: &Volume, since: SystemTime) -> String {
     let root = Path::new(&volume.mountpoint);
-    let (mut files, mut has_changed_dir) = (Vec::new(), false);
+    let mut files = Vec::new();
+    let mut has_changed_dir = false;
     volumes::walk(root, |path, metadata| {
         if metadata.modified().is_ok_and(|time| time > since) {
             match metadata.is_dir() {

@@ -98,6 +98,7 @@ async fn add_host(
     let address = node.status.unwrap_or_default().address;
 
     // Nothing listened on the node's port before it joined, so this direction is checked last.
+    // The request is only a probe, and its response is ignored.
     let reached =
         client.for_node(&id).builds.list_build_cache(ListBuildCacheRequest::default()).await;
     reached.with_context(|| {

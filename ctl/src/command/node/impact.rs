@@ -41,6 +41,7 @@ pub(super) async fn confirm_drain(
         &format!("Mirrored volumes that keep their standby on {node}"),
         standbys.chain(&impact.switching_volumes).cloned(),
     );
+
     if impact.pinned_services.is_empty()
         && impact.anonymous_volume_tasks.is_empty()
         && impact.drain_risks.is_empty()
@@ -83,6 +84,7 @@ pub(super) async fn remove(client: &mut Client, node: &str, force: bool) -> anyh
              restore\", \"adopt\" or \"reset\".",
         );
     }
+
     // A compromised node may have reported these stops before its tasks moved.
     for summary in client.list(ListServicesRequest::default()).await? {
         if summary.counts.is_some_and(|counts| counts.stopped > 0) {
@@ -93,6 +95,7 @@ pub(super) async fn remove(client: &mut Client, node: &str, force: bool) -> anyh
             ));
         }
     }
+
     let request = |accept_impact| RemoveNodeRequest { node: node.to_owned(), force, accept_impact };
     match client.control.remove_node(request(false)).await {
         Err(status) if status.reason() == ErrorReason::DataAtRisk => {

@@ -57,8 +57,9 @@ impl fmt::Display for PackageName<'_> {
         let Self { version, machine, format } = *self;
         match format {
             Format::Deb => {
-                let names = ARCHITECTURES.iter().find(|names| names.0 == machine);
-                write!(f, "shoal_{version}_{}.deb", names.map_or(machine, |names| names.1))
+                let names = ARCHITECTURES.iter().find(|(uname, _)| *uname == machine);
+                let architecture = names.map_or(machine, |(_, debian)| *debian);
+                write!(f, "shoal_{version}_{architecture}.deb")
             }
             Format::Rpm => write!(f, "shoal-{version}-1.{machine}.rpm"),
             Format::Archive => write!(f, "shoal-{version}-{machine}.tar.gz"),
@@ -122,6 +123,7 @@ impl fmt::Display for Release {
 /// Looks up a file in the output of sha256sum(1).
 fn checksum_of<'a>(name: &str, list: &'a str) -> Option<&'a str> {
     let mut entries = list.lines().filter_map(|line| line.split_once(' '));
+    // One character before the file name marks text or binary mode.
     entries.find(|(_, file)| file.get(1..) == Some(name)).map(|(sum, _)| sum)
 }
 
@@ -134,8 +136,10 @@ fn download(url: &str) -> anyhow::Result<Vec<u8>> {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             output => output.with_context(|| format!("cannot run {program}"))?,
         };
+        if output.status.success() {
+            return Ok(output.stdout);
+        }
         match String::from_utf8_lossy(&output.stderr).trim() {
-            _ if output.status.success() => return Ok(output.stdout),
             "" => bail!("{program} failed ({})", output.status),
             message => bail!("{message}"),
         }

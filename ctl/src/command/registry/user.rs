@@ -77,11 +77,13 @@ async fn add(client: &mut Client, args: Add) -> anyhow::Result<ExitCode> {
     if password.is_empty() {
         bail!("a password is required");
     }
+
     let mut salt = [0; 16];
     let random = File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut salt));
     random.context("cannot read a random salt from /dev/urandom")?;
     // Only the hash is sent to the managers.
     let data = password::hash(&password, salt).into_bytes();
+
     let permissions = if args.pull_only { "pull" } else { "push" };
     let labels = std::iter::once((PERMISSIONS_LABEL.to_owned(), permissions.to_owned())).collect();
     let request = UpdatePayloadRequest {
@@ -92,10 +94,13 @@ async fn add(client: &mut Client, args: Add) -> anyhow::Result<ExitCode> {
         ..UpdatePayloadRequest::default()
     };
     match client.control.update_payload(request.clone()).await {
+        // The user is new, and is created below.
         Err(status) if status.code() == Code::NotFound => {}
         updated => return Ok(updated.map(|_| ExitCode::SUCCESS)?),
     }
-    let (name, labels) = (args.name, request.add_labels);
+
+    let name = args.name;
+    let labels = request.add_labels;
     let spec = PayloadSpec { kind: KIND.into(), name, labels, ..PayloadSpec::default() };
     client.control.create_payload(CreatePayloadRequest { spec: Some(spec), data }).await?;
     Ok(ExitCode::SUCCESS)

@@ -73,9 +73,10 @@ pub(super) async fn push_all(
             }
 
             match push(client, tag, is_quiet).await {
-                Ok(digest) if !is_quiet => output::note(format!("Pushed {tag}: {digest}")),
+                Ok(_) if is_quiet => {}
+                Ok(digest) => output::note(format!("Pushed {tag}: {digest}")),
                 Err(error) if ignore_failures => output::print_error(&error),
-                pushed => drop(pushed?),
+                Err(error) => return Err(error),
             }
         }
     }

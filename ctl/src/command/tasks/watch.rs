@@ -93,8 +93,8 @@ impl Changes {
                 Some((_, Err(_))) | None => return Ok(false),
             };
             let is_connected = self.streams.len() == self.expected_streams;
-            let is_heartbeat = response.events.is_empty() && !response.reset;
-            if !(is_heartbeat && is_connected) {
+            let has_changes = !response.events.is_empty() || response.reset;
+            if has_changes || !is_connected {
                 return Ok(is_connected);
             }
         }

@@ -77,7 +77,8 @@ pub(in crate::command) async fn empty_node(
     loop {
         let volumes = node_volumes(client, node).await?;
         if volumes.iter().any(is_backing_up) {
-            if !std::mem::replace(&mut has_waited, true) {
+            if !has_waited {
+                has_waited = true;
                 output::note(format!(
                     "Waiting for the backups on {node}; \"ctl volume cancel VOLUME\" ends a backup"
                 ));

@@ -70,6 +70,7 @@ async fn remove(client: &mut Client, text: &str, force: bool) -> anyhow::Result<
         node = client.for_node(&copy.node_id);
         found = node.volumes.inspect_volume(request.clone()).await;
     }
+
     let name = &request.name;
     let volume = match found {
         Ok(found) => found.into_inner(),
@@ -83,6 +84,7 @@ async fn remove(client: &mut Client, text: &str, force: bool) -> anyhow::Result<
         Err(_) if force => Volume::default(),
         Err(status) => return Err(status.into()),
     };
+
     // The node refuses to remove a volume that a container uses, so there is nothing to confirm.
     if volume.used_by.is_empty() && !dependents(&volume).is_empty() {
         output::note(format!(
@@ -135,10 +137,11 @@ async fn remove_record(
     // A worker cannot read the records.
     let all = records::list(client).await.unwrap_or_default();
     let Some(record) = all.iter().find(|record| records::is_named(record, name)) else {
-        let is_node = not_found.error_info().is_some_and(|info| info.kind == "node");
-        let is_ignored = force && not_found.code() == Code::NotFound && !is_node;
+        let is_about_node = not_found.error_info().is_some_and(|info| info.kind == "node");
+        let is_ignored = force && not_found.code() == Code::NotFound && !is_about_node;
         return if is_ignored { Ok(()) } else { Err(not_found.into()) };
     };
+
     let nodes = client.list(ListNodesRequest::default()).await?;
     let node = nodes.into_iter().find(|node| node.id == record.node_id);
     let copies = node.and_then(|node| node.description).unwrap_or_default().volumes;

@@ -15,7 +15,9 @@ use crate::ui::time;
 /// Converts an agent event to JSON, adding the build's name if it has one.
 pub(super) fn native_event(build: &str, event: &Progress) -> Value {
     let mut value = json::value(&BuildProgress { progress: Some(event.clone()) });
-    if let (Value::Object(fields), false) = (&mut value, build.is_empty()) {
+    if !build.is_empty()
+        && let Value::Object(fields) = &mut value
+    {
         fields.insert("build".to_owned(), build.into());
     }
     value

@@ -76,7 +76,8 @@ impl Steps {
         Self { names, ..Self::default() }
     }
 
-    fn index(&mut self, key: Key) -> usize {
+    /// Returns the step's index in `all`, and adds the step if it is new.
+    fn find_or_add(&mut self, key: Key) -> usize {
         let next = self.all.len();
         let index = *self.numbers.entry(key).or_insert(next);
         if index == next {
@@ -88,15 +89,18 @@ impl Steps {
     /// Applies a step update. Returns the step's index and, once it has finished, any unterminated
     /// output lines.
     pub(super) fn update(&mut self, build: usize, update: &BuildStep) -> (usize, Vec<String>) {
-        let index = self.index((build, update.number));
+        let index = self.find_or_add((build, update.number));
         let name = self.name(build, &update.name);
         let step = &mut self.all[index];
-        (step.name, step.state) = (name, update.state());
+        step.name = name;
+        step.state = update.state();
         // The full error is printed when the build finishes.
         step.error = sanitize(update.error.lines().next().unwrap_or_default());
-        (step.current, step.total) = (update.current_bytes, update.total_bytes);
+        step.current = update.current_bytes;
+        step.total = update.total_bytes;
         step.started = update.started_at.as_ref().map(system_time);
         step.ended = update.ended_at.as_ref().map(system_time);
+
         let mut rest = Vec::new();
         if step.is_finished() {
             let last = step.unfinished.iter_mut().map(std::mem::take);
@@ -108,7 +112,7 @@ impl Steps {
 
     /// Appends step output. Returns the step's index and the newly completed lines.
     pub(super) fn log(&mut self, build: usize, log: &BuildLog) -> (usize, Vec<String>) {
-        let index = self.index((build, log.step));
+        let index = self.find_or_add((build, log.step));
         let step = &mut self.all[index];
         let buffer = &mut step.unfinished[usize::from(log.is_stderr)];
         buffer.extend_from_slice(&log.data);
@@ -126,11 +130,11 @@ impl Steps {
 
     /// Prefixes a step name with its build's name, as in `[web 2/5] RUN make`.
     fn name(&self, build: usize, name: &str) -> String {
-        let own = self.names.get(build).map(String::as_str).unwrap_or_default();
-        sanitize(match (own, name.strip_prefix('[')) {
+        let build_name = self.names.get(build).map(String::as_str).unwrap_or_default();
+        sanitize(match (build_name, name.strip_prefix('[')) {
             ("", _) => name.to_owned(),
-            (own, Some(rest)) => format!("[{own} {rest}"),
-            (own, None) => format!("[{own}] {name}"),
+            (build_name, Some(rest)) => format!("[{build_name} {rest}"),
+            (build_name, None) => format!("[{build_name}] {name}"),
         })
     }
 

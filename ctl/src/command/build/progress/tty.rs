@@ -32,16 +32,19 @@ pub(super) fn render(
     };
     let head = format!("[+] Building {time} ({finished}/{}){end}", steps.all.len());
     let mut lines = vec![StyledLine { tone: Tone::Plain, text: truncate(&head, width) }];
+
     // Reserve the header line and the cursor line.
     let available = if is_final { usize::MAX } else { height.saturating_sub(2).max(1) };
     let shown = visible_steps(&steps.all, available);
-    let left = available.saturating_sub(shown.len());
+    let spare_lines = available.saturating_sub(shown.len());
     let running = shown.iter().filter(|step| !step.is_finished()).count();
-    let output = if is_final { 0 } else { (left / running.max(1)).min(MAX_OUTPUT_LINES) };
+    let lines_per_step =
+        if is_final { 0 } else { (spare_lines / running.max(1)).min(MAX_OUTPUT_LINES) };
+
     for step in shown {
         lines.push(line(step, now, width));
         if !step.is_finished() && step.elapsed(now) >= OUTPUT_DELAY {
-            let skipped = step.lines.len().saturating_sub(output);
+            let skipped = step.lines.len().saturating_sub(lines_per_step);
             for text in step.lines.iter().skip(skipped) {
                 let text = truncate(&format!(" => => # {text}"), width);
                 lines.push(StyledLine { tone: Tone::Faint, text });
@@ -73,7 +76,7 @@ fn line(step: &Step, now: SystemTime, width: usize) -> StyledLine {
         State::Failed => (Tone::Failed, "ERROR "),
         State::Canceled => (Tone::Warning, "CANCELED "),
     };
-    let amount = step.amount().filter(|_| !step.is_finished());
+    let amount = if step.is_finished() { None } else { step.amount() };
     let amount = amount.map(|amount| format!("{amount}  ")).unwrap_or_default();
     let time = format!(" {amount}{}", seconds(step.elapsed(now)));
     let available = width.saturating_sub(time.len());

@@ -65,6 +65,7 @@ impl<'a> Hosts<'a> {
             packages: BTreeMap::new(),
             timeout,
         };
+
         for host in Host::parse_list(&connection.target()?.hosts)? {
             let shell = match &host {
                 Host::Unix(_) => Shell::Local,
@@ -79,6 +80,7 @@ impl<'a> Hosts<'a> {
                 hosts.known.entry(id).or_insert(shell);
             }
         }
+
         for (name, target) in &options.ssh {
             let shell = hosts.ssh(target.clone());
             hosts.known.insert(plan::find(nodes, name)?.id.clone(), shell);
@@ -87,7 +89,8 @@ impl<'a> Hosts<'a> {
     }
 
     fn ssh(&self, target: SshTarget) -> Shell {
-        let user = user_option(self.user.as_deref().filter(|_| target.user().is_none()));
+        let default_user = if target.user().is_none() { self.user.as_deref() } else { None };
+        let user = user_option(default_user);
         Shell::Ssh(target, [self.options.ssh_option.clone(), user].concat())
     }
 
@@ -120,7 +123,8 @@ impl<'a> Hosts<'a> {
     }
 
     fn run(&mut self, node: &Node, action: &str, unlock_key: &str) -> anyhow::Result<()> {
-        let (shell, name) = (self.shell(node)?, &node.spec().name);
+        let shell = self.shell(node)?;
+        let name = &node.spec().name;
         let timeout = self.timeout.as_secs().to_string();
         let script = Script {
             text: HOST_SCRIPT,

@@ -40,7 +40,8 @@ pub(super) fn check_versions(
 ) -> anyhow::Result<()> {
     // A node that has never connected has no version.
     for node in nodes.iter().filter(|node| node.description().protocol != 0) {
-        let (name, protocol) = (&node.spec().name, node.description().protocol);
+        let name = &node.spec().name;
+        let protocol = node.description().protocol;
         let version = &node.description().agent_version;
         let is_newer = protocol > PROTOCOL_VERSION || precedence(version) > precedence(target);
         ensure!(
@@ -57,6 +58,7 @@ pub(super) fn check_versions(
 
 /// Returns a key that orders versions such as 1.0.0-rc.9, 1.0.0-rc.10 and 1.0.0 (SemVer, item 11).
 fn precedence(version: &str) -> impl Ord + use<> {
+    // `Ok` sorts before `Err`, so numeric parts sort before other parts.
     let parts = |text: &str| -> Vec<Result<u64, String>> {
         text.split('.').map(|part| part.parse().map_err(|_| part.to_owned())).collect()
     };
@@ -72,6 +74,7 @@ pub(super) fn warnings(cluster: &Snapshot) -> Vec<String> {
     if cluster.status.managers.unwrap_or_default().total < 3 {
         warnings.push("with fewer than three managers, the API pauses while a manager restarts; containers keep running".to_owned());
     }
+
     let specs = cluster.services().map(|(service, _)| service.spec());
     let fenced: Vec<&str> =
         specs.filter(|spec| spec.task().fenced).map(|spec| spec.name.as_str()).collect();
@@ -81,6 +84,7 @@ pub(super) fn warnings(cluster: &Snapshot) -> Vec<String> {
             fenced.join(", ")
         ));
     }
+
     let has_unchecked_mirrors = !cluster.status.mirrors.is_empty()
         && cluster
             .nodes
@@ -108,6 +112,7 @@ pub(super) fn narrowed_ranges(cluster: &Snapshot, trusted_proxies: &[String]) ->
     if cluster.nodes.iter().all(|node| node.description().protocol > RELEASE_0_1_PROTOCOL) {
         return Vec::new();
     }
+
     let sockets = cluster.nodes.iter().filter_map(|node| node.status().address.parse().ok());
     let addresses: Vec<IpAddr> =
         sockets.map(|socket: SocketAddr| socket.ip()).chain([Ipv4Addr::LOCALHOST.into()]).collect();
@@ -116,6 +121,7 @@ pub(super) fn narrowed_ranges(cluster: &Snapshot, trusted_proxies: &[String]) ->
         (format!("\"allow\" of {}{}", route.host, route.path), route.allow.as_slice())
     });
     let lists = lists.chain([("the trusted proxies".to_owned(), trusted_proxies)]);
+
     let warnings = lists.filter_map(|(owner, list)| {
         let parse = |text: &String| text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok();
         let ranges: Vec<IpNet> = list.iter().filter_map(parse).collect();

@@ -51,7 +51,7 @@ impl Evacuation {
         let request = ListTasksRequest { node, omit_specs: true, ..Default::default() };
         for task in client.list(request).await? {
             let state = task.status().state();
-            if !state.is_terminal() || include_stopped && state == TaskState::Shutdown {
+            if !state.is_terminal() || (include_stopped && state == TaskState::Shutdown) {
                 self.slots.entry(task.service_id).or_default().insert(task.slot);
             }
         }
@@ -64,13 +64,16 @@ impl Evacuation {
         client: &mut Client,
         timeout: Duration,
     ) -> anyhow::Result<()> {
-        let (started_at, mut printed, mut was_done) = (Instant::now(), BTreeSet::new(), false);
+        let started_at = Instant::now();
+        let mut printed = BTreeSet::new();
+        let mut was_done = false;
         loop {
             let remaining = with_retry(async || self.poll(client).await).await?;
             let name = &self.node.spec().name;
             if !self.is_drained() {
                 bail!("another request has canceled the drain of node {name}");
             }
+
             // Check twice, so that a replacement that exits at once does not count.
             if remaining.is_empty() && (was_done || self.slots.is_empty()) {
                 return Ok(());
@@ -84,6 +87,7 @@ impl Evacuation {
                     self.node.id
                 );
             }
+
             for line in remaining {
                 if started_at.elapsed() >= REPORT_DELAY && printed.insert(line.clone()) {
                     output::note(format!("waiting: {line}"));
@@ -107,15 +111,18 @@ impl Evacuation {
             };
             remaining.extend(slots.iter().filter_map(|slot| {
                 let in_slot: Vec<&Task> = tasks.iter().filter(|task| task.slot == *slot).collect();
-                let (name, reason) = (&in_slot.first()?.service_name, self.obstacle(&in_slot)?);
+                let name = &in_slot.first()?.service_name;
+                let reason = self.obstacle(&in_slot)?;
                 Some(output::sanitize(format!("{name}.{slot}: {reason}")))
             }));
         }
+
         if !self.mirrors.is_empty() {
             let volumes = impact::load(client, &self.node.id).await?.volumes.into_iter();
-            let left = volumes.filter(|volume| self.mirrors.contains(&volume.name));
-            remaining
-                .extend(left.map(|volume| format!("volume {}: has not switched yet", volume.name)));
+            let unswitched = volumes.filter(|volume| self.mirrors.contains(&volume.name));
+            remaining.extend(
+                unswitched.map(|volume| format!("volume {}: has not switched yet", volume.name)),
+            );
         }
         remaining.sort();
         Ok(remaining)
@@ -136,12 +143,14 @@ impl Evacuation {
             TaskState::Running => task.status().health() != Health::Unhealthy,
             state => state == TaskState::Complete,
         });
-        if let Some(task) = replacements.first().filter(|_| !is_replaced) {
+
+        if !is_replaced && let Some(task) = replacements.first() {
             let texts = [&task.status().error, &task.waiting_for, &task.status().message];
             let text = texts.into_iter().find(|text| !text.is_empty());
             let text = text.cloned().unwrap_or_else(|| task.status().state().to_string());
             return Some(format!("not running on another node: {text}"));
         }
+
         // A node that is down cannot confirm that its tasks have stopped.
         let remains =
             tasks.iter().any(|task| is_here(task) && !task.status().state().is_terminal());

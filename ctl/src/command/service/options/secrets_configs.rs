@@ -36,18 +36,19 @@ fn parse(kind: PayloadKind, text: &str) -> Result<PayloadReference, String> {
     let is_file = !reference.target.is_empty()
         || reference.mode != 0
         || reference.uid.or(reference.gid).is_some();
-    match (reference.env.is_empty(), is_file) {
-        (false, true) => Err("env= cannot be combined with target, uid, gid or mode".into()),
-        (false, false) => Ok(reference),
-        (true, _) => {
-            let given = match reference.target.as_str() {
-                "" => reference.name.as_str(),
-                target => target,
-            };
-            reference.target = path(kind, given)?;
-            Ok(reference)
-        }
+    let is_variable = !reference.env.is_empty();
+    if is_variable && is_file {
+        return Err("env= cannot be combined with target, uid, gid or mode".into());
     }
+
+    if !is_variable {
+        let given = match reference.target.as_str() {
+            "" => reference.name.as_str(),
+            target => target,
+        };
+        reference.target = path(kind, given)?;
+    }
+    Ok(reference)
 }
 
 fn set(reference: &mut PayloadReference, part: &str) -> Result<(), String> {

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use sha2::{Digest as _, Sha256};
@@ -72,9 +72,12 @@ fn parse(text: &str) -> anyhow::Result<Vec<String>> {
         words.windows(2).find(|pair| pair[1].starts_with("AAAA")).map(|pair| pair.join(" "))
     };
     let keys = text.lines().filter(|line| !line.starts_with(['#', '@'])).filter_map(key);
-    Some(Vec::from_iter(keys))
-        .filter(|keys| !keys.is_empty())
-        .context("invalid --git-host-key: expected SHA256:FINGERPRINT or \"TYPE BASE64\"")
+    let keys = Vec::from_iter(keys);
+    ensure!(
+        !keys.is_empty(),
+        "invalid --git-host-key: expected SHA256:FINGERPRINT or \"TYPE BASE64\""
+    );
+    Ok(keys)
 }
 
 /// Returns the fingerprint of a key as `ssh-keygen -l` prints it.

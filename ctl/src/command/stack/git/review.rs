@@ -45,7 +45,8 @@ fn commit_prefix(text: &str) -> anyhow::Result<String> {
 
 impl WaitingCommit {
     async fn load(&self, client: &Client) -> anyhow::Result<(GitSync, Option<StackPlan>)> {
-        let (stack, found) = (&self.stack, get(client, &self.stack).await?);
+        let stack = &self.stack;
+        let found = get(client, &self.stack).await?;
         let source = found.source.unwrap_or_default();
         let state = source.state().label();
         let sync = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval);

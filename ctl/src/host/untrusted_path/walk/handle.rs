@@ -61,6 +61,7 @@ impl Handle {
 
     /// Reads this symlink in order to follow it. Fails with ELOOP on a `nosymfollow` mount.
     pub(super) fn read_link(&self) -> Result<CString, Errno> {
+        // Only the error matters: this call checks the mount.
         SymlinkKind::of(&self.fd)?;
         readlinkat(&self.fd, c"", Vec::new())
     }
