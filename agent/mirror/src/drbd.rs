@@ -52,6 +52,8 @@ use upkeep::Upkeep;
 /// How long killed processes may take to release the filesystem.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_INTERVAL: Duration = Duration::from_millis(200);
+/// A write can have one flush before its data and one after it.
+const MAX_FLUSHES_PER_WRITE: usize = 2;
 
 /// One copy of a mirror. Dropping it leaves the device as it is.
 pub struct Drbd {
@@ -117,6 +119,7 @@ impl Drbd {
         Ok(Filesystem::new(&self.dir, self.resource.minor()?))
     }
 
+    /// Attaches the disks under the attachment ID `id`. Cleans up after a failure.
     fn attach_as(&mut self, id: &str) -> Result<(), Error> {
         let attached = self.storage.open().and_then(|disks| self.resource.create(id, &disks));
         if attached.is_err() {
@@ -147,10 +150,11 @@ impl Drbd {
             return Ok(());
         }
 
-        // DRBD also counts writes that it holds back until it resumes. The loop devices may not count
-        // flushes, of which a write can have one before and one after its data.
+        // DRBD's count includes writes that it holds back until it resumes, so check the loop
+        // devices instead. Their count may omit flushes, so also wait for each flush that a write
+        // can have.
         let devices = loop_device::find(&self.dir)?;
-        for _ in 0..2 {
+        for _ in 0..MAX_FLUSHES_PER_WRITE {
             std::thread::sleep(RELEASE_INTERVAL);
             if loop_device::requests(&devices).in_flight > 0 {
                 return Err(Error::DiskBusy);
@@ -201,12 +205,13 @@ impl Driver for Drbd {
 
     fn observe(&mut self) -> Result<Option<MirrorReport>, Error> {
         let Some(mut report) = self.resource.status()? else { return Ok(None) };
+        // A verification is only meaningful while both copies are in sync.
         if !report.is_up_to_date() || !report.has_current_peer() {
             self.scan = None;
             self.recheck = None;
         }
 
-        // The device's state matters most when the host's disk has failed.
+        // Ignore a read error: the report is needed most when the host's disk has failed.
         report.size_bytes = self.size.read().unwrap_or_default();
         if report.primary {
             let filesystem = self.filesystem()?;
@@ -227,7 +232,7 @@ impl Driver for Drbd {
 
     fn attach(&mut self) -> Result<(), Error> {
         self.prepare_attachment()?;
-        self.position.allocate();
+        self.position.create_if_missing();
         self.attach_as(&resource::new_attachment_id()?)
     }
 
@@ -267,6 +272,7 @@ impl Driver for Drbd {
     fn verify(&mut self, run: u32) -> Result<MirrorVerificationReport, Error> {
         let minor = self.resource.minor()?;
         let (activity, size_bytes) = (status::activity(minor)?, status::size_bytes(minor)?);
+        // Discard the scan of another run.
         self.scan.take_if(|scan| scan.report().run != run);
         let scan = self.scan.get_or_insert_with(|| Scan::new(run));
 
@@ -279,13 +285,17 @@ impl Driver for Drbd {
     fn recheck(&mut self, run: u32, blocks: &[u64]) -> Result<MirrorVerificationReport, Error> {
         let device = self.resource.status()?.ok_or(Error::NoDevice)?;
         let (size_bytes, now) = (self.storage.size_bytes()?, Instant::now());
+        // Discard the recheck of another run.
         self.recheck.take_if(|recheck| recheck.report().run != run);
         let recheck =
             self.recheck.get_or_insert_with(|| Recheck::new(run, blocks, size_bytes, now));
 
         let read = |block| direct_io::read_blocks(self.storage.data(), block, 1).ok();
-        recheck
-            .advance(now, stable_hash(&device.attachment_id), |block| read(block).map(stable_hash));
+        // Unique to this node, so that an unreadable block never matches the peer's.
+        let unreadable_checksum = stable_hash(&device.attachment_id);
+        recheck.advance(now, unreadable_checksum, |block| read(block).map(stable_hash));
+
+        // Only the primary reports progress, and its scan has finished before a recheck.
         let percent = if device.primary { 100 } else { 0 };
         Ok(MirrorVerificationReport { percent, ..recheck.report().clone() })
     }
@@ -324,7 +334,7 @@ impl Driver for Drbd {
         let is_primary = self.resource.status()?.is_some_and(|device| device.primary);
         self.storage.grow(size_bytes)?;
         self.resource.resize(is_primary)?;
-        // Otherwise the next mount grows the filesystem.
+        // A filesystem that is not mounted now grows at its next mount.
         if is_primary && is_mounted(&self.dir) {
             let filesystem = self.filesystem()?;
             self.upkeep.grow(&filesystem);
@@ -333,9 +343,11 @@ impl Driver for Drbd {
     }
 
     fn match_primary_size(&mut self, size_bytes: u64) -> Result<(), Error> {
+        if status::size_bytes(self.resource.minor()?)? >= size_bytes {
+            return Ok(());
+        }
         // The storage is smaller only if the record was restored. The handshake then decides.
-        let is_smaller = status::size_bytes(self.resource.minor()?)? < size_bytes;
-        if !is_smaller || self.size.read()? < size_bytes {
+        if self.size.read()? < size_bytes {
             return Ok(());
         }
 
@@ -363,7 +375,8 @@ impl Driver for Drbd {
                 }
                 Err(error) if !device.is_attached() => {
                     // The standby cannot take over from a failed disk while it is connected.
-                    return self.resource.disconnect().and(Err(error));
+                    self.resource.disconnect()?;
+                    return Err(error);
                 }
                 result => result?,
             }

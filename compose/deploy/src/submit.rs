@@ -105,7 +105,7 @@ pub async fn deploy(
     options: DeployOptions,
     events: EventSink<'_>,
 ) -> Result<DeployStackResponse, DeployError> {
-    let Prepared { request, mounts, private } =
+    let Prepared { request, mounts, private_tasks } =
         prepare(client, source, stack, state, &options, events).await?;
 
     // A refusal must come before the first change to a volume.
@@ -119,7 +119,7 @@ pub async fn deploy(
     mounts.merges.record_choices(client).await?;
     mounts.forget_deleted(client, events).await;
     let _ = tokio::time::timeout(CLEANUP_TIMEOUT, delete_expired(client, &stack.spec, state)).await;
-    pull_private(client, &private, &|image: &str| source.credentials(image), events).await;
+    pull_private(client, &private_tasks, &|image: &str| source.credentials(image), events).await;
 
     let deployed = submit(client, stack, state, request).await?;
     report_mounts(mounts.notices, &deployed, events);
@@ -168,8 +168,12 @@ fn report_mounts(notices: Vec<Event>, deployed: &DeployStackResponse, events: Ev
     // The leader gives a clone other mounts than its files name, and lists them in its notes.
     let spec = deployed.stack.as_ref().and_then(|stack| stack.spec.as_ref());
     let is_clone = spec.is_some_and(|spec| spec.clone_origin.is_some());
-    let applies = |notice: &Event| !is_clone || !matches!(notice, Event::Mounts { .. });
-    notices.into_iter().filter(applies).for_each(events);
+    for notice in notices {
+        let is_superseded = is_clone && matches!(notice, Event::Mounts { .. });
+        if !is_superseded {
+            events(notice);
+        }
+    }
 }
 
 /// Deletes the old versions of large read-only paths, unless `spec` returns to them. The next deploy
@@ -223,7 +227,7 @@ struct Prepared {
     request: DeployStackRequest,
     mounts: ResolvedMounts,
     /// Tasks whose images only the user can pull.
-    private: Vec<TaskSpec>,
+    private_tasks: Vec<TaskSpec>,
 }
 
 /// Builds the request without changing the cluster.
@@ -241,7 +245,7 @@ async fn prepare(
 
     // Pin the images while the nodes check the mounts of the current tasks.
     let targets = pin_targets(&mut stack.spec, state);
-    let (private, changes) = tokio::join!(
+    let (private_tasks, changes) = tokio::join!(
         resolve_digests(
             client,
             targets,
@@ -254,6 +258,7 @@ async fn prepare(
     );
 
     // Decide how each mounted project path reaches its tasks.
+    // Equal boot IDs show that the project is on the agent's host.
     let is_local = !client.is_remote && source.boot_id().as_ref() == Some(&state.info.boot_id);
     let cluster = project_mounts::Cluster::new(state, is_local, options.relocate_paths);
     let mut mounts = project_mounts::resolve(source, stack, &cluster, &changes)?;
@@ -267,7 +272,7 @@ async fn prepare(
     stored_source::mounted::store(source, stack, &mut stored);
 
     let request = new_request(source, &stack.spec, stored, state, options, events);
-    Ok(Prepared { request, mounts, private })
+    Ok(Prepared { request, mounts, private_tasks })
 }
 
 fn new_request(

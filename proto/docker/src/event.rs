@@ -40,12 +40,13 @@ pub fn parse_filter(text: &str) -> Result<Filter, FilterError> {
     Filter::parse(text, &KEYS)
 }
 
-/// Returns whether the filters match only node-local events.
-pub fn is_all_local(filters: &[Filter]) -> bool {
+/// Returns whether the filters match only container events, which need no request to the managers.
+pub fn selects_only_containers(filters: &[Filter]) -> bool {
     let mut types = filters.iter().filter(|filter| filter.key == "type").peekable();
-    let is_local = |filter: &Filter| filter.value == "container";
-    let is_named = filters.iter().any(|filter| filter.key == "container");
-    is_named || types.peek().is_some() && types.all(is_local)
+    let is_container_type = |filter: &Filter| filter.value == "container";
+    let has_only_container_type = types.peek().is_some() && types.all(is_container_type);
+    let names_container = filters.iter().any(|filter| filter.key == "container");
+    names_container || has_only_container_type
 }
 
 fn attribute<'a>(entry: &'a HistoryEntry, name: &str) -> &'a str {
@@ -63,34 +64,37 @@ pub fn is_local_image_removal(entry: &HistoryEntry) -> bool {
 /// Returns Docker's event scope: `local` for node events and `swarm` for cluster events.
 pub fn scope(entry: &HistoryEntry) -> &'static str {
     // Nodes report the driver of their own volumes. Other volume events come from the managers.
-    let is_record =
+    let is_cluster_volume =
         entry.kind == "volume" && entry.action != "prune" && attribute(entry, "driver").is_empty();
     let is_local_network = entry.kind == "network"
         && (attribute(entry, "type") == "bridge" || !attribute(entry, "container").is_empty());
-    if is_local_network || LOCAL_TYPES.contains(&entry.kind.as_str()) && !is_record {
-        "local"
-    } else {
-        "swarm"
-    }
+    let is_local_object = LOCAL_TYPES.contains(&entry.kind.as_str()) && !is_cluster_volume;
+    if is_local_network || is_local_object { "local" } else { "swarm" }
 }
 
-/// Returns whether `value` is the object's name, an image name without its tag, or an ID prefix.
+/// Returns whether `value` is the object's name, the task name of a container, an image name
+/// without its tag, or an ID prefix.
 fn matches_name(entry: &HistoryEntry, value: &str) -> bool {
     let digits = entry.id.strip_prefix("sha256:").unwrap_or(&entry.id);
-    let is_tag = |(name, _): (&str, &str)| entry.kind == "image" && name == value;
-    let task = attribute(entry, "com.docker.swarm.task.name");
-    entry.name == value
-        || task.rsplit_once('.').is_some_and(|(slot, _)| value == slot || value == task)
-        || entry.name.rsplit_once(':').is_some_and(is_tag)
-        || entry.id.starts_with(value)
-        || digits.starts_with(value)
+    let is_id_prefix = entry.id.starts_with(value) || digits.starts_with(value);
+
+    // A task is named SERVICE.SLOT.ID, and also matches as SERVICE.SLOT.
+    let task_name = attribute(entry, "com.docker.swarm.task.name");
+    let is_task_name = task_name
+        .rsplit_once('.')
+        .is_some_and(|(without_id, _id)| value == without_id || value == task_name);
+
+    let is_image_repository = entry.kind == "image"
+        && entry.name.rsplit_once(':').is_some_and(|(repository, _tag)| repository == value);
+
+    entry.name == value || is_task_name || is_image_repository || is_id_prefix
 }
 
 /// Returns whether an event passes the filters.
 pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
     let author = entry.author.clone().unwrap_or_default();
     passes_filters(filters, |Filter { key, value }| {
-        let is_match = matches_name(entry, value);
+        let is_named = matches_name(entry, value);
         match *key {
             "type" => entry.kind == *value,
             // `health_status` matches "health_status: healthy".
@@ -98,32 +102,33 @@ pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
             "scope" => scope(entry) == value,
             "label" => {
                 let (name, value) = value.split_once('=').unwrap_or((value, ""));
-                let own = entry.attributes.iter().find(|own| own.name == name);
-                own.is_some_and(|own| value.is_empty() || own.value == value)
+                let label = entry.attributes.iter().find(|label| label.name == name);
+                label.is_some_and(|label| value.is_empty() || label.value == value)
             }
             "image" => {
                 // Service images have a digest after the tag.
-                let of = attribute(entry, "image").split('@').next().unwrap_or_default();
-                let is_image_event = entry.kind == "image" && is_match;
-                let has_repository = !of.is_empty() && image_name::repository(of) == *value;
+                let image = attribute(entry, "image").split('@').next().unwrap_or_default();
+                let is_image_event = entry.kind == "image" && is_named;
+                let has_repository = !image.is_empty() && image_name::repository(image) == *value;
                 is_image_event
                     || has_repository
-                    || image_name::with_default_tag(of) == image_name::with_default_tag(value)
+                    || image_name::with_default_tag(image) == image_name::with_default_tag(value)
             }
-            "container" => entry.kind == "container" && is_match,
+            "container" => entry.kind == "container" && is_named,
             "by" => author.user == *value,
             "from" => author.node == *value,
             "address" => author.address == *value,
             "stack" => {
-                let is_of = entry.name.strip_prefix(value.as_str());
-                let is_stack_event = entry.kind == "stack" && is_match;
+                // The objects of a stack are named `STACK_NAME`.
+                let after_stack = entry.name.strip_prefix(value.as_str());
+                let is_stack_event = entry.kind == "stack" && is_named;
                 is_stack_event
                     || attribute(entry, shoal_proto::spec::label::STACK_LABEL) == value
-                    || is_of.is_some_and(|rest| rest.starts_with('_'))
+                    || after_stack.is_some_and(|rest| rest.starts_with('_'))
             }
             // Service and node filters also match the events of their tasks.
             key => {
-                let is_own_event = entry.kind == key && is_match;
+                let is_own_event = entry.kind == key && is_named;
                 is_own_event || attribute(entry, key) == value
             }
         }
@@ -135,13 +140,14 @@ pub fn attributes(entry: &HistoryEntry) -> impl Iterator<Item = (&str, &String)>
     let author = entry.author.iter().flat_map(|author| {
         [("by", &author.user), ("from", &author.node), ("address", &author.address)]
     });
-    let own = [("name", &entry.name)].into_iter().chain(author);
+    let built_in = [("name", &entry.name)].into_iter().chain(author);
     // A label must not replace the container's name.
     let others = entry
         .attributes
         .iter()
         .filter(|attribute| attribute.name != "name" || entry.name.is_empty());
-    own.filter(|(_, value)| !value.is_empty())
+    built_in
+        .filter(|(_, value)| !value.is_empty())
         .chain(others.map(|attribute| (attribute.name.as_str(), &attribute.value)))
 }
 
@@ -154,8 +160,8 @@ pub fn document(entry: &HistoryEntry) -> Value {
     let nanos = time.seconds.saturating_mul(1_000_000_000).saturating_add(time.nanos.into());
 
     // Docker duplicates some fields under legacy names for containers and images.
-    let is_old = matches!(kind.as_str(), "container" | "image");
-    let legacy = |value: &str| Value::from(if is_old { value } else { "" }).or_omitted();
+    let has_legacy_fields = matches!(kind.as_str(), "container" | "image");
+    let legacy = |value: &str| Value::from(if has_legacy_fields { value } else { "" }).or_omitted();
     object! {
         "status": legacy(action),
         "id": legacy(id),
@@ -225,7 +231,9 @@ mod tests {
             assert!(!shows(text), "{text}");
         }
         let local = |texts: &[&str]| {
-            is_all_local(&texts.iter().map(|text| parse_filter(text).unwrap()).collect::<Vec<_>>())
+            selects_only_containers(
+                &texts.iter().map(|text| parse_filter(text).unwrap()).collect::<Vec<_>>(),
+            )
         };
         assert!(local(&["type=container"]) && local(&["container=web", "event=die"]));
         assert!(!local(&[]) && !local(&["type=container", "type=task"]) && !local(&["image=app"]));

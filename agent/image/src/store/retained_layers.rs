@@ -69,7 +69,7 @@ impl Inner {
     pub(crate) fn evict_retained(&self) -> u64 {
         let before = self.content.collected();
         self.content.release_retained(&self.content.retained_layers());
-        self.collect();
+        self.collect_garbage();
         self.content.collected() - before
     }
 }
@@ -93,10 +93,13 @@ pub(super) fn select_retained(
     let mut retained = Vec::new();
     for (diff_id, layer) in layers {
         layer.retain_until = layer.retain_until.filter(|until| *until > now);
-        if let Some(until) = layer.retain_until.filter(|_| !needed.contains(diff_id)) {
+        if let Some(until) = layer.retain_until
+            && !needed.contains(diff_id)
+        {
             retained.push((until, diff_id.clone(), layer.disk_usage(blobs)));
         }
     }
+
     retained.sort_by_key(|(until, ..)| Reverse(*until));
     let mut total = 0;
     let fits = |(_, _, size): &(Instant, Digest, u64)| {
