@@ -138,6 +138,10 @@ pub struct BackupStatus {
     /// of unknown age. Unset once the one-shot services that completed later have been started again.
     #[prost(message, optional, tag = "46")]
     pub rewound_to: ::core::option::Option<::prost_types::Timestamp>,
+    /// Full names of the one-shot services that were started again when the data was last replaced, and
+    /// of the services that were held for them. Complete once `rewound_to` is unset.
+    #[prost(string, repeated, tag = "47")]
+    pub rerun_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for BackupStatus {
     const NAME: &'static str = "BackupStatus";
@@ -18666,6 +18670,10 @@ pub struct DeployStackRequest {
     /// Let services with an image update policy keep their current digests, unless their tags change.
     #[prost(bool, tag = "164")]
     pub keep_followed_images: bool,
+    /// Host paths that the services write to, and whose data the deployed project directory lacks. The
+    /// leader cannot tell a fresh checkout from a directory that has moved with its data.
+    #[prost(string, repeated, tag = "195")]
+    pub abandoned_paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -23080,6 +23088,8 @@ pub enum ConsequenceKind {
     LostSource = 18,
     /// A removal leaves anonymous volumes on their nodes, where they take up space until a prune.
     KeptVolume = 19,
+    /// The auth service of a route in its own stack stops, so that the route admits nobody.
+    LockedRoute = 20,
 }
 impl ConsequenceKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -23108,6 +23118,7 @@ impl ConsequenceKind {
             Self::DeployerImage => "CONSEQUENCE_KIND_DEPLOYER_IMAGE",
             Self::LostSource => "CONSEQUENCE_KIND_LOST_SOURCE",
             Self::KeptVolume => "CONSEQUENCE_KIND_KEPT_VOLUME",
+            Self::LockedRoute => "CONSEQUENCE_KIND_LOCKED_ROUTE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -23133,6 +23144,7 @@ impl ConsequenceKind {
             "CONSEQUENCE_KIND_DEPLOYER_IMAGE" => Some(Self::DeployerImage),
             "CONSEQUENCE_KIND_LOST_SOURCE" => Some(Self::LostSource),
             "CONSEQUENCE_KIND_KEPT_VOLUME" => Some(Self::KeptVolume),
+            "CONSEQUENCE_KIND_LOCKED_ROUTE" => Some(Self::LockedRoute),
             _ => None,
         }
     }
