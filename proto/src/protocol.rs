@@ -24,6 +24,9 @@ pub enum Feature {
     DataTimes,
     /// A node keeps the anonymous volumes of a removed service, labeled with its stack.
     KeptAnonymousVolumes,
+    /// A stack's restore can start its revision on the present data. Any manager may have to
+    /// complete it.
+    RestoreOntoPresentData,
 }
 
 impl Feature {
@@ -32,7 +35,7 @@ impl Feature {
     pub fn is_in(self, protocol: u32) -> bool {
         let since = match self {
             Self::DataTimes | Self::MirrorChecks => 11,
-            Self::KeptAnonymousVolumes => 11,
+            Self::KeptAnonymousVolumes | Self::RestoreOntoPresentData => 11,
         };
         protocol >= since
     }

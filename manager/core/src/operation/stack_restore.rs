@@ -26,6 +26,7 @@ use crate::consequence::ConsentRequired;
 use crate::deploy::DeployError;
 use crate::orchestrator::run_state::{remaining, with_state};
 use crate::rules::lookup::LookupError;
+use crate::rules::version::UpgradeRequired;
 use crate::store::{Changes, Conflict, Object, Restore, Service, Store};
 use crate::volume_operation::{Batch, OperationError, epoch};
 
@@ -64,6 +65,8 @@ pub enum RestoreError {
          restore that data with \"ctl volume restore\""
     )]
     DataGone(String),
+    #[error("cannot use --keep-data: {0}")]
+    Upgrade(#[from] UpgradeRequired),
     #[error(transparent)]
     Lookup(#[from] LookupError),
     #[error(transparent)]
