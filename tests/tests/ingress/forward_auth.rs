@@ -61,10 +61,11 @@ fn auth_service_decides_and_its_removal_admits_nobody() {
         "service scale docs_auth=0",
     ] {
         let refused = manager.ctl(&command.split(' ').collect::<Vec<_>>());
-        assert!(refused.code != 0 && refused.stderr.contains("blog.lan"), "{refused:?}");
+        assert!(refused.code != 0 && refused.stderr.contains("https://blog.lan"), "{refused:?}");
     }
     let removed = manager.ctl(&["service", "rm", "--force", "docs_auth"]);
-    assert!(removed.stderr.contains("blog.lan answers 503"), "{removed:?}");
+    assert!(removed.stderr.contains("https://wiki.lan answers 503"), "{removed:?}");
+    assert!(removed.stderr.contains("https://blog.lan answers 503"), "{removed:?}");
     curl.expect(&format!("{forged} https://wiki.lan/"), "authentication service is unavailable");
     until_listed(manager, "the auth service auth does not exist");
     let seen = curl.expect(&format!("{forged} https://wiki.lan/open"), "port 8000: get /open ");

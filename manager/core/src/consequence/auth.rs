@@ -1,4 +1,4 @@
-//! Finds the routes of other stacks that lose their auth service, and then admit nobody.
+//! Finds the routes that lose their auth service, and then admit nobody.
 
 #[cfg(test)]
 mod tests;
@@ -6,6 +6,7 @@ mod tests;
 use shoal_proto::v1::RunState;
 
 use super::{Kind, Review, remaining};
+use crate::rules::ingress;
 use crate::rules::revision::replicas;
 use crate::store::{Service, Store};
 
@@ -14,23 +15,28 @@ pub(super) fn detect(review: &mut Review<'_>) {
     for (auth, _) in review.services().into_iter().filter(|(old, _)| is_serving(before, old)) {
         let users = before.possible_auth_users(auth).into_iter();
         let users = users.filter_map(|id| after.service(id));
-        for user in users.filter(|user| user.stack != auth.stack && is_serving(after, user)) {
-            for route in user.routes() {
-                let had_auth =
-                    before.auth_service(user, route).is_some_and(|old| old.id == auth.id);
-                let has_auth =
-                    after.auth_service(user, route).is_some_and(|new| is_serving(after, new));
-                if had_auth && !has_auth {
-                    let name = &auth.spec.name;
-                    let description = format!(
-                        "stops service {name}, the auth service of {}, so that {}{} answers 503",
-                        user.spec.name,
-                        route.host,
-                        route.path.trim_end_matches('/')
-                    );
-                    review.add(Kind::AuthOutage, name, &description);
-                }
-            }
+        for user in users.filter(|user| is_serving(after, user)) {
+            check_routes(review, auth, user);
+        }
+    }
+}
+
+/// Reports the routes of `user` that had `auth` as their auth service, and now have none.
+fn check_routes(review: &mut Review<'_>, auth: &Service, user: &Service) {
+    let Review { before, after, .. } = *review;
+    let kind = if user.stack == auth.stack { Kind::LockedRoute } else { Kind::AuthOutage };
+    let name = &auth.spec.name;
+
+    for route in user.routes() {
+        let had_auth = before.auth_service(user, route).is_some_and(|old| old.id == auth.id);
+        let has_auth = after.auth_service(user, route).is_some_and(|new| is_serving(after, new));
+        if had_auth && !has_auth {
+            let description = format!(
+                "stops service {name}, the auth service of {}, so that {} answers 503",
+                user.spec.name,
+                route.url(&ingress::settings(after))
+            );
+            review.add(kind, name, &description);
         }
     }
 }

@@ -84,6 +84,8 @@ pub fn decision(kind: Kind, origin: Origin) -> Decision {
         Kind::UnsetVariable =>      [Ask,   Ask,  No,   No,   No,   No,     No,   No],
         Kind::OtherProject =>       [Ask,   Ask,  No,   No,   No,   No,     No,   No],
         Kind::AuthOutage =>         [Ask,   Ask,  Ask,  Ask,  Ask,  Ask,    No,   No],
+        // Whoever may stop a stack's auth service may also stop the stack's routes.
+        Kind::LockedRoute =>        [Warn,  Warn, Warn, Warn, No,   Warn,   No,   No],
         Kind::RolledBackRevision => [No,    No,   No,   Ask,  No,   No,     No,   No],
         // An automatic rollback and an image update keep manual changes.
         Kind::UndoneChange =>       [Warn,  Ask,  No,   Warn, No,   Warn,   No,   No],

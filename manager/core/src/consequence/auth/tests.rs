@@ -1,4 +1,4 @@
-//! Tests of the changes that take an auth service away from another stack.
+//! Tests of the changes that take an auth service away from a route.
 
 use shoal_proto::v1::StackSpec;
 
@@ -75,5 +75,39 @@ fn going_back_to_before_a_used_auth_service_needs_consent() {
             let outcome = cluster(is_used).roll_back(origin, 1, false);
             assert_eq!(outcome.asked.contains(&Kind::AuthOutage), is_used, "{origin:?}");
         }
+    }
+}
+
+#[test]
+fn stopping_the_auth_service_of_its_own_stack_only_warns() {
+    let guarded = |auth_replicas| {
+        let mut spec = scaled(auth_replicas);
+        declared(&mut spec, "web").routes = vec![route_with_auth("wiki.lan", "http://auth:1")];
+        spec
+    };
+    let site = Fixture::new(&[guarded(0), guarded(1)]);
+    let removal = |is_whole_stack| {
+        site.clone().change(Origin::Edit, |store, context, changes| {
+            if is_whole_stack {
+                deploy::remove_stack(store.stack_by_name("app").unwrap(), context, changes);
+            } else {
+                let auth = store.service_by_name("app_auth").unwrap();
+                deploy::remove_service(auth, context, changes);
+            }
+            Vec::new()
+        })
+    };
+
+    for (outcome, warns) in [
+        (site.clone().deploy(Origin::Deploy, &guarded(0), None), true),
+        (site.clone().deploy(Origin::GitSync, &guarded(0), None), true),
+        (site.clone().roll_back(Origin::Rollback, 1, false), true),
+        (site.clone().roll_back(Origin::Restore, 1, false), true),
+        (removal(false), true),
+        (removal(true), false),
+        (site.clone().deploy(Origin::Deploy, &guarded(2), None), false),
+    ] {
+        assert!(!outcome.asked.contains(&Kind::AuthOutage), "{outcome:?}");
+        assert_eq!(outcome.messages.contains("wiki.lan answers 503"), warns, "{outcome:?}");
     }
 }
