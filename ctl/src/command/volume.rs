@@ -10,6 +10,7 @@ pub(super) mod records;
 mod recover;
 pub(super) mod relocate;
 mod remove;
+mod rerun;
 mod verify;
 
 use std::process::ExitCode;

@@ -84,14 +84,40 @@ fn older_data_is_migrated_again_and_a_removed_stack_keeps_its_data() {
     assert_fails(&agent, "volume restore app_data --force", "--accept outdated-data");
     assert_eq!(in_volume(&agent, "cat schema"), "v1\nv2\nnewer\n");
     ctl(&agent, 0, "volume restore app_data --force --accept outdated-data");
-    let schema = || in_volume(&agent, "cat schema");
-    until("the migration has run again", schema, |schema| schema == "v1\nv2\n");
+    ctl(&agent, 0, "exec app_web true");
+    assert_eq!(in_volume(&agent, "cat schema"), "v1\nv2\n");
 
     ctl(&agent, 0, "stack rm --force app");
     let plan = ctl(&agent, 0, "stack restore app --dry-run");
     assert!(plan.stderr.contains("--keep-data"), "{plan:?}");
     ctl(&agent, 0, "stack restore app --keep-data --force");
     assert_eq!(in_volume(&agent, "cat schema"), "v1\nv2\n");
+}
+
+#[test]
+fn command_that_replaces_data_fails_with_the_migration() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let repository = tempfile::tempdir().unwrap();
+    deploy(&agent, FILES, "v1");
+    set_policy(&agent, repository.path());
+    ctl(&agent, 0, "volume backup app_data");
+
+    // This migration needs a file that the snapshot lacks.
+    in_volume(&agent, "touch table");
+    deploy(&agent, &FILES.replace("echo VERSION", "cat /data/table && echo VERSION"), "v2");
+    let failed = ctl(&agent, 1, "volume restore app_data --force --accept outdated-data");
+    let reasons = failed.stderr.split_once("failed to converge").map(|(_, reasons)| reasons);
+    assert!(reasons.is_some_and(|reasons| reasons.contains("app_migrate")), "{failed:?}");
+
+    deploy(&agent, FILES, "v3");
+    ctl(&agent, 0, "volume reset app_data --force --accept outdated-data");
+    ctl(&agent, 0, "exec app_web true");
+    assert_eq!(in_volume(&agent, "cat schema"), "v3\n");
 }
 
 #[test]
@@ -119,6 +145,5 @@ fn advice_for_a_lost_database_ends_with_a_site_that_accepts_writes() {
     ctl(manager, 0, advice);
 
     let insert = "insert into orders (v1, v2) values (1, 2)";
-    let write = || manager.ctl(&["exec", "app_web", "psql", "-c", insert]);
-    until("the site accepts writes", write, |done| done.code == 0);
+    manager.must(&["exec", "app_web", "psql", "-c", insert]);
 }

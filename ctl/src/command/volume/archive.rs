@@ -14,7 +14,8 @@ use shoal_proto::v1::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::operation::{follow, records, wait_for_users};
+use super::operation::{follow, records};
+use super::rerun;
 use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::command::image::archive_input::Archive;
@@ -53,6 +54,9 @@ pub(crate) struct Import {
     /// Replace an existing volume and restart its services; the old data is kept as a stale copy
     #[arg(short, long)]
     force: bool,
+    /// Exit once the data is replaced, without waiting for the services
+    #[arg(short, long)]
+    detach: bool,
     #[command(flatten)]
     accept: AcceptFlag,
 }
@@ -161,7 +165,10 @@ pub(super) async fn import(client: &mut Client, args: Import) -> anyhow::Result<
 
     let ended = follow(client, started, size).await?;
     output::line(format!("Imported {} on {}", args.name, ended.target_node_name))?;
-    wait_for_users(client, &ended).await
+    if args.detach {
+        return Ok(ExitCode::SUCCESS);
+    }
+    rerun::wait_after_operation(client, &ended).await
 }
 
 fn send(file: &File, sender: &mpsc::Sender<VolumeChunk>) -> io::Result<()> {

@@ -17,6 +17,7 @@ use shoal_proto::volume::snapshot::select;
 use tonic::{Code, Status};
 
 use super::operation::{follow, wait_for_users};
+use super::rerun;
 use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::ui::consent::with_consent;
@@ -131,6 +132,9 @@ pub(crate) struct Restore {
     /// Do not prompt before replacing an existing volume
     #[arg(short, long)]
     force: bool,
+    /// Exit once the data is replaced, without waiting for the services
+    #[arg(short, long)]
+    detach: bool,
     #[command(flatten)]
     accept: AcceptFlag,
 }
@@ -232,10 +236,11 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
     results.for_each(|result| output::warnings(&result.warnings));
 
     let on_previous_node = left_behind(client, &ended).await?;
-    if on_previous_node.is_empty() {
-        return wait_for_users(client, &ended).await;
+    if !on_previous_node.is_empty() {
+        confirm::list("The services also use this data on the previous node", on_previous_node);
+    } else if !args.detach {
+        return rerun::wait_after_operation(client, &ended).await;
     }
-    confirm::list("The services also use this data on the previous node", on_previous_node);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -11,7 +11,7 @@ use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{AdoptVolumeRequest, ClusterVolume, ClusterVolumeRequest, ErrorReason};
 use tonic::Status;
 
-use super::records;
+use super::{records, rerun};
 use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::command::node::resolve_self;
@@ -38,6 +38,9 @@ pub(crate) struct Adopt {
     /// Do not prompt if the copy of a mirrored volume may lack writes, or overwrites the other copy
     #[arg(short, long)]
     force: bool,
+    /// Do not wait for the one-shot services that run again, or for their dependents
+    #[arg(short, long)]
+    detach: bool,
     #[command(flatten)]
     accept: AcceptFlag,
 }
@@ -53,6 +56,9 @@ pub(crate) struct Reset {
     /// Do not ask for confirmation
     #[arg(short, long)]
     force: bool,
+    /// Do not wait for the one-shot services that run again, or for their dependents
+    #[arg(short, long)]
+    detach: bool,
     #[command(flatten)]
     accept: AcceptFlag,
 }
@@ -73,9 +79,13 @@ pub(super) async fn adopt(client: &mut Client, args: Adopt) -> anyhow::Result<Ex
     };
 
     match records::repair_nodes(&record) {
-        Some((source, target)) => report_choice(&record, source, target),
-        None => report(&record, &format!("the copy on {}", record.node_name)),
+        Some((source, target)) => report_choice(&record, source, target)?,
+        None => report(&record, &format!("the copy on {}", record.node_name))?,
     }
+    if args.detach {
+        return Ok(ExitCode::SUCCESS);
+    }
+    rerun::wait_after_recovery(client, &record).await
 }
 
 async fn send_adoption(
@@ -91,7 +101,7 @@ async fn send_adoption(
 }
 
 /// Reports that the differing copy on the node `target` is repaired from the node `source`.
-fn report_choice(record: &ClusterVolume, source: &str, target: &str) -> anyhow::Result<ExitCode> {
+fn report_choice(record: &ClusterVolume, source: &str, target: &str) -> anyhow::Result<()> {
     let services = records::services(record);
     if source != record.node_name && !services.is_empty() {
         output::note(format!("{} will restart on {source}.", services.join(", ")));
@@ -100,7 +110,7 @@ fn report_choice(record: &ClusterVolume, source: &str, target: &str) -> anyhow::
         "The copy on {target} will be repaired from {source}; follow that with \"ctl status\"."
     ));
     output::line(&record.name)?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 pub(super) async fn reset(client: &mut Client, args: Reset) -> anyhow::Result<ExitCode> {
@@ -125,7 +135,11 @@ pub(super) async fn reset(client: &mut Client, args: Reset) -> anyhow::Result<Ex
         client.control.reset_volume(request.clone()).await
     })
     .await?;
-    report(record.get_ref(), "a new, empty copy")
+    report(record.get_ref(), "a new, empty copy")?;
+    if args.detach {
+        return Ok(ExitCode::SUCCESS);
+    }
+    rerun::wait_after_recovery(client, record.get_ref()).await
 }
 
 /// Resolves a relative host path as a deploy does. Other arguments are returned unchanged.
@@ -139,7 +153,7 @@ pub(super) fn record_name(text: &str) -> anyhow::Result<String> {
     Ok(working_dir.absolute(path).display().to_string())
 }
 
-fn report(record: &ClusterVolume, data: &str) -> anyhow::Result<ExitCode> {
+fn report(record: &ClusterVolume, data: &str) -> anyhow::Result<()> {
     let services = records::services(record);
     if !services.is_empty() {
         output::note(format!("{} will use {data}.", services.join(", ")));
@@ -148,7 +162,7 @@ fn report(record: &ClusterVolume, data: &str) -> anyhow::Result<ExitCode> {
         output::note(format!("A stale copy remains on {}.", copy.node_name));
     }
     output::line(&record.name)?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 #[cfg(test)]

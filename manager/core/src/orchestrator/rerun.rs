@@ -68,7 +68,7 @@ fn writers<'a>(store: &'a Store, volume: &Volume) -> BTreeMap<ServiceId, &'a Ser
 /// Starts the one-shots whose results the volume's new data lacks, and holds their dependents.
 ///
 /// The data's time is cleared by a later call that finds none left, so that a conflict cannot lose
-/// the rerun. The tasks that start on the new data queue the volume for that call.
+/// the rerun. Recording the names of the services queues the volume for that call.
 pub(crate) fn reconcile(store: &Store, id: VolumeId, context: &Context<'_>, changes: &mut Changes) {
     let Some(volume) = store.volume(id) else { return };
     let Some(data_time) = volume.backup.rewound_to else { return };
@@ -81,13 +81,22 @@ pub(crate) fn reconcile(store: &Store, id: VolumeId, context: &Context<'_>, chan
         return;
     }
 
+    let mut names: BTreeSet<String> = volume.backup.rerun_services.iter().cloned().collect();
     for one_shot in &one_shots {
         run_again(store, one_shot, context, changes);
+        names.insert(one_shot.spec.name.clone());
     }
     let stacks: BTreeSet<StackId> = one_shots.iter().filter_map(|service| service.stack).collect();
     for stack in stacks.into_iter().filter_map(|id| store.stack(id)) {
-        hold_dependents(store, stack, &one_shots, context, changes);
+        names.extend(hold_dependents(store, stack, &one_shots, context, changes));
         await_new_runs(stack, &one_shots, context, changes);
+    }
+
+    // The command that has replaced the data waits for these services.
+    if names.len() > volume.backup.rerun_services.len() {
+        let mut recorded = Volume::clone(volume);
+        recorded.backup.rerun_services = names.into_iter().collect();
+        changes.update(context, recorded);
     }
 }
 
@@ -103,14 +112,16 @@ fn run_again(store: &Store, one_shot: &Service, context: &Context<'_>, changes: 
     changes.update(context, service);
 }
 
-/// Replaces the tasks of the services that wait for one of `one_shots` to complete.
+/// Replaces the tasks of the services that wait for one of `one_shots` to complete. Returns their
+/// names.
 fn hold_dependents(
     store: &Store,
     stack: &Stack,
     one_shots: &[&Service],
     context: &Context<'_>,
     changes: &mut Changes,
-) {
+) -> Vec<String> {
+    let mut names = Vec::new();
     for service in store.stack_services(stack.id) {
         let waits = service.spec.depends_on.iter().any(|dependency| {
             dependency.condition() == DependencyCondition::Completed
@@ -121,8 +132,10 @@ fn hold_dependents(
             let mut held = Service::clone(service);
             retire_tasks(store, &mut held, context, changes);
             changes.update(context, held);
+            names.push(service.spec.name.clone());
         }
     }
+    names
 }
 
 /// Makes `service` start as it does after a stop, when its new tasks wait for its dependencies.

@@ -212,7 +212,8 @@ impl<'a> View<'a> {
                     && task.is_live()
                     && !self.store.is_lost(task)
             }
-            TaskState::Complete => is_job || is_done(task),
+            // A one-shot that must run again has retired its completed task.
+            TaskState::Complete => is_job || (is_done(task) && !self.service.has_retired(task)),
             _ => false,
         })
     }

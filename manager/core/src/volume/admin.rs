@@ -187,7 +187,8 @@ pub fn adopt(
 
     if !is_current_copy(&volume, node) {
         let mirror = mirror_copy::mirror_for_adoption(store, &volume, node, context)?;
-        volume.backup.rewound_to = data_time::of_copy(store, &volume, node);
+        let time = data_time::of_copy(store, &volume, node);
+        data_time::record(&mut volume, time);
         volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Adopting);
         volume.mirror = mirror;
     }
@@ -246,7 +247,7 @@ pub fn reset(
         Some(node) => volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Reset),
         None => volume.detach(VolumeState::Reset, context),
     }
-    volume.backup.rewound_to = data_time::storable(store, Some(data_time::UNKNOWN));
+    data_time::record(&mut volume, data_time::storable(store, Some(data_time::UNKNOWN)));
 
     mark_other_copies_stale(store, &mut volume);
     changes.put(context, volume.clone());

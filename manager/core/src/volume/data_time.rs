@@ -43,3 +43,9 @@ pub(crate) fn of_copy(store: &Store, volume: &Volume, node: &Node) -> Option<Tim
     };
     storable(store, time)
 }
+
+/// Records the time of the data that `volume` has just received, and forgets the previous rerun.
+pub(crate) fn record(volume: &mut Volume, time: Option<Timestamp>) {
+    volume.backup.rewound_to = time;
+    volume.backup.rerun_services.clear();
+}

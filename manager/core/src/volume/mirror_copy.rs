@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 
 use super::device::MAX_EPOCH;
 use super::diverged_copy::MIN_ADOPTED_EPOCH;
-use super::{VolumeError, copy_id, difference, group};
+use super::{VolumeError, copy_id, data_time, difference, group};
 use crate::clock_random::Context;
 use crate::rules::lookup;
 use crate::store::{Changes, Node, Store, Volume};
@@ -215,7 +215,7 @@ pub(super) fn adopt(
         // A new identity supersedes the other copy, even if that has been promoted meanwhile.
         new.relocate(node, old.next_copy_id(node, context), VolumeState::Adopting);
         new.mirror = mirror;
-        new.backup.rewound_to = super::data_time::of_copy(store, &old, node);
+        data_time::record(&mut new, data_time::of_copy(store, &old, node));
         if new.id == volume.id {
             volume = new.clone();
         }

@@ -15,6 +15,7 @@ use crate::consequence::{Origin, Request, review};
 use crate::operation::restore_point::RestorePoint;
 use crate::operation::stack_restore::tests::{MAX_STEPS, Site, app};
 use crate::operation::stack_restore::{self, Requester, RestoreError};
+use crate::orchestrator::rollout::{self, RolloutOutcome, RolloutTarget};
 use crate::store::Changes;
 use crate::testing::{declared, stack_spec};
 use crate::volume::{adopt, reset};
@@ -51,10 +52,14 @@ fn migrated() -> (Site, RestorePoint, Timestamp) {
 }
 
 fn complete_migration(site: &mut Site) {
+    end_migration(site, TaskState::Complete);
+}
+
+fn end_migration(site: &mut Site, state: TaskState) {
     let task =
         site.0.store.tasks().find(|task| task.is_live() && &*task.service_name == "app_migrate");
     let id = task.unwrap().id;
-    site.0.report(id, TaskState::Complete);
+    site.0.report(id, state);
     site.run(MAX_STEPS);
 }
 
@@ -167,5 +172,34 @@ fn migration_runs_once_more_on_the_new_data_before_its_dependents() {
         complete_migration(&mut site);
         assert_eq!(site.running(), ["db:2", "web:2"]);
         assert_eq!(site.0.store.stack_by_name("app").unwrap().revision, 3);
+    }
+}
+
+#[test]
+fn wait_for_a_rerun_ignores_the_earlier_completion() {
+    for state in [TaskState::Complete, TaskState::Failed] {
+        let (mut site, _, before) = migrated();
+        let migrate = site.0.store.service_by_name("app_migrate").unwrap();
+        let awaited = RolloutTarget {
+            service: migrate.id,
+            name: migrate.spec.name.clone(),
+            spec_version: migrate.spec_version,
+            job_iteration: 0,
+            since: site.0.now,
+            is_paused: false,
+            is_stopped: false,
+        };
+        let outcome = |site: &Site| rollout::evaluate(&site.0.store, &awaited, site.0.now).0;
+
+        site.0.commit(restore("app_data", before));
+        site.run(MAX_STEPS);
+        assert_eq!(site.volume("app_data").backup.rerun_services, ["app_migrate", "app_web"]);
+        assert!(matches!(outcome(&site), RolloutOutcome::InProgress(_)));
+
+        end_migration(&mut site, state);
+        match state {
+            TaskState::Complete => assert_eq!(outcome(&site), RolloutOutcome::Converged),
+            _ => assert!(matches!(outcome(&site), RolloutOutcome::Failed(_))),
+        }
     }
 }
