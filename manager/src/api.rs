@@ -154,7 +154,7 @@ impl Api {
 
     /// Returns a handle that acts on behalf of `user`.
     pub(crate) fn with_user(&self, user: Option<User>) -> Self {
-        Self { shared: self.shared.clone(), user, intent: self.intent }
+        Self { shared: self.shared.clone(), user, intent: self.intent.clone() }
     }
 
     fn author(&self) -> Option<&Author> {

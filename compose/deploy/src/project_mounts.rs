@@ -4,6 +4,7 @@
 //! its service to that node, or copied into the stack. [`plan`] makes that choice. If that host
 //! is not a node, [`remote`] moves the paths that cannot be copied into volumes.
 
+mod abandoned;
 mod backup;
 mod changes;
 mod merge;
@@ -153,6 +154,8 @@ pub(crate) struct ResolvedMounts {
     pub(crate) seeds: Vec<Seed>,
     /// The changed files to check before the deploy.
     pub(crate) merges: Merges,
+    /// The host paths whose data the delivered paths lack.
+    pub(crate) abandoned: Vec<String>,
     /// See [`deleted_paths`].
     deleted: Vec<ClusterVolume>,
 }
@@ -186,6 +189,7 @@ pub(crate) fn resolve(
     changes.check_copies(stack, cluster)?;
     let mut mounts = deliver(source, stack, cluster)?;
     mounts.notices.extend(changes.force_updates(&mut stack.spec, cluster.deployed));
+    mounts.abandoned = abandoned::abandoned_paths(source, cluster, changes, &mounts.delivered);
     mounts.deleted = deleted_paths(source, stack, cluster).into_iter().cloned().collect();
     Ok(mounts)
 }
@@ -243,7 +247,14 @@ fn deliver(
         return Err(DeployError::InvalidProject { errors });
     }
     check_total_size(&stack.spec)?;
-    Ok(ResolvedMounts { notices, delivered, seeds, merges, deleted: Vec::new() })
+    Ok(ResolvedMounts {
+        notices,
+        delivered,
+        seeds,
+        merges,
+        abandoned: Vec::new(),
+        deleted: Vec::new(),
+    })
 }
 
 /// Converts planned deliveries to [`SourceMount`]s, and collects what to check or report.

@@ -89,6 +89,18 @@ pub trait ProjectSource: Sync {
     /// which a container cannot do to a mounted file, does not count.
     fn is_modified_since(&self, path: &str, time: SystemTime) -> bool;
 
+    /// Returns whether `path` is a directory on this host that has at most placeholders, such as
+    /// `.gitkeep`.
+    fn is_empty_dir(&self, _path: &str) -> bool {
+        false
+    }
+
+    /// Returns whether `path` lacks a file that was written at or below `earlier` after `time`, or
+    /// has another version of it. Both are on this host. What cannot be read counts as lacking.
+    fn lacks_writes(&self, _path: &str, _earlier: &str, _time: SystemTime) -> bool {
+        false
+    }
+
     /// Reads a file, or a directory recursively, that a service of `stack` mounts.
     ///
     /// # Errors

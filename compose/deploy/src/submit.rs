@@ -14,7 +14,7 @@ use shoal_proto::v1::{
     ServiceSpec, StackPlan, StackSource, StackSpec, TaskSpec, VolumeReplicas, VolumeRequest,
 };
 use shoal_rpc::client::Client;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pull_private, resolve_digests};
 use crate::project_mounts::{self, ResolvedMounts};
@@ -110,8 +110,7 @@ pub async fn deploy(
 
     // A refusal must come before the first change to a volume.
     if mounts.changes_volumes() || !state.stack.expired_volumes.is_empty() {
-        let plan = PlanStackRequest { require_consent: true, ..plan_request(request.clone()) };
-        let nodes = simulate(client, stack, plan).await?.volume_nodes;
+        let nodes = check_consent(client, stack, &request).await?.volume_nodes;
         seed_volumes(client, source, stack, state, &nodes, &mounts, events).await?;
     }
 
@@ -212,6 +211,22 @@ fn plan_request(deploy: DeployStackRequest) -> PlanStackRequest {
     PlanStackRequest { deploy: Some(deploy), ..PlanStackRequest::default() }
 }
 
+/// Has the leader plan `request`, and fails as the deploy would if it lacks consent.
+async fn check_consent(
+    client: &mut Client,
+    stack: &Stack,
+    request: &DeployStackRequest,
+) -> Result<PlanStackResponse, DeployError> {
+    let plan = PlanStackRequest { require_consent: true, ..plan_request(request.clone()) };
+    match client.stacks.plan_stack(plan).await {
+        // Release 0.2 refuses a request with a field that it does not know.
+        Err(status) if status.code() == Code::Unimplemented => {
+            simulate(client, stack, plan_request(request.clone())).await
+        }
+        planned => Ok(planned.map_err(|status| deploy_error(stack, status))?.into_inner()),
+    }
+}
+
 /// Has the leader plan `request` without committing it.
 async fn simulate(
     client: &mut Client,
@@ -271,7 +286,8 @@ async fn prepare(
     stack.mark_omitted_replicas();
     stored_source::mounted::store(source, stack, &mut stored);
 
-    let request = new_request(source, &stack.spec, stored, state, options, events);
+    let mut request = new_request(source, &stack.spec, stored, state, options, events);
+    request.abandoned_paths = std::mem::take(&mut mounts.abandoned);
     Ok(Prepared { request, mounts, private_tasks })
 }
 
@@ -305,6 +321,7 @@ fn new_request(
         expected_revision: options.expected_revision,
         source: Some(stored),
         git_sync: source.git_sync().map_or(0, |(number, _)| number),
+        abandoned_paths: Vec::new(),
     }
 }
 

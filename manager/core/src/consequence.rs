@@ -53,13 +53,15 @@ pub struct Request<'a> {
     pub consent: Consent,
     /// The volumes that the services' images declare. Without them, images are not reviewed.
     pub images: Option<&'a ImageVolumes>,
+    /// The host paths whose data the deployed project directory lacks, as its client has found.
+    pub abandoned_paths: &'a [String],
 }
 
 impl Request<'_> {
     /// Returns a request that accepts nothing.
     #[must_use]
     pub fn new(origin: Origin) -> Self {
-        Self { origin, consent: Consent::default(), images: None }
+        Self { origin, consent: Consent::default(), images: None, abandoned_paths: &[] }
     }
 }
 

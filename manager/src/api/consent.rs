@@ -17,10 +17,12 @@ use crate::raft::ProposeError;
 const MAX_DETAILS: usize = 200;
 
 /// The RPC that a user has called, and the consequences that the user accepts.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Intent {
     pub(super) call: Call,
     pub(super) consent: Consent,
+    /// The host paths whose data a deploy leaves behind, as its client has found.
+    pub(super) abandoned_paths: Vec<String>,
 }
 
 impl Intent {
@@ -32,7 +34,7 @@ impl Intent {
         let consent = lists.join(",").parse().map_err(|error: UnknownKind| {
             Status::invalid_argument(format!("invalid {ACCEPT_KEY}: {error}"))
         })?;
-        Ok(Self { call: Call::of(method), consent })
+        Ok(Self { call: Call::of(method), consent, abandoned_paths: Vec::new() })
     }
 }
 
@@ -49,8 +51,13 @@ impl Api {
         changes: &Changes,
         images: Option<&ImageVolumes>,
     ) -> Result<Verdict, Status> {
-        let Intent { call, consent } = self.intent;
-        let request = consequence::Request { origin: call.origin, consent, images };
+        let Intent { call, consent, abandoned_paths } = &self.intent;
+        let request = consequence::Request {
+            origin: call.origin,
+            consent: *consent,
+            images,
+            abandoned_paths,
+        };
         consequence::review(store, changes, request)
             .map_err(|conflict| ProposeError::Conflict(conflict).into())
     }

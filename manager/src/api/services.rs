@@ -114,7 +114,7 @@ impl Api {
     ) -> Result<RollbackServiceResponse, Status> {
         let secrets = request.secrets();
         let RollbackServiceRequest { service: name, revision, .. } = request;
-        let mut intent = self.intent;
+        let mut intent = self.intent.clone();
         if secrets == SecretChoice::Replace {
             intent.consent = intent.consent.with(ConsequenceKind::RevertedVariable);
         }

@@ -91,6 +91,7 @@ impl StackChange {
             Self::Deploy(request) => {
                 accept_if(request.remove_mirrors, ConsequenceKind::MirrorRemoval);
                 accept_if(request.relocate_paths, ConsequenceKind::OtherData);
+                intent.abandoned_paths.clone_from(&request.abandoned_paths);
             }
             Self::Rollback { request, .. } => {
                 let replaces_secrets = request.secrets() == SecretChoice::Replace;
@@ -302,7 +303,7 @@ impl Api {
     /// Commits `change` in one transaction, with the stack's history and the start of its rollout.
     async fn commit_stack(&self, change: StackChange) -> Result<DeployStackResponse, Status> {
         let images = self.look_up_stack_images(&change).await;
-        let api = self.with_intent(change.intent(self.intent));
+        let api = self.with_intent(change.intent(self.intent.clone()));
 
         let volumes = change.image_volumes(&images);
         let committed = api.change_with_warnings(volumes, |store, context, changes| {
@@ -397,7 +398,7 @@ impl Api {
     ) -> Result<PlanStackResponse, Status> {
         let images = self.look_up_stack_images(&change).await;
         let permit = PLANS.acquire().await;
-        let api = self.with_intent(change.intent(self.intent));
+        let api = self.with_intent(change.intent(self.intent.clone()));
         let store = self.store().await?;
 
         let planned = shoal_spawn::blocking(move || {

@@ -119,3 +119,36 @@ fn deploy_from_another_checkout_needs_an_override() {
     ctl(m3, &relocate);
     expect(m3, "t_web", "/d/f", "photo");
 }
+
+#[test]
+fn fresh_checkout_on_the_same_node_needs_consent_unless_it_has_the_data() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let cluster = TestCluster::with_separate_files(1, 0);
+    let m1 = &cluster.managers[0];
+    let check_out = || {
+        compose(m1, &[("db", 1, "./data:/d")], "");
+        write_file(m1, "data/.gitkeep", "");
+    };
+    check_out();
+    ctl(m1, DEPLOY);
+    write(m1, "t_db", "/d/f", "row");
+
+    // A fresh checkout takes the place of the directory that the task has mounted.
+    fs::rename(m1.host_path("/srv/t"), m1.host_path("/srv/moved")).unwrap();
+    check_out();
+    refused(m1, DEPLOY, &["/srv/t/data", "--accept other-data"]);
+    expect(m1, "t_db", "/d/f", "row");
+
+    // The data has moved with its project.
+    ctl(m1, &DEPLOY.replace("/srv/t/", "/srv/moved/"));
+    expect(m1, "t_db", "/d/f", "row");
+
+    // The fresh checkout is now in another place than the data.
+    refused(m1, DEPLOY, &["/srv/moved/data", "--accept other-data"]);
+    expect(m1, "t_db", "/d/f", "row");
+    ctl(m1, &format!("{DEPLOY} --accept other-data"));
+    expect(m1, "t_db", "/d/f", "");
+}

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use shoal_compose::{Errors, Stack};
 use shoal_proto::v1::{
-    ContainerSpec, ListMountChangesRequest, MountChange, MountType, ServiceSpec, StackSpec,
+    ContainerSpec, ListMountChangesRequest, MountChange, MountType, ServiceSpec, SourceMount,
+    StackSpec,
 };
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
@@ -70,6 +71,12 @@ pub(crate) async fn list_changes(
 }
 
 impl MountChanges {
+    /// Returns whether a task still mounts another file or directory than is now at the host path.
+    pub(super) fn is_replaced(&self, mount: &SourceMount) -> bool {
+        let mut replaced = self.replaced_sources.iter();
+        replaced.any(|change| change.service == mount.service && change.path == mount.host_path)
+    }
+
     /// Fails if a task has written to its copy of a file, unless the compose file now states how to
     /// treat the file. Both a new copy and the real file would lack those writes.
     pub(super) fn check_copies(

@@ -3,6 +3,7 @@
 mod archive;
 pub(super) mod build_job;
 mod file_tree;
+mod written_files;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -93,6 +94,14 @@ impl ProjectSource for ProjectInput {
             Ok((_, modified)) => modified > time,
             Err(_) => true,
         }
+    }
+
+    fn is_empty_dir(&self, path: &str) -> bool {
+        written_files::is_empty_dir(Path::new(path))
+    }
+
+    fn lacks_writes(&self, path: &str, earlier: &str, time: SystemTime) -> bool {
+        written_files::lacks_writes(Path::new(path), Path::new(earlier), time).unwrap_or(true)
     }
 
     fn read_tree(&self, stack: &Stack, path: &str) -> Result<FileTree, TreeError> {

@@ -169,9 +169,10 @@ impl Review<'_> {
 
     /// Returns whether `new` lacks data that `old` has in `mount`.
     fn loses_data(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
+        let is_abandoned = self.request.abandoned_paths.contains(&mount.source);
+        let has_data = || self.finds_data(old, mount, new) || self.follows_project(old, mount, new);
         is_persistent(mount)
-            && !self.finds_data(old, mount, new)
-            && !self.follows_project(old, mount, new)
+            && (is_abandoned || !has_data())
             && !self.undoes_addition(old, mount, new)
             && may_be_written(self.before, old, mount)
     }

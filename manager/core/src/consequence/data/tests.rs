@@ -62,6 +62,7 @@ fn deploy_request(
 pub(crate) struct Site {
     pub(crate) cluster: Cluster,
     pub(crate) images: Option<ImageVolumes>,
+    pub(crate) abandoned_paths: Vec<String>,
 }
 
 impl Site {
@@ -70,7 +71,7 @@ impl Site {
         let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
         cluster.put(store::Cluster { meta: Meta::default(), state });
         cluster.put(node(1));
-        Self { cluster, images: None }
+        Self { cluster, images: None, abandoned_paths: Vec::new() }
     }
 
     /// Deploys `request`, and starts no task.
@@ -95,7 +96,11 @@ impl Site {
         origin: Origin,
         build: impl FnOnce(&Store, &mut Context<'_>, &mut Changes),
     ) -> Verdict {
-        let request = Request { images: self.images.as_ref(), ..Request::new(origin) };
+        let request = Request {
+            images: self.images.as_ref(),
+            abandoned_paths: &self.abandoned_paths,
+            ..Request::new(origin)
+        };
         self.cluster.with(|store, context| {
             let mut changes = Changes::default();
             build(store, context, &mut changes);
@@ -199,7 +204,7 @@ fn return_to_a_replaced_volume_asks_unless_the_deploy_has_failed() {
 }
 
 #[test]
-fn project_path_may_move_with_its_checkout() {
+fn project_path_may_move_with_its_checkout_and_its_data() {
     let checkout = |directory: &str, path: &str| {
         let host_path = format!("{directory}/{path}");
         let spec = app(&[&format!("{host_path}:/data")]);
@@ -218,6 +223,16 @@ fn project_path_may_move_with_its_checkout() {
     for (path, expected) in [("data", ""), ("typo", "other-data")] {
         let verdict = site.review_deploy(Origin::Deploy, &checkout("/srv/new", path));
         assert_eq!(asked(verdict), expected, "{path}");
+    }
+
+    // A checkout in the same place replaces the tasks, which still mount the previous directory.
+    let mut in_place = checkout("/srv/old", "data");
+    declared(in_place.spec.as_mut().unwrap(), "db").task.get_or_insert_default().force_update = 1;
+    assert_eq!(asked(site.review_deploy(Origin::Deploy, &in_place)), "");
+
+    site.abandoned_paths = vec!["/srv/old/data".to_owned()];
+    for fresh in [checkout("/srv/new", "data"), in_place] {
+        assert_eq!(asked(site.review_deploy(Origin::Deploy, &fresh)), "other-data");
     }
 }
 

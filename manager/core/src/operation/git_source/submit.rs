@@ -142,8 +142,8 @@ fn find_consequences(
 ) -> Result<(Vec<String>, Vec<String>), SourceError> {
     // An explicit `prune` setting decides about the services of other files.
     let consent = source.spec.prune.map(|_| ConsequenceKind::OtherProject).into_iter().collect();
-    let verdict =
-        consequence::review(store, deploy, Request { origin: Origin::GitSync, consent, images })?;
+    let circumstances = Request { consent, images, ..Request::new(Origin::GitSync) };
+    let verdict = consequence::review(store, deploy, circumstances)?;
     let mut found: Vec<String> =
         verdict.unaccepted.into_iter().map(|consequence| consequence.description).collect();
 
