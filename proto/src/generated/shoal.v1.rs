@@ -29147,10 +29147,6 @@ pub struct PlanStackRequest {
     /// Also return the environment values that the changes hide.
     #[prost(bool, tag = "30")]
     pub reveal: bool,
-    /// Fail as the deploy would if one of its consequences lacks consent, instead of listing them. For
-    /// a client that prepares volumes before it deploys.
-    #[prost(bool, tag = "31")]
-    pub require_consent: bool,
 }
 impl ::prost::Name for PlanStackRequest {
     const NAME: &'static str = "PlanStackRequest";
