@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_compose::Stack;
+use shoal_proto::api::consequence::ConsentRequired;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     DeployStackRequest, DeployStackResponse, GetDeployStateRequest, GetDeployStateResponse,
@@ -110,8 +111,10 @@ pub async fn deploy(
 
     // A refusal must come before the first change to a volume.
     if mounts.changes_volumes() || !state.stack.expired_volumes.is_empty() {
-        let nodes = check_consent(client, stack, &request).await?.volume_nodes;
-        seed_volumes(client, source, stack, state, &nodes, &mounts, events).await?;
+        let reveal = false;
+        let planned = simulate(client, stack, request.clone(), reveal).await?;
+        check_consent(planned.plan)?;
+        seed_volumes(client, source, stack, state, &planned.volume_nodes, &mounts, events).await?;
     }
 
     // Put the data and the images in place before any task needs them.
@@ -123,6 +126,16 @@ pub async fn deploy(
     let deployed = submit(client, stack, state, request).await?;
     report_mounts(mounts.notices, &deployed, events);
     Ok(deployed)
+}
+
+/// Fails as the leader would fail the deploy, if a consequence in `plan` lacks consent. The plans of
+/// release 0.2 list no consequences.
+fn check_consent(plan: Option<StackPlan>) -> Result<(), Status> {
+    let unaccepted = plan.unwrap_or_default().consequences;
+    if unaccepted.is_empty() {
+        return Ok(());
+    }
+    Err(ConsentRequired(unaccepted).to_status(Some("stack deploy")))
 }
 
 /// Creates the new volumes of project paths, and fills them with the project's files.
@@ -151,7 +164,11 @@ async fn submit(
     state: &DeployState,
     request: DeployStackRequest,
 ) -> Result<DeployStackResponse, DeployError> {
-    let response = client.control.deploy_stack(request).await;
+    let fallback = for_older_agent(&request);
+    let mut response = client.control.deploy_stack(request).await;
+    if let Some(request) = fallback.filter(|_| is_unsupported(&response)) {
+        response = client.control.deploy_stack(request).await;
+    }
     let mut deployed = response.map_err(|status| deploy_error(stack, status))?.into_inner();
 
     // A request that was repeated after a failover finds its own changes already made.
@@ -160,6 +177,17 @@ async fn submit(
         deployed.previous_revision = revision - 1;
     }
     Ok(deployed)
+}
+
+/// Returns `request` without the client's findings, if it has any. An agent of release 0.2 rejects
+/// that field, although no option of the user has set it.
+fn for_older_agent(request: &DeployStackRequest) -> Option<DeployStackRequest> {
+    let has_findings = !request.abandoned_paths.is_empty();
+    has_findings.then(|| DeployStackRequest { abandoned_paths: Vec::new(), ..request.clone() })
+}
+
+fn is_unsupported<T>(response: &Result<T, Status>) -> bool {
+    response.as_ref().is_err_and(|status| status.code() == Code::Unimplemented)
 }
 
 /// Emits the notices about mounts that apply to the deployed stack.
@@ -201,39 +229,24 @@ pub async fn plan(
 ) -> Result<StackPlan, DeployError> {
     let Prepared { request, mounts, .. } =
         prepare(client, source, stack, state, &options, events).await?;
-    let plan = PlanStackRequest { reveal: options.reveal, ..plan_request(request) };
-    let planned = simulate(client, stack, plan).await?;
+    let planned = simulate(client, stack, request, options.reveal).await?;
     mounts.notices.into_iter().for_each(events);
     Ok(planned.plan.unwrap_or_default())
-}
-
-fn plan_request(deploy: DeployStackRequest) -> PlanStackRequest {
-    PlanStackRequest { deploy: Some(deploy), ..PlanStackRequest::default() }
-}
-
-/// Has the leader plan `request`, and fails as the deploy would if it lacks consent.
-async fn check_consent(
-    client: &mut Client,
-    stack: &Stack,
-    request: &DeployStackRequest,
-) -> Result<PlanStackResponse, DeployError> {
-    let plan = PlanStackRequest { require_consent: true, ..plan_request(request.clone()) };
-    match client.stacks.plan_stack(plan).await {
-        // Release 0.2 refuses a request with a field that it does not know.
-        Err(status) if status.code() == Code::Unimplemented => {
-            simulate(client, stack, plan_request(request.clone())).await
-        }
-        planned => Ok(planned.map_err(|status| deploy_error(stack, status))?.into_inner()),
-    }
 }
 
 /// Has the leader plan `request` without committing it.
 async fn simulate(
     client: &mut Client,
     stack: &Stack,
-    request: PlanStackRequest,
+    request: DeployStackRequest,
+    reveal: bool,
 ) -> Result<PlanStackResponse, DeployError> {
-    let planned = client.stacks.plan_stack(request).await;
+    let plan = |deploy| PlanStackRequest { deploy: Some(deploy), reveal };
+    let fallback = for_older_agent(&request);
+    let mut planned = client.stacks.plan_stack(plan(request)).await;
+    if let Some(request) = fallback.filter(|_| is_unsupported(&planned)) {
+        planned = client.stacks.plan_stack(plan(request)).await;
+    }
     Ok(planned.map_err(|status| deploy_error(stack, status))?.into_inner())
 }
 
@@ -375,5 +388,50 @@ fn deploy_error(stack: &Stack, status: Status) -> DeployError {
     match location.and_then(|location| stack.diagnostic(&location, status.message())) {
         Some(shown) => DeployError::Rejected { shown: Box::new(shown) },
         None => status.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::api::consequence::refused;
+    use shoal_proto::v1::{Consequence, ConsequenceKind};
+
+    use super::*;
+
+    #[test]
+    fn request_for_an_older_agent_lacks_only_the_findings() {
+        let plain = DeployStackRequest { prune: true, ..DeployStackRequest::default() };
+        assert_eq!(for_older_agent(&plain), None);
+
+        let abandoned_paths = vec!["/srv/shop/data".to_owned()];
+        let with_findings = DeployStackRequest { abandoned_paths, ..plain.clone() };
+        assert_eq!(for_older_agent(&with_findings), Some(plain));
+    }
+
+    #[test]
+    fn plan_without_consequences_admits_the_deploy() {
+        for plan in [None, Some(StackPlan::default())] {
+            check_consent(plan).unwrap();
+        }
+    }
+
+    #[test]
+    fn plan_with_consequences_gives_the_refusal_of_the_leader() {
+        for (kind, remedy) in [
+            (ConsequenceKind::OtherData, "run \"ctl stack deploy\" with --accept other-data"),
+            (ConsequenceKind::MirrorRemoval, "deploy with --remove-mirrors"),
+        ] {
+            let consequences = vec![Consequence {
+                kind: kind.into(),
+                object: "shop_db".to_owned(),
+                description: "has an effect".to_owned(),
+            }];
+            let plan = StackPlan { consequences: consequences.clone(), ..StackPlan::default() };
+
+            let refusal = check_consent(Some(plan)).unwrap_err();
+            assert_eq!(refusal.code(), Code::FailedPrecondition);
+            assert!(refusal.message().contains(remedy), "{refusal}");
+            assert_eq!(refused(&refusal), consequences);
+        }
     }
 }

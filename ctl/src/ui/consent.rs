@@ -107,6 +107,7 @@ impl ShutdownPlan {
         request: PlanShutdownRequest,
         consent: Consent,
     ) -> Result<Self, Status> {
+        let has_several_targets = request.stacks.len() + request.services.len() > 1;
         let mut accepting = client.accepting(consent);
         let consequences = match accepting.stacks.plan_shutdown(request).await {
             Err(status) if status.code() == Code::Unimplemented => {
@@ -115,8 +116,11 @@ impl ShutdownPlan {
             planned => planned?.into_inner().consequences,
         };
 
-        // One request may stop an auth service whose last user a later request stops.
-        Ok(Self { consequences, consent: consent.with(ConsequenceKind::AuthOutage) })
+        // One request may stop an auth service whose last user a later request stops. The plan judges
+        // only the final state, so it does not list that outage.
+        let consent =
+            if has_several_targets { consent.with(ConsequenceKind::AuthOutage) } else { consent };
+        Ok(Self { consequences, consent })
     }
 
     /// Returns whether [`Self::confirm`] needs the user's answer.

@@ -27,22 +27,20 @@ mod table;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 
 use shoal_proto::ServiceId;
 use shoal_proto::api::consequence::Consent;
-use shoal_proto::v1::{Consequence, ConsequenceKind as Kind, VolumeOperation};
+use shoal_proto::v1::{Access, Consequence, ConsequenceKind as Kind, VolumeOperation};
 
 pub use images::{ImageVolumes, images_to_inspect};
 pub use rpc::Call;
+pub use shoal_proto::api::consequence::ConsentRequired;
 pub use table::{Decision, Origin, decision};
 
+use crate::access::Policy;
 use crate::stack::history::applied;
 use crate::store::{Change, Changes, Conflict, Key, Service, Stack, Store, Volume};
-
-/// Maximum number of consequences that the text of a refusal lists.
-const MAX_LISTED: usize = 20;
 
 /// The circumstances of a change.
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +51,8 @@ pub struct Request<'a> {
     pub consent: Consent,
     /// The volumes that the services' images declare. Without them, images are not reviewed.
     pub images: Option<&'a ImageVolumes>,
+    /// The permissions of a deployer, who is not told about the services of other users' stacks.
+    pub access: Option<&'a Access>,
     /// The host paths whose data the deployed project directory lacks, as its client has found.
     pub abandoned_paths: &'a [String],
 }
@@ -61,7 +61,13 @@ impl Request<'_> {
     /// Returns a request that accepts nothing.
     #[must_use]
     pub fn new(origin: Origin) -> Self {
-        Self { origin, consent: Consent::default(), images: None, abandoned_paths: &[] }
+        Self {
+            origin,
+            consent: Consent::default(),
+            images: None,
+            abandoned_paths: &[],
+            access: None,
+        }
     }
 }
 
@@ -88,33 +94,6 @@ impl Verdict {
         }
     }
 }
-
-/// Error returned for a change whose consequences lack consent.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ConsentRequired(pub Vec<Consequence>);
-
-impl ConsentRequired {
-    /// Returns the missing consent.
-    #[must_use]
-    pub fn kinds(&self) -> Consent {
-        self.0.iter().map(Consequence::kind).collect()
-    }
-}
-
-impl fmt::Display for ConsentRequired {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let listed: Vec<&str> =
-            self.0.iter().take(MAX_LISTED).map(|found| found.description.as_str()).collect();
-        write!(formatter, "the change needs consent, because it {}", listed.join("; it "))?;
-
-        match self.0.len() - listed.len() {
-            0 => Ok(()),
-            rest => write!(formatter, "; it has {rest} more consequences"),
-        }
-    }
-}
-
-impl std::error::Error for ConsentRequired {}
 
 /// Finds and judges the consequences of `changes`. The caller must have checked the user's
 /// permissions, because the descriptions name objects of other stacks.
@@ -153,7 +132,8 @@ fn is_reviewed(key: &Key) -> bool {
 }
 
 /// Returns the service, unless it or its stack is being removed.
-fn remaining(store: &Store, id: ServiceId) -> Option<&Service> {
+#[must_use]
+pub fn remaining(store: &Store, id: ServiceId) -> Option<&Service> {
     let service = store.service(id)?;
     let stack = service.stack.and_then(|id| store.stack(id));
     let is_removed = service.removing || stack.is_some_and(|stack| stack.removing);
@@ -175,6 +155,13 @@ impl<'a> Review<'a> {
     /// Returns whether findings of `kind` have an effect, so that a detector can skip its work.
     fn wants(&self, kind: Kind) -> bool {
         decision(kind, self.request.origin) != Decision::Ignore
+    }
+
+    /// Returns whether a description may name `service`, its stack and its routes.
+    fn may_name(&self, service: &Service) -> bool {
+        let Some(access) = self.request.access else { return true };
+        let stack = service.stack.and_then(|id| self.after.stack(id));
+        stack.is_some_and(|stack| Policy::new(self.after, access).manages(&stack.spec.name))
     }
 
     /// Records a consequence for the named object. `description` starts with a verb.

@@ -2,19 +2,12 @@
 
 use http::Request;
 use shoal_core::consequence::{self, Call, ConsentRequired, ImageVolumes, Verdict};
-use shoal_core::deploy::DeployError;
 use shoal_core::store::{Changes, Store};
-use shoal_proto::StatusExt as _;
-use shoal_proto::api::consequence::{ACCEPT_KEY, Consent, UnknownKind, attach};
-use shoal_proto::v1::{ConsequenceKind, ErrorReason};
+use shoal_proto::api::consequence::{ACCEPT_KEY, Consent, UnknownKind};
 use tonic::Status;
 
 use super::Api;
-use super::error::deploy_status;
 use crate::raft::ProposeError;
-
-/// Maximum number of consequences in the details of a refusal, which are sent in headers.
-const MAX_DETAILS: usize = 200;
 
 /// The RPC that a user has called, and the consequences that the user accepts.
 #[derive(Debug, Clone, Default)]
@@ -52,34 +45,20 @@ impl Api {
         images: Option<&ImageVolumes>,
     ) -> Result<Verdict, Status> {
         let Intent { call, consent, abandoned_paths } = &self.intent;
+        let deployer = self.user.as_ref().filter(|user| !user.is_admin());
         let request = consequence::Request {
             origin: call.origin,
             consent: *consent,
             images,
             abandoned_paths,
+            access: deployer.map(|user| &user.access),
         };
         consequence::review(store, changes, request)
             .map_err(|conflict| ProposeError::Conflict(conflict).into())
     }
 
-    /// Converts missing consent to a status. Its message names the command that can consent, because
-    /// older clients and Docker's clients cannot.
+    /// Converts missing consent to a status that names the command of this call.
     pub(super) fn refusal(&self, required: &ConsentRequired) -> Status {
-        let kinds = required.kinds();
-        let status = if kinds == Consent::default().with(ConsequenceKind::MirrorRemoval) {
-            // Release 0.2 has a reason and a flag for this case, on which its clients depend.
-            let names = required.0.iter().map(|found| found.object.clone()).collect();
-            deploy_status(DeployError::MirrorRemoval { names })
-        } else {
-            let command = match self.intent.call.command {
-                Some(command) => format!("\"ctl {command}\""),
-                None => "the ctl command".to_owned(),
-            };
-            let message = format!(
-                "{required}; to continue, run {command} with --accept {kinds} (ctl 0.3 or later)"
-            );
-            Status::failed_precondition(message).with_reason(ErrorReason::ConsentRequired)
-        };
-        attach(status, &required.0[..required.0.len().min(MAX_DETAILS)])
+        required.to_status(self.intent.call.command)
     }
 }

@@ -99,11 +99,6 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::ReplicasDecided { .. }
         | DeployError::DataOnOtherNode { .. }
         | DeployError::NetworkInUse { .. } => Status::failed_precondition(message),
-        DeployError::MirrorRemoval { names } => Status::failed_precondition(message).with_object(
-            ErrorReason::MirrorRemoval,
-            "volume",
-            &names.join(", "),
-        ),
         DeployError::RotatedSecrets { names } => secret_conflict(message, &names),
         DeployError::RevertedSecrets { names, revision } => {
             secret_conflict(message, &names).with_detail("revision", &revision.to_string())

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
-use shoal_core::deploy;
 use shoal_core::operation::git_source;
 use shoal_core::rules::lookup;
 use shoal_core::store::{Changes, Service, Stack, Store};
+use shoal_core::{consequence, deploy};
 use shoal_proto::v1::{PlanShutdownRequest, PlanShutdownResponse, RunState};
 use shoal_proto::{ServiceId, StackId};
 use tonic::Status;
@@ -77,11 +77,8 @@ impl<'a> Targets<'a> {
         let store = self.store;
         let of_stacks = self.stacks.keys().flat_map(|id| store.stack_services(*id));
         let services = of_stacks.map(Arc::as_ref).chain(self.services.values().copied());
-        let is_removed = |service: &Service| {
-            let stack = service.stack.and_then(|id| store.stack(id));
-            service.removing || stack.is_some_and(|stack| stack.removing)
-        };
-        let remaining = services.filter(|service| !is_removed(service)).collect();
+        let remaining =
+            services.filter_map(|service| consequence::remaining(store, service.id)).collect();
 
         deploy::set_run_state(store, remaining, RunState::Stopped, context, changes)
             .map(drop)

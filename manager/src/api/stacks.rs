@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
-use shoal_core::consequence::{ConsentRequired, ImageVolumes, Origin};
+use shoal_core::consequence::{ImageVolumes, Origin};
 use shoal_core::deploy;
 use shoal_core::deploy::{DeploySummary, RequestError};
 use shoal_core::operation::git_source;
@@ -108,6 +108,7 @@ impl StackChange {
     fn decide(
         &self,
         store: &Store,
+        consent: Consent,
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) -> Result<DeploySummary, Status> {
@@ -115,7 +116,7 @@ impl StackChange {
             Self::Deploy(request) => decide_deploy(store, request, context, changes),
             Self::Rollback { target, expected, request, .. } => {
                 check_revision(store, self.stack(), Some(*expected))?;
-                decide_rollback(store, target, *expected, request, context, changes)
+                decide_rollback(store, target, *expected, request, consent, context, changes)
             }
         }
     }
@@ -154,6 +155,7 @@ fn decide_rollback(
     target: &StackRevision,
     current: u64,
     request: &RollbackStackRequest,
+    consent: Consent,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<DeploySummary, Status> {
@@ -167,6 +169,7 @@ fn decide_rollback(
         after_failure: request.after_failure,
         skip_jobs: request.skip_jobs,
         keep_secrets: request.secrets() == SecretChoice::Keep,
+        drop_access_rules: consent.covers(ConsequenceKind::PublicRoute),
     };
     history::roll_back(store, target, options, context, changes).map_err(deploy_status)
 }
@@ -326,7 +329,7 @@ impl Api {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) -> Result<(DeploySummary, Option<u64>), Status> {
-        let summary = change.decide(store, context, changes)?;
+        let summary = change.decide(store, self.intent.consent, context, changes)?;
 
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
         let action = match change {
@@ -371,23 +374,14 @@ impl Api {
         Ok(())
     }
 
-    /// Plans a deploy. With `require_consent`, fails as the deploy would if it lacks consent.
     pub(super) async fn handle_plan_stack(
         &self,
         request: PlanStackRequest,
     ) -> Result<PlanStackResponse, Status> {
-        let PlanStackRequest { deploy, reveal, require_consent } = request;
+        let PlanStackRequest { deploy, reveal } = request;
         let mut deploy = Box::new(deploy.unwrap_or_default());
         self.admit_sync(&mut deploy).await?;
-        let planned = self.plan_stack_change(StackChange::Deploy(deploy), reveal).await?;
-
-        if let Some(plan) = &planned.plan
-            && require_consent
-            && !plan.consequences.is_empty()
-        {
-            return Err(self.refusal(&ConsentRequired(plan.consequences.clone())));
-        }
-        Ok(planned)
+        self.plan_stack_change(StackChange::Deploy(deploy), reveal).await
     }
 
     /// Reports what committing `change` would do.

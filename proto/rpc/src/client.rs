@@ -122,11 +122,13 @@ impl Client {
             Status::failed_precondition("this call cannot be forwarded between nodes")
         })?;
 
-        let accepted = request.metadata().get(ACCEPT_KEY).and_then(|value| value.to_str().ok());
-        Ok(Self::new(match accepted {
-            Some(kinds) => transport.with_metadata(ACCEPT_KEY, kinds),
-            None => transport,
-        }))
+        let values = request.metadata().get_all(ACCEPT_KEY);
+        let lists: Vec<_> =
+            values.iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+        if lists.is_empty() {
+            return Ok(Self::new(transport));
+        }
+        Ok(Self::new(transport.with_metadata(ACCEPT_KEY, &lists.join(","))))
     }
 
     /// Returns a client whose calls accept the consequences in `consent`, and no others.

@@ -6,13 +6,17 @@ use std::str::FromStr;
 use tonic::Status;
 
 use crate::StatusExt as _;
-use crate::v1::{Consequence, ConsequenceKind};
+use crate::v1::{Consequence, ConsequenceKind, ErrorReason};
 
 /// Metadata key with the [`Consent`] of a call.
 pub const ACCEPT_KEY: &str = "shoal-accept";
 /// Key of the error detail that has one line, `KIND OBJECT<tab>DESCRIPTION`, per consequence.
 const DETAIL_KEY: &str = "consequences";
 const KIND_PREFIX: &str = "CONSEQUENCE_KIND_";
+/// Maximum number of consequences that the text of a refusal lists.
+const MAX_LISTED: usize = 20;
+/// Maximum number of consequences in the details of a refusal, which are sent in headers.
+const MAX_DETAILS: usize = 200;
 
 impl ConsequenceKind {
     /// Returns every kind except [`Self::Unspecified`].
@@ -94,6 +98,68 @@ impl FromStr for Consent {
     }
 }
 
+/// Error returned for a change whose consequences lack consent.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ConsentRequired(pub Vec<Consequence>);
+
+impl ConsentRequired {
+    /// Returns the missing consent.
+    #[must_use]
+    pub fn kinds(&self) -> Consent {
+        self.0.iter().map(Consequence::kind).collect()
+    }
+
+    /// Returns the refusal of a call. Its message names the `ctl` command that can consent, such as
+    /// "stack deploy", because older clients and Docker's clients cannot.
+    #[must_use]
+    pub fn to_status(&self, command: Option<&str>) -> Status {
+        let kinds = self.kinds();
+        let status = if kinds == Consent::default().with(ConsequenceKind::MirrorRemoval) {
+            self.mirror_refusal()
+        } else {
+            let command = match command {
+                Some(command) => format!("\"ctl {command}\""),
+                None => "the ctl command".to_owned(),
+            };
+            let message = format!(
+                "{self}; to continue, run {command} with --accept {kinds} (ctl 0.3 or later)"
+            );
+            Status::failed_precondition(message).with_reason(ErrorReason::ConsentRequired)
+        };
+        attach(status, &self.0[..self.0.len().min(MAX_DETAILS)])
+    }
+
+    /// Returns the refusal of release 0.2, whose clients depend on its reason and its flag.
+    fn mirror_refusal(&self) -> Status {
+        let names: Vec<&str> = self.0.iter().map(|found| found.object.as_str()).collect();
+        let names = names.join(", ");
+        let message = format!(
+            "volume {names} would lose its mirror and no longer fail over; restore x-shoal-mirror \
+             in the compose file, or deploy with --remove-mirrors"
+        );
+        Status::failed_precondition(message).with_object(
+            ErrorReason::MirrorRemoval,
+            "volume",
+            &names,
+        )
+    }
+}
+
+impl fmt::Display for ConsentRequired {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let listed: Vec<&str> =
+            self.0.iter().take(MAX_LISTED).map(|found| found.description.as_str()).collect();
+        write!(formatter, "the change needs consent, because it {}", listed.join("; it "))?;
+
+        match self.0.len() - listed.len() {
+            0 => Ok(()),
+            rest => write!(formatter, "; it has {rest} more consequences"),
+        }
+    }
+}
+
+impl std::error::Error for ConsentRequired {}
+
 /// Adds the consequences that lack consent to a refusal that already has a reason.
 #[must_use]
 pub fn attach(refusal: Status, consequences: &[Consequence]) -> Status {
@@ -124,7 +190,6 @@ fn parse_line(line: &str) -> Option<Consequence> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::v1::ErrorReason;
 
     #[test]
     fn consent_covers_only_the_named_kinds() {

@@ -6,6 +6,7 @@ mod sync;
 use std::collections::BTreeSet;
 
 use shoal_proto::api::time::timestamp;
+use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::spec::volume::without_secrets;
 use shoal_proto::text::wildcard;
 use shoal_proto::v1;
@@ -175,12 +176,11 @@ impl VolumeOps {
         let device = self.standalone.node().volumes.device(&name);
         self.blocking(move |standalone| {
             let list_users = || {
-                let found = users_of(&name, &users(standalone)?);
-                // An anonymous volume gets its label only when its last task is unassigned.
-                if found.is_empty() && !is_in_stacks(standalone.node(), &name, &stacks) {
+                let users = users(standalone)?;
+                if !is_in_stacks(standalone.node(), &name, &users, &stacks) {
                     return Err(VolumeError::Missing(name.clone()));
                 }
-                Ok(found)
+                Ok(users_of(&name, &users))
             };
             standalone.node().volumes.remove(&name, list_users)?;
             record_event(standalone, "destroy", &name);
@@ -196,10 +196,16 @@ impl VolumeOps {
 }
 
 /// Returns whether the volume's stack matches one of `patterns`, or there are none.
-fn is_in_stacks(node: &Node, volume: &str, patterns: &[String]) -> bool {
-    let is_match =
-        |stack: String| patterns.iter().any(|pattern| wildcard::matches(pattern, &stack));
-    patterns.is_empty() || node.volumes.stack_of(volume).is_some_and(is_match)
+fn is_in_stacks(node: &Node, volume: &str, users: &[VolumeUser], patterns: &[String]) -> bool {
+    if patterns.is_empty() {
+        return true;
+    }
+
+    // An anonymous volume gets its label only when its last task is unassigned.
+    let users = users.iter().filter(|user| user.volumes.contains(volume));
+    let of_users = users.filter_map(|user| user.stack.clone());
+    let mut stacks = node.volumes.stack_of(volume).into_iter().chain(of_users);
+    stacks.any(|stack| patterns.iter().any(|pattern| wildcard::matches(pattern, &stack)))
 }
 
 fn record_event(standalone: &StandaloneContainers, action: &str, name: &str) {
@@ -238,6 +244,8 @@ fn to_proto(node: &Node, mut volume: Volume, users: &[VolumeUser]) -> v1::Volume
 /// A container or task that references volumes.
 struct VolumeUser {
     name: String,
+    /// The stack that its labels name.
+    stack: Option<String>,
     /// Names of its named and anonymous volumes.
     volumes: BTreeSet<String>,
 }
@@ -246,7 +254,7 @@ impl VolumeUser {
     fn new(name: String, anonymous: Vec<String>, spec: &ContainerSpec) -> Self {
         let mounts = spec.mounts.iter().filter(|mount| mount.r#type() == MountType::Volume);
         let volumes = mounts.map(|mount| mount.source.clone()).chain(anonymous).collect();
-        Self { name, volumes }
+        Self { name, stack: spec.labels.get(STACK_LABEL).cloned(), volumes }
     }
 }
 
@@ -277,11 +285,9 @@ fn users(standalone: &StandaloneContainers) -> Result<Vec<VolumeUser>, VolumeErr
         if is_terminal && !node.images.has_snapshot(&task.id) {
             // An update or rollback reuses anonymous volumes even if the writable layer is gone.
             if !task.storage_superseded {
-                users.push(VolumeUser::new(
-                    name,
-                    take_anonymous(&task.id),
-                    &ContainerSpec::default(),
-                ));
+                let labels = task.spec().container().labels.clone();
+                let unmounted = ContainerSpec { labels, ..ContainerSpec::default() };
+                users.push(VolumeUser::new(name, take_anonymous(&task.id), &unmounted));
             }
             continue;
         }

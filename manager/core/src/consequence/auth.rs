@@ -31,11 +31,18 @@ fn check_routes(review: &mut Review<'_>, auth: &Service, user: &Service) {
         let had_auth = before.auth_service(user, route).is_some_and(|old| old.id == auth.id);
         let has_auth = after.auth_service(user, route).is_some_and(|new| is_serving(after, new));
         if had_auth && !has_auth {
-            let description = format!(
-                "stops service {name}, the auth service of {}, so that {} answers 503",
-                user.spec.name,
-                route.url(&ingress::settings(after))
-            );
+            let description = if review.may_name(user) {
+                format!(
+                    "stops service {name}, the auth service of {}, so that {} answers 503",
+                    user.spec.name,
+                    route.url(&ingress::settings(after))
+                )
+            } else {
+                format!(
+                    "stops service {name}, the auth service of other users' routes, so that they \
+                     answer 503"
+                )
+            };
             review.add(kind, name, &description);
         }
     }

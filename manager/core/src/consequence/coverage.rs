@@ -6,6 +6,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use shoal_proto::v1::{ConsequenceKind as Kind, VolumeOperationKind};
 
 use super::Review;
@@ -19,14 +21,12 @@ pub(super) fn detect(review: &mut Review<'_>) {
 
     let Review { before, after, written, .. } = *review;
     let mut gaps = Vec::new();
+    let mut users = BTreeSet::new();
     for key in written {
         match key {
             Key::Volume(id) => {
                 let started = after.volume(*id).filter(|volume| starts_transfer(review, volume));
-                let users = started.into_iter().flat_map(|volume| volume.services());
-                for service in users.filter_map(|name| before.service_by_name(name)) {
-                    gaps.extend(policy::anonymous_volumes(before, service));
-                }
+                users.extend(started.into_iter().flat_map(|volume| volume.services()));
             }
             Key::Restore(id) => {
                 let restore = after.restores().find(|restore| restore.id == *id);
@@ -39,6 +39,9 @@ pub(super) fn detect(review: &mut Review<'_>) {
         }
     }
 
+    for service in users.into_iter().filter_map(|name| before.service_by_name(name)) {
+        gaps.extend(policy::anonymous_volumes(before, service));
+    }
     for (subject, reason) in gaps {
         review.add(Kind::OmittedData, &subject, &format!("leaves out {subject}: {reason}"));
     }

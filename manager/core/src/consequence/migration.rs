@@ -3,14 +3,14 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::ConsequenceKind as Kind;
 use shoal_proto::{StackId, Timestamp};
 
 use super::Review;
-use crate::orchestrator::rerun;
+use crate::orchestrator::{finished_work, rerun};
 use crate::store::{Key, Service, Stack, Store, Volume};
 use crate::volume::data_time;
 
@@ -20,14 +20,19 @@ pub(super) fn detect(review: &mut Review<'_>) {
     }
 
     let Review { after, written, .. } = *review;
+    // Finding a completion scans the service's tasks, and a service may have a volume per task.
+    let mut completions = BTreeMap::new();
     for key in written {
         let Key::Volume(id) = key else { continue };
         let Some(volume) = after.volume(*id) else { continue };
         let Some(time) = time_of_new_data(review, volume) else { continue };
 
-        let one_shots = rerun::outdated(after, volume, time);
+        let one_shots = rerun::outdated_with(after, volume, time, |service| {
+            let find = || finished_work::completed_at(after, service);
+            *completions.entry(service.id).or_insert_with(find)
+        });
         if !one_shots.is_empty() {
-            let description = describe(after, volume, time, &one_shots);
+            let description = describe(review, volume, time, &one_shots);
             review.add(Kind::OutdatedData, &volume.name, &description);
         }
     }
@@ -42,13 +47,24 @@ fn time_of_new_data(review: &Review<'_>, volume: &Volume) -> Option<Timestamp> {
     volume.backup.rewound_to.filter(|_| old.copy_id != volume.copy_id)
 }
 
-fn describe(store: &Store, volume: &Volume, time: Timestamp, one_shots: &[&Service]) -> String {
-    let names: Vec<&str> = one_shots.iter().map(|service| service.spec.name.as_str()).collect();
+fn describe(
+    review: &Review<'_>,
+    volume: &Volume,
+    time: Timestamp,
+    one_shots: &[&Service],
+) -> String {
+    let store = review.after;
+    let named: Vec<&Service> =
+        one_shots.iter().copied().filter(|service| review.may_name(service)).collect();
+    let mut names: Vec<&str> = named.iter().map(|service| service.spec.name.as_str()).collect();
+    if named.len() < one_shots.len() {
+        names.push("other users' services");
+    }
     let names = names.join(", ");
     let lacks = if time == data_time::UNKNOWN { "may lack" } else { "lacks" };
     let mut description = format!("gives {volume} data that {lacks} the results of {names}");
 
-    let ids: BTreeSet<StackId> = one_shots.iter().filter_map(|service| service.stack).collect();
+    let ids: BTreeSet<StackId> = named.iter().filter_map(|service| service.stack).collect();
     let stacks: Vec<_> = ids.into_iter().filter_map(|id| store.stack(id)).collect();
     let deploys: Vec<String> =
         stacks.iter().filter_map(|stack| deploys_since(store, stack, time)).collect();

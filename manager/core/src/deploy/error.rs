@@ -151,15 +151,6 @@ pub enum DeployError {
         /// The reason.
         problem: MirrorProblem,
     },
-    /// Volumes would lose their mirrors, and the user has not confirmed that.
-    #[error(
-        "volume {} would lose its mirror and no longer fail over; restore x-shoal-mirror in the \
-         compose file, or deploy with --remove-mirrors", names.join(", ")
-    )]
-    MirrorRemoval {
-        /// The volumes' names.
-        names: Vec<String>,
-    },
     /// A port is already published by another service.
     #[error("service {service}: {clash}; publish another port or remove that service")]
     Port {

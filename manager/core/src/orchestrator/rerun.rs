@@ -23,6 +23,16 @@ pub(crate) fn outdated<'a>(
     volume: &Volume,
     data_time: Timestamp,
 ) -> Vec<&'a Service> {
+    outdated_with(store, volume, data_time, |service| finished_work::completed_at(store, service))
+}
+
+/// Works like [`outdated`], and gets each service's time of completion from `completed_at`.
+pub(crate) fn outdated_with<'a>(
+    store: &'a Store,
+    volume: &Volume,
+    data_time: Timestamp,
+    mut completed_at: impl FnMut(&Service) -> Option<Timestamp>,
+) -> Vec<&'a Service> {
     let writers = writers(store, volume);
     let stacks: BTreeSet<StackId> = writers.values().filter_map(|writer| writer.stack).collect();
     let mut candidates = writers.clone();
@@ -30,9 +40,8 @@ pub(crate) fn outdated<'a>(
         candidates.insert(service.id, &**service);
     }
 
-    let has_completed_since = |service: &Service| {
-        finished_work::completed_at(store, service)
-            .is_some_and(|at| system_time(&at) > system_time(&data_time))
+    let mut has_completed_since = |service: &Service| {
+        completed_at(service).is_some_and(|at| system_time(&at) > system_time(&data_time))
     };
     let mut found = Vec::new();
     for service in candidates.into_values() {

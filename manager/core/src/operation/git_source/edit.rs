@@ -7,10 +7,10 @@ use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::{self, GitSecrets, GitSourceSpec, GitSyncChoices, SetGitSourceRequest};
 
 use super::requests::{
-    MAX_EDITORS, add_editor, next_generation, require_grants, resume, set_owner_name,
+    MAX_EDITORS, add_editor, new_webhook_secret, next_generation, require_grants, resume,
+    set_owner_name, untrusted_editors,
 };
 use super::{Caller, SourceError, validate};
-use crate::access::source_access::weaker_deployers;
 use crate::access::{Denied, token};
 use crate::clock_random::Context;
 use crate::store::{Changes, GitSource, Meta, Store};
@@ -89,7 +89,7 @@ pub fn set(
         resume(store, &mut new, caller)?;
     }
     if request.rotate_webhook_secret || new.secrets.webhook_secret.is_empty() {
-        new.secrets.webhook_secret = format!("{:032x}{:032x}", context.bits(), context.bits());
+        new.secrets.webhook_secret = new_webhook_secret(context);
     }
     changes.put(context, new);
     Ok(())
@@ -166,8 +166,7 @@ fn set_grants(
     if request.trust_edits && caller.access.is_none() {
         source.status.edited_by.clear();
     } else if !added.is_empty() {
-        let mut users = weaker_deployers(store, &request.stack, &added);
-        users.extend(source.status.edited_by.iter().cloned());
+        let users = untrusted_editors(store, source, &added);
         if !users.is_empty() {
             let rest = if users.len() > MAX_EDITORS { " and others" } else { "" };
             let users = Vec::from_iter(users.into_iter().take(MAX_EDITORS)).join(", ") + rest;

@@ -1,5 +1,6 @@
 //! Requests to sync, suspend, approve and remove a source.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::v1::{
@@ -7,7 +8,7 @@ use shoal_proto::v1::{
 };
 
 use super::{Caller, SourceError, cancel, enter, find, queue, validate};
-use crate::access::source_access::changed_access;
+use crate::access::source_access::{changed_access, weaker_deployers};
 use crate::access::{Denied, Policy};
 use crate::clock_random::Context;
 use crate::store::{Change, Changes, GitSource, Meta, Object, Store};
@@ -69,6 +70,21 @@ pub(super) fn add_editor(source: &mut GitSource, user: &str) {
     if editors.len() < MAX_EDITORS && editors.iter().all(|known| known != user) {
         editors.push(user.to_owned());
     }
+}
+
+/// Returns the deployers whose edits of the source or its stack could gain access by the new `grants`.
+pub(super) fn untrusted_editors(
+    store: &Store,
+    source: &GitSource,
+    grants: &[String],
+) -> BTreeSet<String> {
+    let mut users = weaker_deployers(store, &source.status.stack, grants);
+    users.extend(source.status.edited_by.iter().cloned());
+    users
+}
+
+pub(super) fn new_webhook_secret(context: &mut Context<'_>) -> String {
+    format!("{:032x}{:032x}", context.bits(), context.bits())
 }
 
 /// Requests a poll and a sync.
@@ -164,12 +180,13 @@ pub fn suspend_after_rollback(
 /// Creates a stack's source again from `saved`, its record in a backup, with its stored values. It is
 /// suspended, because a sync would undo the restore. Returns a warning for the user.
 ///
-/// A deployer who lacks one of the source's grants gets only the warning.
+/// A deployer who lacks one of the source's grants gets only the warning. Otherwise, the source gets
+/// only the grants that the caller could add to it, and only an admin gets its credentials back.
 pub(crate) fn bring_back(
     store: &Store,
     saved: &GitSource,
     caller: Caller<'_>,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> String {
     if require_grants(store, saved, caller, "restoring").is_err() {
@@ -185,17 +202,76 @@ pub(crate) fn bring_back(
     if source.sync_state() == GitSourceState::Deploying {
         enter(&mut source, GitSourceState::Canceled, context);
     }
-    changes.create(context, source);
 
-    let grants = match &saved.status.grants[..] {
+    let mut omissions = Vec::from_iter(withhold_grants(store, &mut source, caller));
+    if caller.access.is_some() {
+        omissions.extend(withhold_credentials(&mut source, context));
+    }
+
+    let grants = match &source.status.grants[..] {
         [] => String::new(),
         grants => format!(" and its grants ({})", grants.join(", ")),
     };
-    format!(
+    changes.create(context, source);
+
+    let restored = format!(
         "the Git source returns with its stored values{grants}, and is suspended; to sync again, \
          run \"ctl stack source resume {}\"",
         saved.status.stack
-    )
+    );
+    [vec![restored], omissions].concat().join("; ")
+}
+
+/// Removes the grants that the caller could not add to the source without `trust_edits`. Returns a
+/// warning with the command that adds them.
+fn withhold_grants(store: &Store, source: &mut GitSource, caller: Caller<'_>) -> Option<String> {
+    let is_admin = caller.access.is_none();
+    let (kept, withheld): (Vec<String>, Vec<String>) =
+        source.status.grants.iter().cloned().partition(|grant| {
+            is_admin && untrusted_editors(store, source, std::slice::from_ref(grant)).is_empty()
+        });
+    source.status.grants = kept;
+    if withheld.is_empty() {
+        return None;
+    }
+
+    let reason = if is_admin {
+        "they would apply to what deployers may have left in the source or its stack"
+    } else {
+        "only an admin can add grants"
+    };
+    let flags: Vec<String> = withheld.iter().map(|grant| format!("--grant '{grant}'")).collect();
+    Some(format!(
+        "some grants are not restored, because {reason}; an admin can add them with \
+         \"ctl stack source update {} {}\"",
+        source.status.stack,
+        flags.join(" ")
+    ))
+}
+
+/// Removes the token and the deploy key, and replaces the webhook secret. An admin may have deleted
+/// the source to withdraw them. Returns warnings with the remedies.
+fn withhold_credentials(source: &mut GitSource, context: &mut Context<'_>) -> Vec<String> {
+    let stack = &source.status.stack;
+    let secrets = &mut source.secrets;
+    let mut warnings = Vec::new();
+    for (name, credential, flag) in [
+        ("token", &mut secrets.token, "--git-token-file FILE"),
+        ("deploy key", &mut secrets.private_key, "--rotate-deploy-key"),
+    ] {
+        if !credential.is_empty() {
+            credential.clear();
+            warnings.push(format!(
+                "only an admin can restore its {name}, so set one with \
+                 \"ctl stack source update {stack} {flag}\""
+            ));
+        }
+    }
+    source.status.deploy_key.clear();
+
+    secrets.webhook_secret = new_webhook_secret(context);
+    warnings.push(format!("its webhook secret is new, see \"ctl stack source webhook {stack}\""));
+    warnings
 }
 
 /// Suspends the sources whose URL was set by a deployer from whom `changes` takes the stack. That

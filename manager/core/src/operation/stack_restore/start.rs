@@ -2,8 +2,8 @@
 
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
-    Access, Author, DumpLoader, NodeAvailability, RestoredVolume, StackRestore, StackRestorePlan,
-    StackRestoreState, StackSpec,
+    Access, Author, ConsequenceKind, DumpLoader, NodeAvailability, RestoredVolume, StackRestore,
+    StackRestorePlan, StackRestoreState, StackSpec,
 };
 use shoal_proto::{Feature, NodeId, StackId};
 
@@ -104,7 +104,7 @@ pub fn start(
     status.warnings.extend(restore_source(store, point, requester, context, changes));
 
     let restore = Restore { id, meta: Meta::default(), status, plan: Some(plan) };
-    record_reviewed(store, restore, &deploy, requester.consent, context, changes)
+    record_reviewed(store, restore, &deploy, requester, context, changes)
 }
 
 /// Adds `restore` to `changes`, with the consequences of both its start and `deploy`. The leader
@@ -113,14 +113,20 @@ fn record_reviewed(
     store: &Store,
     mut restore: Restore,
     deploy: &Changes,
-    consent: Consent,
+    requester: Requester<'_>,
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<StackRestore, RestoreError> {
-    let request = Request { consent, ..Request::new(Origin::Restore) };
+    let Requester { author, access, consent, .. } = requester;
+    let request = Request { consent, access, ..Request::new(Origin::Restore) };
     let mut verdict = consequence::review(store, deploy, request)?;
 
     changes.create(context, restore.clone());
+    // A refusal describes the volumes and their users, so the permissions come first.
+    if let Some(access) = access {
+        let user = author.map_or("", |author| author.user.as_str());
+        Policy::new(store, access).for_user(user).authorize_changes(changes)?;
+    }
     let of_start = consequence::review(store, changes, request)?;
     changes.withdraw(|object| matches!(object, Object::Restore(_)));
     verdict.warnings.extend(of_start.warnings);
@@ -158,7 +164,7 @@ fn restore_source(
     store: &Store,
     point: &RestorePoint,
     requester: Requester<'_>,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<String> {
     let stack = &point.revision.snapshot.name;
@@ -233,7 +239,7 @@ fn plan(
     status.revision = revision.id.number;
     status.warnings.extend(revision_warnings(store, point, &revision, requester.keep_data));
 
-    let (mut spec, notes) = spec_to_deploy(store, &revision);
+    let (mut spec, notes) = spec_to_deploy(store, &revision, requester.consent);
     status.warnings.extend(notes);
     mark_completed_work(&mut spec, point, |source| match requester.keep_data {
         true => present_data::has(store, point, source),
@@ -278,8 +284,14 @@ fn revision_warnings(
 }
 
 /// Returns the revision's spec, and notes on what it keeps of the present stack.
-fn spec_to_deploy(store: &Store, revision: &StackRevision) -> (StackSpec, Vec<String>) {
-    let (mut spec, notes) = history::restored_spec(store, revision, RollbackOptions::default());
+fn spec_to_deploy(
+    store: &Store,
+    revision: &StackRevision,
+    consent: Consent,
+) -> (StackSpec, Vec<String>) {
+    let drop_access_rules = consent.covers(ConsequenceKind::PublicRoute);
+    let options = RollbackOptions { drop_access_rules, ..RollbackOptions::default() };
+    let (mut spec, notes) = history::restored_spec(store, revision, options);
     // A version that is created again gets a new ID, and must not count as rotated by hand.
     spec.project_secrets.retain(|_, id| {
         id.parse().is_ok_and(|id| store.payload(id).is_some())

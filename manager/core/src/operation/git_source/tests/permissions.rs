@@ -176,3 +176,74 @@ fn grant_stops_for_present_and_former_deployers_of_the_stack() {
         site.set(ADMIN, &request).unwrap();
     }
 }
+
+/// Deletes the source, and has `caller` bring back its record. Returns the warning.
+fn restore_source(site: &mut Site, caller: Caller<'_>) -> String {
+    let saved = site.source();
+    site.cluster.commit(|store, _, changes| remove(store, "app", changes));
+    site.cluster
+        .commit(|store, context, changes| bring_back(store, &saved, caller, context, changes))
+}
+
+#[test]
+fn restored_source_gets_only_the_grants_that_the_caller_could_add() {
+    let all = ["bind=/srv", "port=80"];
+    let own = access(&all);
+    for (caller, has_weaker_deployer, has_editor, expected) in [
+        (ADMIN, false, false, &all[..]),
+        (ADMIN, true, false, &all[1..]),
+        (ADMIN, false, true, &all[..0]),
+        (deployer(&own), false, false, &all[..0]),
+    ] {
+        let mut site = Site::new();
+        let request = SetGitSourceRequest { add_grants: own.grants.clone(), ..with_url(URL) };
+        site.set(ADMIN, &request).unwrap();
+        if has_editor {
+            let mut edit = with_url(URL);
+            edit.set_variables.insert("TAG".to_owned(), "1".to_owned());
+            site.set(deployer(&own), &edit).unwrap();
+        }
+        if has_weaker_deployer {
+            let token = Some(v1::ApiToken {
+                id: shoal_proto::TokenId::from_bits(1).to_string(),
+                name: "weak".to_owned(),
+                access: Some(access(&[])),
+                ..Default::default()
+            });
+            let stored = v1::StoredToken { token, explicit_grants: true, ..Default::default() };
+            site.cluster.put(store::Token::try_from(stored).unwrap());
+        }
+
+        let warning = restore_source(&mut site, caller);
+        let mut grants = site.source().status.grants.clone();
+        grants.sort();
+        assert_eq!(grants, expected, "{warning}");
+        for grant in all {
+            let is_offered = warning.contains(&format!("--grant '{grant}'"));
+            assert_eq!(is_offered, !expected.contains(&grant), "{warning}");
+        }
+    }
+}
+
+#[test]
+fn only_an_admin_restores_the_credentials_of_a_source() {
+    let own = access(&[]);
+    let with_token = SetGitSourceRequest { token: Some("token".to_owned()), ..with_url(URL) };
+    let mut with_key = with_url("git@example.com:app");
+    with_key.spec.get_or_insert_default().host_keys = vec!["ssh-ed25519 AAAA".to_owned()];
+    for (request, remedy) in [(with_token, "--git-token-file"), (with_key, "--rotate-deploy-key")] {
+        let mut site = Site::new();
+        site.set(ADMIN, &request).unwrap();
+        let saved = site.source().secrets.clone();
+
+        restore_source(&mut site, ADMIN);
+        assert_eq!(site.source().secrets, saved);
+
+        let warning = restore_source(&mut site, deployer(&own));
+        let secrets = site.source().secrets.clone();
+        assert!(secrets.token.is_empty() && secrets.private_key.is_empty());
+        assert!(!secrets.webhook_secret.is_empty());
+        assert_ne!(secrets.webhook_secret, saved.webhook_secret);
+        assert!(warning.contains(remedy), "{warning}");
+    }
+}
