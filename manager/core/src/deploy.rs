@@ -52,13 +52,12 @@ pub(crate) use restart_dependents::restart_in_stack;
 pub use routes::RouteProblem;
 pub use run_state::{RunStateError, keep_stopped, set_run_state, stopped_warning};
 pub use service::{
-    create_service, kept_access_rules, remove_service, roll_back_service, scale_service,
-    update_service,
+    ServiceRollbackOptions, create_service, kept_access_rules, remove_service, roll_back_service,
+    scale_service, update_service,
 };
 pub(crate) use stack::is_from_same_source;
 pub use stack::{DeploySummary, deploy_stack, remove_stack};
 pub use validate::SpecError;
-pub use variables::keep_source_variables;
 pub use volume::missing_volume;
 pub use writers::{WriterOptions, check_writers};
 

@@ -119,13 +119,19 @@ impl Api {
             intent.consent = intent.consent.with(ConsequenceKind::RevertedVariable);
         }
 
+        let drop_access_rules = intent.consent.covers(ConsequenceKind::PublicRoute);
+        let options = deploy::ServiceRollbackOptions { secrets, drop_access_rules };
+
         let (((id, revision, unchanged, notes), mut warnings), store) = self
             .with_intent(intent)
             .change_with_warnings(None, |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
-                let mut notes = deploy::kept_access_rules(store, service, revision);
+                let mut notes = Vec::new();
+                if !drop_access_rules {
+                    notes.extend(deploy::kept_access_rules(store, service, revision));
+                }
                 let revision =
-                    deploy::roll_back_service(store, service, revision, secrets, context, changes)
+                    deploy::roll_back_service(store, service, revision, options, context, changes)
                         .map_err(deploy_status)?;
                 stack_size::check_growth(store, changes)?;
                 let unchanged = changes.is_empty();

@@ -42,7 +42,8 @@ fn refused_deploy_changes_nothing_and_consent_is_specific() {
     assert_has(&refusal, &["unsets variable PASSWORD", "--accept unset-variable"]);
     assert!(!refusal.contains("real-value"), "{refusal}");
 
-    let other = project("blog.yml", "feed", "data");
+    std::fs::create_dir(agent.dir().join("blog")).unwrap();
+    let other = project("blog/blog.yml", "feed", "data");
     let refusal = deploy(&agent, 1, &other, &with_variables);
     assert_has(&refusal, &["shop.yml", "blog.yml", "shop_mail", "--accept other-project"]);
 

@@ -68,7 +68,7 @@ fn declined_deploy_of_another_project_changes_nothing() {
     assert_eq!(state(), before);
 
     let agreed = answering(&agent, &deploy, "y");
-    assert_eq!((agreed.code, agreed.stdout.matches("[y/N]").count()), (0, 1), "{agreed:#?}");
+    assert_eq!((agreed.code, agreed.stdout.matches("Continue?").count()), (0, 1), "{agreed:#?}");
     assert_ne!(state().1, before.1);
     let services = || agent.must(&["stack", "services", "pa"]);
     until("the orphan is removed", services, |listed| !listed.contains("pa_first"));

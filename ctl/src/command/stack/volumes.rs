@@ -125,6 +125,12 @@ impl StackVolumes {
             && volume.labels.get(STACK_LABEL).map_or(is_seeded, |owner| *owner == self.stack)
     }
 
+    /// Returns whether `volume` is an unused anonymous volume that a service of the stack has left.
+    fn has_left(&self, volume: &Volume) -> bool {
+        let is_unused = volume.used_by.is_empty() && volume.services.is_empty();
+        volume.anonymous && is_unused && volume.labels.get(STACK_LABEL) == Some(&self.stack)
+    }
+
     /// Returns the stack's volumes on each node, and the records of those whose node was removed.
     async fn find(
         &self,
@@ -150,13 +156,12 @@ impl StackVolumes {
             let mut volumes: Vec<_> =
                 reported.map(|name| Volume { name, ..Volume::default() }).collect();
 
-            let anonymous = self.anonymous.get(&node.id).cloned().unwrap_or_default();
+            let mut anonymous = self.anonymous.get(&node.id).cloned().unwrap_or_default();
 
             let is_ready = node.status.is_some_and(|status| status.state() == NodeState::Ready);
             let is_local = node.id == local_node_id;
             let mut client = match is_local {
                 true => Some(client.clone()),
-                false if volumes.is_empty() && anonymous.is_empty() => continue,
                 false if is_ready => Some(client.for_node(&node.id)),
                 false => None,
             };
@@ -166,6 +171,8 @@ impl StackVolumes {
                 match reachable.volumes.list_volumes(request).await {
                     Ok(listed) => {
                         volumes = listed.into_inner().volumes;
+                        let left = volumes.iter().filter(|volume| self.has_left(volume));
+                        anonymous.extend(left.map(|volume| volume.name.clone()));
                         volumes.retain(|volume| {
                             self.owns(volume)
                                 || copies
@@ -177,6 +184,9 @@ impl StackVolumes {
                 }
             }
 
+            if !is_local && volumes.is_empty() && anonymous.is_empty() {
+                continue;
+            }
             let name = node.spec.unwrap_or_default().name;
             found.push(NodeVolumes { name, is_local, client, volumes, anonymous });
         }
@@ -302,6 +312,22 @@ mod tests {
     use shoal_proto::v1::StackVolume;
 
     use super::*;
+
+    #[test]
+    fn selects_unused_anonymous_volumes_by_label() {
+        let volumes = StackVolumes { stack: "shop".to_owned(), ..StackVolumes::default() };
+        for (anonymous, stack, user, is_selected) in [
+            (true, "shop", None, true),
+            (true, "shop", Some("rescue"), false),
+            (true, "blog", None, false),
+            (false, "shop", None, false),
+        ] {
+            let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
+            let used_by = user.into_iter().map(str::to_owned).collect();
+            let volume = Volume { anonymous, labels, used_by, ..Volume::default() };
+            assert_eq!(volumes.has_left(&volume), is_selected, "{volume:?}");
+        }
+    }
 
     #[test]
     fn selects_only_volumes_owned_by_stack() {

@@ -15,6 +15,12 @@ use crate::stack::history;
 use crate::store::{Service, Store, Task};
 use crate::volume::{describe, mounts};
 
+/// Extensions that mark a host path as a single file, which the leader cannot examine.
+const FILE_EXTENSIONS: &[&str] = &[
+    "cfg", "cnf", "conf", "crt", "env", "hcl", "html", "ini", "json", "key", "lua", "pem", "php",
+    "sh", "sock", "sql", "toml", "txt", "xml", "yaml", "yml",
+];
+
 pub(super) fn detect(review: &mut Review<'_>) {
     let created = review.created_services();
     for (old, new) in review.services() {
@@ -83,6 +89,31 @@ fn location<'a>(mount: &'a Mount, path: &str) -> Option<(Option<&'a str>, PathBu
 fn project_path<'a>(store: &'a Store, service: &Service, target: &str) -> Option<&'a SourceMount> {
     let source = store.stack_revisions(service.stack?).next_back()?.source.as_ref()?;
     source.mounts.iter().find(|path| path.service == service.spec.name && path.target == target)
+}
+
+/// Returns whether `mount` is a volume that holds a path of the project of `service`.
+fn is_project_volume(store: &Store, service: &Service, mount: &Mount) -> bool {
+    let stack = service.stack.and_then(|id| store.stack(id));
+    stack.is_some_and(|stack| mount.source.starts_with(&format!("{}_project-", stack.spec.name)))
+}
+
+/// Returns whether the host or project path of `mount` is a single file.
+fn is_single_file(store: &Store, service: &Service, mount: &Mount) -> bool {
+    if let Some(path) = project_path(store, service, &mount.target) {
+        return path.is_file;
+    }
+    let name = Path::new(&mount.target).file_name().and_then(|name| name.to_str());
+    let extension = name.and_then(|name| name.rsplit_once('.')).map(|(_, extension)| extension);
+    extension.is_some_and(|extension| FILE_EXTENSIONS.contains(&extension))
+}
+
+/// Returns whether `new` has a mount at or above the target of `mount` that `old` did not have.
+fn is_replaced(old: &Service, mount: &Mount, new: &Service) -> bool {
+    let target = &mount.target;
+    mount_containing(new, target).is_some_and(|other| {
+        let earlier = mount_at(old, &other.target);
+        earlier.is_none_or(|earlier| location(earlier, target) != location(other, target))
+    })
 }
 
 impl Review<'_> {
@@ -170,11 +201,26 @@ impl Review<'_> {
     /// Returns whether `new` lacks data that `old` has in `mount`.
     fn loses_data(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
         let is_abandoned = self.request.abandoned_paths.contains(&mount.source);
-        let has_data = || self.finds_data(old, mount, new) || self.follows_project(old, mount, new);
+        let is_safe = || {
+            self.finds_data(old, mount, new)
+                || self.follows_project(old, mount, new)
+                || self.is_harmless_path_change(old, mount, new)
+        };
         is_persistent(mount)
-            && (is_abandoned || !has_data())
+            && (is_abandoned || !is_safe())
             && !self.undoes_addition(old, mount, new)
             && may_be_written(self.before, old, mount)
+    }
+
+    /// Returns whether `mount` is a host or project path that is only removed, or is a single file.
+    /// Its contents stay where the user sees them. No user attends a Git sync, so it still waits.
+    fn is_harmless_path_change(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
+        let is_path =
+            mount.r#type() == MountType::Bind || is_project_volume(self.before, old, mount);
+        if !is_path || self.request.origin == Origin::GitSync {
+            return false;
+        }
+        !is_replaced(old, mount, new) || is_single_file(self.before, old, mount)
     }
 
     /// Returns whether `new` has the same data at the target of `mount`, or needs none.
@@ -201,10 +247,7 @@ impl Review<'_> {
     fn follows_project(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
         if mount.r#type() == MountType::Volume {
             // A large read-only path gets a new volume for each version of its files.
-            let stack = old.stack.and_then(|id| self.before.stack(id));
-            let prefix = stack.map(|stack| format!("{}_project-", stack.spec.name));
-            return mount.read_only
-                && prefix.is_some_and(|prefix| mount.source.starts_with(&prefix));
+            return mount.read_only && is_project_volume(self.before, old, mount);
         }
 
         let target = &mount.target;

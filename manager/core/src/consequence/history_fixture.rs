@@ -92,12 +92,13 @@ impl Fixture {
             let mut revisions = store.stack_revisions(store.stack_by_name("app").unwrap().id);
             let target = revisions.find(|revision| revision.id.number == number).unwrap();
             let after_failure = origin == Origin::AutomaticRollback;
-            let options = RollbackOptions { after_failure, keep_secrets, skip_jobs: false };
+            let options =
+                RollbackOptions { after_failure, keep_secrets, ..RollbackOptions::default() };
             let summary = history::roll_back(store, target, options, context, changes).unwrap();
 
             let mut source = history::restored_source(store, target);
             if keep_secrets && let Some(source) = &mut source {
-                deploy::keep_source_variables(store, target, source);
+                history::keep_source_variables(store, target, source);
             }
             let action = match origin {
                 Origin::Restore => Action::Restore { backup: "backup" },
@@ -112,7 +113,7 @@ impl Fixture {
     pub(super) fn roll_back_web(&mut self, secrets: SecretChoice) -> Outcome {
         self.change(Origin::Rollback, |store, context, changes| {
             let web = store.service_by_name("app_web").unwrap();
-            deploy::roll_back_service(store, web, 0, secrets, context, changes).unwrap();
+            deploy::roll_back_service(store, web, 0, secrets.into(), context, changes).unwrap();
             deploy::kept_access_rules(store, web, 0)
         })
     }

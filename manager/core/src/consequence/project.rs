@@ -1,16 +1,16 @@
 //! Finds what a stack loses because the deployed project does not have it: variables, services and
 //! manual changes.
 
-mod references;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use shoal_proto::v1::{ServiceSpec, StackSource};
 
-use self::references::References;
 use super::{Kind, Origin, Review};
+use crate::deploy::variables::references::References;
 use crate::deploy::{GIT_SOURCE_PREFIX, git_source_id, is_from_same_source};
 use crate::rules::revision::replicas;
 use crate::stack::history::drift;
@@ -72,6 +72,15 @@ fn declared_names(stack: &Stack) -> BTreeSet<&String> {
 /// Returns the ID of a stack's compose files, without the profiles that follow it.
 fn files_id(stack: &Stack) -> &str {
     stack.spec.source.split('#').next().unwrap_or_default()
+}
+
+/// Returns the part of a files ID that identifies the project: the origin of a repository, or else
+/// the host and the directory of the first file. Only paths outside a repository are absolute.
+fn project_id(files_id: &str) -> (&str, Option<&Path>) {
+    let mut parts = files_id.split(':');
+    let origin = parts.next().unwrap_or_default();
+    let first_file = parts.next().map(Path::new).filter(|file| file.is_absolute());
+    (origin, first_file.and_then(Path::parent))
 }
 
 /// Describes where the compose files of `stack` come from.
@@ -138,11 +147,11 @@ impl Review<'_> {
         }
     }
 
-    /// Finds the services and routes that a deploy from other compose files abandons. A service that
+    /// Finds the services and routes that a deploy from another project abandons. A service that
     /// is removed instead has the consent of `--prune`.
     fn replaced_project(&mut self, old: &Stack, new: &Stack) {
         let [old_id, new_id] = [old, new].map(files_id);
-        if old_id.is_empty() || new_id.is_empty() || old_id == new_id {
+        if old_id.is_empty() || new_id.is_empty() || project_id(old_id) == project_id(new_id) {
             return;
         }
 

@@ -6,6 +6,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use shoal_proto::Feature;
+use shoal_proto::api::time::system_time;
 
 use super::{Kind, Origin, Review};
 use crate::store::{Key, Service};
@@ -13,7 +14,7 @@ use crate::store::{Key, Service};
 pub(super) fn detect(review: &mut Review<'_>) {
     for (old, new) in review.services() {
         // The volumes of a job belong to one run.
-        if new.is_none() && !old.is_job() {
+        if new.is_none() && !old.is_job() && !undoes_creation(review, old) {
             anonymous_volumes(review, old);
         }
     }
@@ -22,6 +23,15 @@ pub(super) fn detect(review: &mut Review<'_>) {
         uploaded_files(review);
         stored_values(review);
     }
+}
+
+/// Returns whether an automatic rollback removes a service that the failed deploy has created.
+fn undoes_creation(review: &Review<'_>, service: &Service) -> bool {
+    let stack = service.stack.and_then(|id| review.before.stack(id));
+    let deployed_at = stack.and_then(|stack| stack.rollout.as_ref()?.started_at);
+    let is_new =
+        deployed_at.is_some_and(|at| system_time(&service.meta.created_at) >= system_time(&at));
+    is_new && review.request.origin == Origin::AutomaticRollback
 }
 
 /// Reports what each node does with the anonymous volumes of a removed service.

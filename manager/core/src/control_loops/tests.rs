@@ -544,7 +544,14 @@ fn network_is_retained_while_revision_references_it() {
 
     let web = (**leader.cluster.store.service_by_name("app_web").unwrap()).clone();
     let (back, changes) = leader.cluster.propose(|store, context, changes| {
-        roll_back_service(store, &web, 0, shoal_proto::v1::SecretChoice::Replace, context, changes)
+        roll_back_service(
+            store,
+            &web,
+            0,
+            shoal_proto::v1::SecretChoice::Replace.into(),
+            context,
+            changes,
+        )
     });
     assert_eq!(back, Ok(1));
     leader.commit(changes);

@@ -135,6 +135,21 @@ pub fn update_service(
     routes::check(store, changes)
 }
 
+/// Options for [`roll_back_service`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ServiceRollbackOptions {
+    /// What happens to secrets and stored variables whose values have changed.
+    pub secrets: SecretChoice,
+    /// Whether routes return exactly to the revision, without their current access rules.
+    pub drop_access_rules: bool,
+}
+
+impl From<SecretChoice> for ServiceRollbackOptions {
+    fn from(secrets: SecretChoice) -> Self {
+        Self { secrets, drop_access_rules: false }
+    }
+}
+
 /// Records the changes that roll a service back to revision `number`, or to the previous revision
 /// if it is 0. Returns the restored revision number.
 ///
@@ -142,15 +157,16 @@ pub fn update_service(
 ///
 /// Returns an error if the revision does not exist, its ports or container name are in use, the
 /// service is being removed, or a secret or a variable of the stack's Git source would change and
-/// `secrets` makes no choice.
+/// `options` makes no choice.
 pub fn roll_back_service(
     store: &Store,
     service: &Service,
     number: u64,
-    secrets: SecretChoice,
+    options: ServiceRollbackOptions,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<u64, DeployError> {
+    let ServiceRollbackOptions { secrets, drop_access_rules } = options;
     if service.removing {
         return Err(DeployError::ServiceRemoving { service: service.spec.name.clone() });
     }
@@ -166,7 +182,13 @@ pub fn roll_back_service(
         protections::check_secret_rollback(names, revision.id.number, secrets)?;
     }
 
-    let new = access::roll_back(store, service, &revision, "requested by user", context);
+    // Consent drops all rules, so the review must list them all if any rule cannot be kept.
+    let reason = "requested by user";
+    let new = if drop_access_rules || !can_keep_access_rules(store, service, &revision) {
+        revision::roll_back_to(store, service, &revision, reason, context)
+    } else {
+        access::roll_back(store, service, &revision, reason, context)
+    };
     check_claims(store, &new.service.spec)?;
     if new.service.spec_version != service.spec_version {
         restart_dependents::restart_dependents(store, service, context, changes);
@@ -178,7 +200,13 @@ pub fn roll_back_service(
     Ok(revision.id.number)
 }
 
-/// Returns a note for each route whose access rules a rollback to revision `number` keeps.
+fn can_keep_access_rules(store: &Store, service: &Service, target: &Revision) -> bool {
+    let mut spec = (*target.spec).clone();
+    access::keep_in_service(store, service, &mut spec);
+    access::lost_in_service(store, service, &spec).is_empty()
+}
+
+/// Returns a note for each route and port that a rollback to revision `number` keeps protected.
 #[must_use]
 pub fn kept_access_rules(store: &Store, service: &Service, number: u64) -> Vec<String> {
     let Ok(target) = rollback_target(store, service, number) else { return Vec::new() };

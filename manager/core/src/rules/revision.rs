@@ -358,7 +358,7 @@ pub fn rollback_target<'a>(store: &'a Store, service: &Service) -> Option<&'a Ar
 }
 
 /// Rolls a service back to `revision`, keeping its current replica count. `reason` becomes the
-/// update status message. Callers use `ingress::access::roll_back`, which also keeps access rules.
+/// update status message. `ingress::access::roll_back` also keeps the access rules of routes.
 #[must_use]
 pub fn roll_back_to(
     store: &Store,
@@ -392,7 +392,7 @@ pub(crate) fn restored_number(revision: &Revision) -> Option<u64> {
 }
 
 /// Applies the service's current name to an old spec, including its network aliases.
-fn rename(spec: &mut ServiceSpec, service: &Service) {
+pub(crate) fn rename(spec: &mut ServiceSpec, service: &Service) {
     let old_name = std::mem::replace(&mut spec.name, service.spec.name.clone());
     let stack_prefix = spec.name.strip_suffix(&*service.short_name).unwrap_or_default();
     let old_short_name = old_name.strip_prefix(stack_prefix).unwrap_or(&old_name);

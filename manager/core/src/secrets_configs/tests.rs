@@ -143,7 +143,7 @@ fn rollback_restores_old_version() {
             store,
             &service,
             0,
-            shoal_proto::v1::SecretChoice::Replace,
+            shoal_proto::v1::SecretChoice::Replace.into(),
             context,
             changes,
         )

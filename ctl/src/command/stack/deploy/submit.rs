@@ -123,7 +123,11 @@ fn ask_to_prune(plan: &StackPlan) -> anyhow::Result<bool> {
     let names = plan.orphaned_services.join(", ");
     output::note(format!("Services in this stack but not in the compose file: {names}."));
 
-    let question = "This removes them, unless you answer k to keep them. Continue? [y/N]";
+    output::note("  y  deploy and remove them");
+    output::note("  k  deploy and keep them");
+    output::note("  n  cancel and change nothing (default)");
+
+    let question = "Continue? [y/k/N]";
     match confirm::read_answer(question)?.as_str() {
         "y" | "yes" => Ok(true),
         "k" | "keep" => Ok(false),

@@ -128,7 +128,7 @@ fn rollback_cannot_make_a_protected_route_public() {
     for (revision, url) in [(1, "http://a_auth:2/"), (2, "http://a_auth:1/")] {
         let result = cluster.commit(|store, context, changes| {
             let (web, keep) = (store.service_by_name("a_web").unwrap(), v1::SecretChoice::Keep);
-            crate::deploy::roll_back_service(store, web, revision, keep, context, changes)
+            crate::deploy::roll_back_service(store, web, revision, keep.into(), context, changes)
         });
         assert_eq!(result, Ok(revision));
         assert_eq!(resolved_url(cluster), url);

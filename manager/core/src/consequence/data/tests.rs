@@ -166,6 +166,53 @@ fn deploys_and_updates_ask_only_if_written_data_is_left_behind() {
 }
 
 #[test]
+fn removing_a_path_or_replacing_a_file_asks_only_in_a_git_sync() {
+    for (old, new, attended, unattended) in [
+        (&["/srv/src:/app/src"][..], &[][..], "", "other-data"),
+        (&["/srv/app:/app", "/srv/src:/app/src"], &["/srv/app:/app"], "", "other-data"),
+        (&["app_project-src:/app/src"], &[], "", "other-data"),
+        (&["/srv/a.conf:/etc/nginx.conf"], &[], "", "other-data"),
+        (&["/srv/a.conf:/etc/nginx.conf"], &["/srv/b.conf:/etc/nginx.conf"], "", "other-data"),
+        (&["/var/run/docker.sock:/var/run/docker.sock"], &[], "", ""),
+        (&["/etc/localtime:/etc/localtime"], &["/srv/zone:/etc/localtime"], "", ""),
+        (&["/srv/db:/data"], &["/srv/typo:/data"], "other-data", "other-data"),
+        (&["/srv/db:/data"], &["app_data:/data"], "other-data", "other-data"),
+        (&["/srv/a:/www/a.com"], &["/srv/b:/www/a.com"], "other-data", "other-data"),
+    ] {
+        let mut site = Site::new().deployed(&request(&app(old))).started(0);
+        let deploy = request(&app(new));
+        let found = [
+            site.review_deploy(Origin::Deploy, &deploy),
+            site.review_update(&app(new)),
+            site.review_deploy(Origin::GitSync, &deploy),
+        ];
+        assert_eq!(found.map(asked), [attended, attended, unattended], "{old:?} to {new:?}");
+    }
+}
+
+#[test]
+fn project_records_whether_a_replaced_path_is_a_file() {
+    for (is_file, expected) in [(true, ""), (false, "other-data")] {
+        let project = |path: &str| {
+            let host_path = format!("/srv/{path}");
+            let spec = app(&[&format!("{host_path}:/etc/Caddyfile")]);
+            let mount = SourceMount {
+                service: "app_db".into(),
+                target: "/etc/Caddyfile".into(),
+                path: path.into(),
+                host_path,
+                is_file,
+                ..SourceMount::default()
+            };
+            let source = Some(StackSource { mounts: vec![mount], ..StackSource::default() });
+            DeployStackRequest { source, ..request(&spec) }
+        };
+        let mut site = Site::new().deployed(&project("old")).started(0);
+        assert_eq!(asked(site.review_deploy(Origin::Deploy, &project("new"))), expected);
+    }
+}
+
+#[test]
 fn rollback_drops_what_the_deploy_has_added_without_a_question() {
     for added in ["app_data:/data", ":/data"] {
         let site = Site::new().deployed(&request(&app(&[])));
@@ -176,8 +223,15 @@ fn rollback_drops_what_the_deploy_has_added_without_a_question() {
 
         let verdict = site.review(Origin::Rollback, |store, context, changes| {
             let service = store.service_by_name("app_db").unwrap();
-            deploy::roll_back_service(store, service, 0, SecretChoice::Keep, context, changes)
-                .unwrap();
+            deploy::roll_back_service(
+                store,
+                service,
+                0,
+                SecretChoice::Keep.into(),
+                context,
+                changes,
+            )
+            .unwrap();
         });
         assert_eq!(asked(verdict), "", "{added}");
     }

@@ -56,23 +56,40 @@ fn project(source: &str, services: &[&str], host: &str) -> DeployStackRequest {
 
 #[test]
 fn other_files_ask_before_they_orphan_a_service_or_drop_a_route() {
-    let mut site = Site::new().deployed(&project("host:/a.yml", &["web", "db"], "a.test"));
+    let mut site = Site::new().deployed(&project("host:/a/app.yml", &["web", "db"], "a.test"));
     for (source, services, host, prune, expected) in [
-        ("host:/b.yml", &["web"][..], "a.test", false, "other-project"),
-        ("host:/b.yml", &["web", "db"], "b.test", false, "other-project"),
-        ("host:/b.yml", &["web"], "b.test", true, "other-project"),
-        ("host:/b.yml", &["web"], "a.test", true, ""),
-        ("host:/b.yml", &["web", "db", "cache"], "a.test", false, ""),
-        ("host:/a.yml", &["web"], "b.test", false, ""),
-        ("host:/a.yml#debug", &["web", "db"], "b.test", false, ""),
+        ("host:/b/app.yml", &["web"][..], "a.test", false, "other-project"),
+        ("host:/b/app.yml", &["web", "db"], "b.test", false, "other-project"),
+        ("host:/b/app.yml", &["web"], "b.test", true, "other-project"),
+        ("host:/b/app.yml", &["web"], "a.test", true, ""),
+        ("host:/b/app.yml", &["web", "db", "cache"], "a.test", false, ""),
+        ("host:/a/app.yml", &["web"], "b.test", false, ""),
+        ("host:/a/app.yml#debug", &["web", "db"], "b.test", false, ""),
         ("", &["web"], "b.test", false, ""),
     ] {
         let deploy = DeployStackRequest { prune, ..project(source, services, host) };
         let verdict = site.review_deploy(Origin::Deploy, &deploy);
         for found in &verdict.unaccepted {
             let text = &found.description;
-            assert!(text.contains("host:/a.yml") && text.contains("host:/b.yml"), "{text}");
+            assert!(text.contains("host:/a/app.yml") && text.contains("host:/b/app.yml"), "{text}");
         }
         assert_eq!(asked(verdict), expected, "{source} with {services:?} at {host}");
+    }
+}
+
+#[test]
+fn files_of_one_directory_or_repository_are_one_project() {
+    for (old, new, expected) in [
+        ("host:/a/app.yml", "host:/a/compose.yml", ""),
+        ("host:/a/app.yml", "host:/a/app.yml:/a/override.yml#debug", ""),
+        ("host:/a/app.yml", "host:/a/app.yml:/etc/override.yml", ""),
+        ("git.test/shop:app.yml", "git.test/shop:deploy/app.yml:override.yml", ""),
+        ("host:/a/app.yml", "host:/a/b/app.yml", "other-project"),
+        ("host:/a/app.yml", "other:/a/app.yml", "other-project"),
+        ("git.test/shop:app.yml", "git.test/blog:app.yml", "other-project"),
+    ] {
+        let mut site = Site::new().deployed(&project(old, &["web", "db"], "a.test"));
+        let verdict = site.review_deploy(Origin::Deploy, &project(new, &["web"], "b.test"));
+        assert_eq!(asked(verdict), expected, "{old} to {new}");
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of the consequences of removing services, stacks and Git sources.
 
+use std::time::Duration;
+
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{GitSourceSpec, SetGitSourceRequest, StackSource, TaskState};
 
@@ -75,13 +77,12 @@ fn asks(verdict: &Verdict, kind: Kind) -> bool {
 
 #[test]
 fn removal_asks_about_anonymous_volumes_only_on_a_node_that_deletes_them() {
-    let removals: [(Origin, Edit); 7] = [
+    let removals: [(Origin, Edit); 6] = [
         (Origin::Edit, remove_db),
         (Origin::Edit, remove_shop),
         (Origin::Deploy, prune_db),
         (Origin::GitSync, prune_db),
         (Origin::Rollback, prune_db),
-        (Origin::AutomaticRollback, prune_db),
         (Origin::Restore, prune_db),
     ];
     for (origin, edit) in removals {
@@ -91,7 +92,28 @@ fn removal_asks_about_anonymous_volumes_only_on_a_node_that_deletes_them() {
         let new = verdict(&mut shop_with_volume(PROTOCOL_VERSION), origin, edit);
         assert!(!asks(&new, Kind::AnonymousVolume), "{origin:?}: {new:?}");
         let warns = new.warnings.iter().any(|warning| warning.contains("ctl volume prune"));
-        assert_eq!(warns, origin != Origin::AutomaticRollback, "{origin:?}: {new:?}");
+        assert!(warns, "{origin:?}: {new:?}");
+    }
+}
+
+#[test]
+fn automatic_rollback_deletes_only_the_anonymous_volumes_of_the_failed_deploy() {
+    for (protocol, predates_deploy, expected) in
+        [(10, false, false), (10, true, true), (PROTOCOL_VERSION, true, false)]
+    {
+        let mut cluster = shop_with_volume(protocol);
+        if predates_deploy {
+            cluster.now += Duration::from_secs(60);
+            cluster.commit(|store, context, changes| {
+                let spec = stack_spec("shop", &["cache", "db", "web"]);
+                let summary = deploy_stack(store, spec, true, context, changes).unwrap();
+                let action = Action::Deploy { options: None, access: None };
+                let commit = Commit { stack: "shop", action, source: None, author: None };
+                stack::commit(store, commit, &summary, context, changes).unwrap();
+            });
+        }
+        let found = verdict(&mut cluster, Origin::AutomaticRollback, prune_db);
+        assert_eq!(asks(&found, Kind::AnonymousVolume), expected, "{protocol}: {found:?}");
     }
 }
 

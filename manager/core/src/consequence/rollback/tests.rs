@@ -19,11 +19,19 @@ fn app(version: u32, password: &str) -> StackSpec {
 
 /// Deploys one version per password from a Git source, which stores the last password.
 fn synced(passwords: [&str; 2]) -> Fixture {
+    synced_with(passwords, |_| {})
+}
+
+/// Works like [`synced`], and lets `edit` change the first version's stored project.
+fn synced_with(passwords: [&str; 2], edit: impl Fn(&mut ComposeProject)) -> Fixture {
     let variables = |password: &str| [("PASSWORD".to_owned(), password.to_owned())];
     let mut fixture = Fixture::new(&[]);
     for (version, password) in (1..).zip(passwords) {
-        let project =
+        let mut project =
             ComposeProject { variables: variables(password).into(), ..Default::default() };
+        if version == 1 {
+            edit(&mut project);
+        }
         let source = StackSource { project: Some(project), ..StackSource::default() };
         fixture.deploy(Origin::GitSync, &app(version, password), Some(&source));
     }
@@ -82,7 +90,7 @@ fn service_rollback_needs_a_choice_for_a_variable() {
     let mut rotated = synced(["pg", "new"]);
     let (refused, _) = rotated.cluster.propose(|store, context, changes| {
         let web = store.service_by_name("app_web").unwrap();
-        deploy::roll_back_service(store, web, 0, SecretChoice::Unspecified, context, changes)
+        deploy::roll_back_service(store, web, 0, SecretChoice::Unspecified.into(), context, changes)
     });
     assert!(refused.unwrap_err().to_string().contains("variable ${PASSWORD}"));
 
@@ -131,5 +139,34 @@ fn service_rollback_after_any_rollback_needs_consent() {
 
     for mut fixture in [by_service, by_stack] {
         assert_eq!(fixture.roll_back_web(SecretChoice::Keep).asked, [Kind::RolledBackRevision]);
+    }
+}
+
+#[test]
+fn variable_that_was_unset_or_cannot_be_found_is_kept_or_needs_consent() {
+    // The earlier file, the password that it gave, and the outcome of keeping the secrets.
+    for (file, earlier, password, asks) in [
+        ("url: ${PASSWORD:-postgres}", "postgres", "strong", false),
+        ("url: ${PASSWORD-postgres}", "postgres", "strong", false),
+        ("url: ${PASSWORD}", "", "", true),
+        ("url: ${PASSWORD:-${OTHER}}", "other", "other", true),
+        ("url: literal\nnote: ${PASSWORD:-unused}", "literal", "literal", true),
+        ("url: literal", "literal", "literal", false),
+    ] {
+        let mut fixture = synced_with([earlier, "strong"], |project| {
+            project.variables.clear();
+            let content = file.as_bytes().to_vec();
+            project.files = vec![v1::ProjectFile { content, ..Default::default() }];
+        });
+        let is_read = file.contains("PASSWORD");
+        assert_eq!(!changed_secrets(&fixture, 1).is_empty(), is_read, "{file}");
+
+        let of_service = fixture.clone().roll_back_web(SecretChoice::Keep);
+        let of_stack = fixture.roll_back(Origin::Rollback, 1, true);
+        for outcome in [&of_service, &of_stack] {
+            assert_eq!(outcome.asked == [Kind::RevertedVariable], asks, "{file}: {outcome:?}");
+        }
+        assert_eq!(of_stack.messages.contains("keeping variable"), is_read && !asks, "{file}");
+        assert_eq!(environment(&fixture)[0], format!("URL=pg://pg:{password}@db"));
     }
 }

@@ -6,7 +6,8 @@ use shoal_proto::v1::{
 
 use super::*;
 use crate::consequence::history_fixture::{Fixture, route, route_with_auth};
-use crate::deploy;
+use crate::deploy::{self, ServiceRollbackOptions};
+use crate::stack::history::{self, RollbackOptions};
 use crate::testing::{declared, port, stack_spec};
 
 const GOING_BACK: [Origin; 3] = [Origin::Rollback, Origin::AutomaticRollback, Origin::Restore];
@@ -74,6 +75,45 @@ fn rule_that_cannot_be_kept_needs_consent() {
     }
     let outcome = deployed.clone().roll_back_web(SecretChoice::Unspecified);
     assert_eq!(outcome.asked, [Kind::PublicRoute]);
+}
+
+#[test]
+fn consent_restores_the_earlier_routes_exactly() {
+    for protected in [app(&[restricted()]), with_password(), with_auth_service()] {
+        let deployed = Fixture::new(&[app(&[route("a.lan")]), protected]);
+        let kept = deployed.clone().roll_back(Origin::Rollback, 1, false);
+        assert!(kept.messages.contains("--accept public-route"), "{kept:?}");
+
+        for is_stack_rollback in [true, false] {
+            let mut fixture = deployed.clone();
+            let outcome = fixture.change(Origin::Rollback, |store, context, changes| {
+                let web = store.service_by_name("app_web").unwrap();
+                if is_stack_rollback {
+                    let first = store.stack_revisions(web.stack.unwrap()).next().unwrap();
+                    let options = RollbackOptions { drop_access_rules: true, ..Default::default() };
+                    history::roll_back(store, first, options, context, changes).unwrap();
+                } else {
+                    let options =
+                        ServiceRollbackOptions { drop_access_rules: true, ..Default::default() };
+                    deploy::roll_back_service(store, web, 0, options, context, changes).unwrap();
+                }
+                Vec::new()
+            });
+            assert!(outcome.asked.contains(&Kind::PublicRoute), "{outcome:?}");
+            assert_eq!(fixture.spec("app_web").routes, [route("a.lan")]);
+        }
+    }
+}
+
+#[test]
+fn question_lists_every_route_that_consent_opens() {
+    let stripped = HttpRoute { path: "/app".to_owned(), strip_prefix: true, ..route("a.lan") };
+    let admin = HttpRoute { path: "/app/admin".to_owned(), ..restricted() };
+    let keepable = HttpRoute { host: "b.lan".to_owned(), ..restricted() };
+    let mut fixture = Fixture::new(&[app(&[stripped, route("b.lan")]), app(&[admin, keepable])]);
+
+    assert_eq!(fixture.clone().roll_back(Origin::Rollback, 1, false).asked, [Kind::PublicRoute; 2]);
+    assert_eq!(fixture.roll_back_web(SecretChoice::Unspecified).asked, [Kind::PublicRoute; 2]);
 }
 
 #[test]

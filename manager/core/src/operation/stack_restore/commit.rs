@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use prost::Message;
 use shoal_proto::v1::{
-    ConsequenceKind, RegistryAuth, RunState, StackRestore, StackRestorePlan, StackRestoreState,
-    StackSpec,
+    Consequence, ConsequenceKind, RegistryAuth, RunState, StackRestore, StackRestorePlan,
+    StackRestoreState, StackSpec,
 };
 
 use super::{RestoreError, services};
@@ -55,8 +55,8 @@ pub(super) fn add_warnings(status: &mut StackRestore, warnings: Vec<String>) {
     }
 }
 
-/// Works like [`deploy`] for the leader, which cannot ask. Fails if a route would lose an access rule
-/// that was added during the download.
+/// Works like [`deploy`] for the leader, which cannot ask. Keeps the access rules that were added
+/// during the download, and fails if that is impossible.
 pub(super) fn deploy_unattended(
     store: &Store,
     status: &StackRestore,
@@ -64,18 +64,36 @@ pub(super) fn deploy_unattended(
     context: &mut Context<'_>,
 ) -> Result<(Changes, Vec<String>), RestoreError> {
     let (changes, warnings) = deploy(store, status, plan, context)?;
+    if exposed_routes(store, status, &changes)?.is_empty() {
+        return Ok((changes, warnings));
+    }
 
-    // The consequences that the user has accepted are among the restore's warnings.
-    let mut exposed =
-        consequence::review(store, &changes, Request::new(Origin::Restore))?.unaccepted;
-    exposed.retain(|found| {
-        found.kind() == ConsequenceKind::PublicRoute
-            && !status.warnings.iter().any(|warning| warning.ends_with(&found.description))
-    });
+    let mut plan = plan.clone();
+    let kept = plan.spec.as_mut().map(|spec| history::keep_access_rules(store, spec));
+    let (changes, mut warnings) = deploy(store, status, &plan, context)?;
+    warnings.extend(kept.unwrap_or_default());
+
+    let exposed = exposed_routes(store, status, &changes)?;
     match exposed.is_empty() {
         true => Ok((changes, warnings)),
         false => Err(ConsentRequired(exposed).into()),
     }
+}
+
+/// Returns the routes that lose an access rule through `changes` without the user's consent.
+fn exposed_routes(
+    store: &Store,
+    status: &StackRestore,
+    changes: &Changes,
+) -> Result<Vec<Consequence>, RestoreError> {
+    // The consequences that the user has accepted are among the restore's warnings.
+    let mut exposed =
+        consequence::review(store, changes, Request::new(Origin::Restore))?.unaccepted;
+    exposed.retain(|found| {
+        found.kind() == ConsequenceKind::PublicRoute
+            && !status.warnings.iter().any(|warning| warning.ends_with(&found.description))
+    });
+    Ok(exposed)
 }
 
 /// Returns the changes that start the stack in the restored revision, with the permissions of the
@@ -90,10 +108,7 @@ pub(super) fn deploy(
     let mut warnings = Vec::new();
     let author = plan.author.as_ref();
     if let Some(spec) = &plan.spec {
-        // A rule may have been added since the restore started.
-        let mut spec = spec.clone();
-        warnings.extend(history::keep_access_rules(store, &mut spec));
-        let summary = deploy_revision(store, &spec, plan, context, &mut changes)?;
+        let summary = deploy_revision(store, spec, plan, context, &mut changes)?;
         warnings.extend(check_restored_writers(store, context, &mut changes)?);
 
         let action = Action::Restore { backup: &status.backup };

@@ -11,7 +11,7 @@ use super::{RestoreError, commit, constraints, present_data, services, version};
 use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::consequence::{self, Origin, Request};
-use crate::deploy::DeployError;
+use crate::deploy::{DeployError, keep_source_variables};
 use crate::operation::git_source::{self, Caller};
 use crate::operation::restore_point::{RestorePoint, VolumePoint};
 use crate::orchestrator::finished_work;
@@ -104,13 +104,13 @@ pub fn start(
     status.warnings.extend(restore_source(store, point, requester, context, changes));
 
     let restore = Restore { id, meta: Meta::default(), status, plan: Some(plan) };
-    record_reviewed(store, restore, &deploy, requester, context, changes)
+    record_reviewed((store, point), restore, &deploy, requester, context, changes)
 }
 
 /// Adds `restore` to `changes`, with the consequences of both its start and `deploy`. The leader
 /// commits `deploy` later, when it can no longer ask.
 fn record_reviewed(
-    store: &Store,
+    (store, point): (&Store, &RestorePoint),
     mut restore: Restore,
     deploy: &Changes,
     requester: Requester<'_>,
@@ -119,7 +119,17 @@ fn record_reviewed(
 ) -> Result<StackRestore, RestoreError> {
     let Requester { author, access, consent, .. } = requester;
     let request = Request { consent, access, ..Request::new(Origin::Restore) };
-    let mut verdict = consequence::review(store, deploy, request)?;
+    let mut verdict = if requester.keep_data {
+        // An earlier revision on the present data has the consequences of a rollback.
+        let rollback = Request { origin: Origin::Rollback, ..request };
+        let mut verdict = consequence::review(store, deploy, rollback)?;
+        for (service, description) in present_data::abandoned_anonymous_volumes(store, point) {
+            verdict.add(rollback, ConsequenceKind::OtherData, service, description);
+        }
+        verdict
+    } else {
+        consequence::review(store, deploy, request)?
+    };
 
     changes.create(context, restore.clone());
     // A refusal describes the volumes and their users, so the permissions come first.
@@ -239,7 +249,14 @@ fn plan(
     status.revision = revision.id.number;
     status.warnings.extend(revision_warnings(store, point, &revision, requester.keep_data));
 
-    let (mut spec, notes) = spec_to_deploy(store, &revision, requester.consent);
+    // The present data has the present passwords.
+    let keep_secrets = requester.keep_data && !plan.stack_id.is_empty();
+    let mut source = revision.source.clone();
+    if keep_secrets && let Some(source) = &mut source {
+        keep_source_variables(store, &revision, source);
+    }
+
+    let (mut spec, notes) = spec_to_deploy(store, &revision, requester.consent, keep_secrets);
     status.warnings.extend(notes);
     mark_completed_work(&mut spec, point, |source| match requester.keep_data {
         true => present_data::has(store, point, source),
@@ -254,7 +271,7 @@ fn plan(
     });
     StackRestorePlan {
         spec: Some(spec),
-        source: revision.source,
+        source,
         undeclared: revision.undeclared,
         logins: logins.collect(),
         ..plan
@@ -276,6 +293,11 @@ fn revision_warnings(
     rest.source.get_or_insert_default().mounts.retain(|mount| !is_saved(&mount.host_path));
     let mut warnings = Vec::from_iter(history::unrestored_paths(store, &rest));
 
+    if keep_data {
+        warnings.extend(present_data::earlier_secrets(store, point));
+        return warnings;
+    }
+
     // The review names the variables, which are listed as `${NAME}`.
     let changed = history::changed_secrets(store, revision).into_iter();
     let secrets = changed.filter(|name| !name.starts_with("${"));
@@ -288,10 +310,19 @@ fn spec_to_deploy(
     store: &Store,
     revision: &StackRevision,
     consent: Consent,
+    keep_secrets: bool,
 ) -> (StackSpec, Vec<String>) {
     let drop_access_rules = consent.covers(ConsequenceKind::PublicRoute);
-    let options = RollbackOptions { drop_access_rules, ..RollbackOptions::default() };
+    let options = RollbackOptions { keep_secrets, drop_access_rules, ..RollbackOptions::default() };
     let (mut spec, notes) = history::restored_spec(store, revision, options);
+
+    // A secret that was deleted since the backup has no present value.
+    for declared in spec.payloads.iter_mut().filter(|_| keep_secrets) {
+        let payload = declared.spec.as_ref();
+        let present = payload.and_then(|spec| store.newest_payload(spec.kind(), &spec.name));
+        declared.keep_data &= present.is_some();
+    }
+
     // A version that is created again gets a new ID, and must not count as rotated by hand.
     spec.project_secrets.retain(|_, id| {
         id.parse().is_ok_and(|id| store.payload(id).is_some())

@@ -289,7 +289,14 @@ fn no_rollback_starts_code_whose_migration_has_failed() {
         assert_eq!(site.deploy(&app(2)), Failed);
         let (refused, _) = site.cluster.propose(|store, context, changes| {
             let migrate = store.service_by_name("app_migrate").unwrap();
-            deploy::roll_back_service(store, migrate, 0, SecretChoice::Keep, context, changes)
+            deploy::roll_back_service(
+                store,
+                migrate,
+                0,
+                SecretChoice::Keep.into(),
+                context,
+                changes,
+            )
         });
         assert!(matches!(refused, Err(DeployError::AwaitedOneShot { .. })), "{refused:?}");
 

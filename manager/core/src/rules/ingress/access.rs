@@ -2,154 +2,134 @@
 //!
 //! Going back to an earlier revision keeps the current rules. Routes are compared by the requests
 //! that they serve, so a rule also survives if the earlier route has a wildcard or a shorter path.
+//! A backend that clients now reach only through restricted routes stays protected: its routes on
+//! other hosts get the rules too, and its port is not published.
 
+mod comparison;
+mod layout;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::spec::route::{AuthUrl, parse_range};
-use shoal_proto::v1::{HttpRoute, PortProtocol, PortSpec, ServiceSpec};
+use shoal_proto::v1::{HttpRoute, ServiceSpec};
 
-use super::backends::namespace_spec;
-use super::forward_auth::serving;
+use self::comparison::{Comparison, Edits};
+use self::layout::{Layout, Routed};
 use crate::clock_random::Context;
+use crate::rules::budget::Exhausted;
 use crate::rules::revision::{self, RevisedService};
-use crate::store::{Revision, Service, Store, hosts_overlap};
+use crate::store::{Revision, Service, Store};
 
-/// The access rules that a host and path would lose.
+/// The access rules that a host and path, or a container port, would lose.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("opens {address} to more clients, because its {rules} cannot be kept")]
+#[error("{description}")]
 pub(crate) struct LostRules {
-    /// The host and the path.
+    /// What becomes open.
     pub(crate) address: String,
-    /// The names of the rules, as in a compose file.
-    rules: String,
+    description: String,
     /// The URL of the auth service, if `forward_auth` is lost.
     pub(crate) auth_url: Option<AuthUrl>,
 }
 
-/// The current routes of a stack, or of a service outside a stack.
+impl LostRules {
+    /// Returns the rules of `current` that `restored` lacks, if any.
+    fn between(address: String, current: &HttpRoute, restored: &HttpRoute) -> Option<Self> {
+        let rules = missing_rules(current, restored).join(" and ");
+        (!rules.is_empty()).then(|| Self {
+            description: format!(
+                "opens {address} to more clients, because its {rules} cannot be kept"
+            ),
+            auth_url: current.auth_url().filter(|_| restored.forward_auth.is_none()),
+            address,
+        })
+    }
+
+    /// Stands for the rules that may be lost if the comparison exceeds its limit.
+    fn unknown() -> Self {
+        let description = "may open routes to more clients, because there are too many to compare";
+        Self { address: "routes".to_owned(), description: description.to_owned(), auth_url: None }
+    }
+}
+
+/// The current routes and ports of a stack, or of a service outside a stack.
 pub(crate) struct CurrentRules<'a> {
-    services: Vec<&'a Service>,
-    routes: Vec<&'a HttpRoute>,
-    /// The routes of the services that the change leaves alone.
-    unchanged: Vec<&'a HttpRoute>,
+    current: Layout<'a>,
+    /// The services that the change leaves alone.
+    unchanged: Vec<&'a ServiceSpec>,
+    /// One restricted route of each protected backend.
+    guards: Vec<Routed<'a>>,
+    ingress_ports: [u16; 2],
 }
 
 impl<'a> CurrentRules<'a> {
-    /// Collects the routes of `services`. `is_replaced` selects those that get other specs.
-    pub(crate) fn new(services: Vec<&'a Service>, is_replaced: impl Fn(&Service) -> bool) -> Self {
-        let mut routes = Vec::new();
-        let mut unchanged = Vec::new();
-        for service in services.iter().copied() {
-            routes.extend(service.routes());
-            if !is_replaced(service) {
-                unchanged.extend(service.routes());
-            }
+    /// Collects the rules of `services`, or returns `None` if they have none. `is_replaced` selects
+    /// the services that get other specs.
+    pub(crate) fn new(
+        store: &Store,
+        mut services: Vec<&'a Service>,
+        is_replaced: impl Fn(&Service) -> bool,
+    ) -> Option<Self> {
+        services.retain(|service| !service.removing);
+        if !services.iter().any(|service| service.routes().iter().any(is_restricted)) {
+            return None;
         }
-        Self { services, routes, unchanged }
+
+        let current = Layout::new(services.iter().copied().map(|service| &*service.spec));
+        let unchanged = services.into_iter().filter(|service| !is_replaced(service));
+        Some(Self {
+            guards: current.guards(),
+            current,
+            unchanged: unchanged.map(|service| &*service.spec).collect(),
+            ingress_ports: super::settings(store).ports(),
+        })
     }
 
-    /// Collects the routes that matter if only `service` gets another spec.
-    fn around(store: &'a Store, service: &'a Service) -> Self {
-        Self::new(stack_members(store, service), |member| member.id == service.id)
+    /// Collects the rules that matter if only `service` gets another spec.
+    fn around(store: &'a Store, service: &'a Service) -> Option<Self> {
+        Self::new(store, stack_members(store, service), |member| member.id == service.id)
     }
 
-    /// Returns the rules that are lost if the replaced services get the `restored` routes.
-    pub(crate) fn lost(&self, restored: &[&HttpRoute]) -> Vec<LostRules> {
-        let mut lost = Vec::new();
-        for Overlap { host, path, current, restored } in self.overlaps(restored) {
-            let rules = missing_rules(current, restored);
-            if !rules.is_empty() {
-                let auth_url = current.auth_url().filter(|_| restored.forward_auth.is_none());
-                let address = address(host, path);
-                lost.push(LostRules { address, rules: rules.join(" and "), auth_url });
-            }
-        }
+    /// Returns the rules that are lost if the replaced services get the `restored` specs.
+    pub(crate) fn lost(&self, restored: &[&ServiceSpec]) -> Vec<LostRules> {
+        let comparison = Comparison::new(self, restored);
+        let mut lost =
+            comparison.lost_by_routes().unwrap_or_else(|Exhausted| vec![LostRules::unknown()]);
+        lost.extend(comparison.lost_by_ports());
         lost
     }
 
-    /// Adds the current rules that the routes of `specs` lack, and returns a note for each route.
-    /// `forward_auth` is kept only if `has_auth_service` accepts the current route.
-    ///
-    /// A rule for a part of a route gets a route of its own, so that the rest stays open. That is
-    /// impossible below a prefix that is stripped.
+    /// Adds the current rules that the routes of `specs` lack, and leaves out the ports that would
+    /// bypass them. Returns a note for each route and port. `forward_auth` is kept only if
+    /// `has_auth_service` accepts the current route. What cannot be kept remains for [`Self::lost`].
     pub(crate) fn keep(
         &self,
         specs: &mut [&mut ServiceSpec],
         has_auth_service: impl Fn(&HttpRoute) -> bool,
     ) -> Vec<String> {
-        let original: Vec<Vec<HttpRoute>> = specs.iter().map(|spec| spec.routes.clone()).collect();
-        let all: Vec<&HttpRoute> = original.iter().flatten().collect();
-
-        let mut notes = Vec::new();
-        for Overlap { host, path, current, restored } in self.overlaps(&all) {
-            let owner = original.iter().position(|routes| routes.contains(restored));
-            let Some((owner, open)) = owner.zip(narrowed(restored, host, path)) else { continue };
-            let mut wanted = open.clone();
-            add_missing_rules(&mut wanted, current, has_auth_service(current));
-
-            let kept = missing_rules(&wanted, &open);
-            if !kept.is_empty() {
-                let (rules, address) = (kept.join(" and "), address(host, path));
-                notes.push(format!("keeping the current {rules} of {address}"));
-            } else if !self.is_route_of(&specs[owner].name, current) {
-                // An exception from a rule holds only for the service that has it now.
-                continue;
-            }
-
-            let served = serving(specs.iter().flat_map(|spec| &spec.routes), host, path);
-            if served.and_then(|route| narrowed(route, host, path)).as_ref() != Some(&wanted) {
-                use_certificate_of_host(&mut wanted, all.iter().chain(&self.unchanged).copied());
-                set_route(specs[owner], wanted);
-            }
-        }
+        let mut notes = self.edit(specs, |comparison| {
+            comparison.keep_rules(comparison.new_locations().unwrap_or_default(), &has_auth_service)
+        });
+        notes.extend(self.edit(specs, |comparison| {
+            let overlaps = comparison.shared_locations().unwrap_or_default();
+            comparison.keep_rules(overlaps, &has_auth_service)
+        }));
+        notes.extend(self.edit(specs, |comparison| comparison.close_ports(&has_auth_service)));
         notes
     }
 
-    fn is_route_of(&self, name: &str, route: &HttpRoute) -> bool {
-        let mut services = self.services.iter();
-        services.any(|service| service.spec.name == name && service.routes().contains(route))
+    /// Applies the edits that `plan` derives from the present state of `specs`. Returns their notes.
+    fn edit(
+        &self,
+        specs: &mut [&mut ServiceSpec],
+        plan: impl FnOnce(&Comparison<'_>) -> Edits,
+    ) -> Vec<String> {
+        let restored: Vec<&ServiceSpec> = specs.iter().map(|spec| &**spec).collect();
+        let edits = plan(&Comparison::new(self, &restored));
+        edits.apply(specs)
     }
-
-    /// Returns the requests that a current route serves and a `restored` route would forward.
-    /// Wildcards and shorter paths come first.
-    fn overlaps<'r>(&'r self, restored: &[&'r HttpRoute]) -> Vec<Overlap<'r>> {
-        if !self.routes.iter().any(|route| is_restricted(route)) {
-            return Vec::new();
-        }
-
-        let mut locations = BTreeSet::new();
-        for current in self.routes.iter().copied() {
-            for other in restored.iter().copied() {
-                if hosts_overlap(&current.host, &other.host) {
-                    let host =
-                        if current.host.starts_with('*') { &other.host } else { &current.host };
-                    locations.insert((host.as_str(), current.path.as_str()));
-                    locations.insert((host.as_str(), other.path.as_str()));
-                }
-            }
-        }
-
-        // The wildcard sorts before the characters of a label, and a path before its extensions.
-        let overlaps = locations.into_iter().filter_map(|(host, path)| {
-            let current = serving(self.routes.iter().copied(), host, path)?;
-            let next = serving(restored.iter().chain(&self.unchanged).copied(), host, path)?;
-            let is_forwarded = next.target_port().is_some() && !self.unchanged.contains(&next);
-            is_forwarded.then_some(Overlap { host, path, current, restored: next })
-        });
-        overlaps.collect()
-    }
-}
-
-/// A host and path, with the routes that serve it before and after a change.
-struct Overlap<'a> {
-    host: &'a str,
-    path: &'a str,
-    current: &'a HttpRoute,
-    restored: &'a HttpRoute,
 }
 
 /// Rolls a service back to `target`, but keeps its access rules. The update's status message has
@@ -167,26 +147,25 @@ pub(crate) fn roll_back(
     revision::roll_back_to(store, service, &target, &message.join("; "), context)
 }
 
-/// Adds the current rules to `spec`, an earlier spec of `service`. Returns a note for each route.
+/// Keeps the current rules in `spec`, an earlier spec of `service`, and gives it the service's
+/// current name. Returns a note for each route and port.
 pub(crate) fn keep_in_service(
     store: &Store,
     service: &Service,
     spec: &mut ServiceSpec,
 ) -> Vec<String> {
-    if spec.routes.is_empty() {
-        return Vec::new();
-    }
-    let has_auth_service = |route: &HttpRoute| store.auth_service(service, route).is_some();
-    CurrentRules::around(store, service).keep(&mut [spec], has_auth_service)
+    revision::rename(spec, service);
+    let Some(rules) = CurrentRules::around(store, service) else { return Vec::new() };
+    rules.keep(&mut [spec], |route| store.auth_service(service, route).is_some())
 }
 
-/// Returns the rules that are lost if `service` gets `spec`.
+/// Returns the rules that are lost if `service` gets `spec`, a result of [`keep_in_service`].
 pub(crate) fn lost_in_service(
     store: &Store,
     service: &Service,
     spec: &ServiceSpec,
 ) -> Vec<LostRules> {
-    CurrentRules::around(store, service).lost(&Vec::from_iter(&spec.routes))
+    CurrentRules::around(store, service).map(|rules| rules.lost(&[spec])).unwrap_or_default()
 }
 
 /// Returns the services of the stack of `service`, or else only that service.
@@ -197,38 +176,34 @@ pub(crate) fn stack_members<'a>(store: &'a Store, service: &'a Service) -> Vec<&
     }
 }
 
-/// Returns each restricted route in the network namespace of `service` whose container port is also
-/// published, with the service that publishes it. `service` must be an object of `store`.
+/// Returns each restricted route in the network namespaces of `services` whose container port is also
+/// published, with the name of a service that publishes it. `services` must be objects of `store`.
 pub(crate) fn bypassed_routes<'a>(
     store: &'a Store,
-    service: &'a Service,
-) -> Vec<(&'a HttpRoute, &'a Service)> {
-    let is_relevant = !service.spec.ports.is_empty() || service.routes().iter().any(is_restricted);
-    if !is_relevant {
-        return Vec::new();
-    }
-
-    let namespace = |member: &'a Service| namespace_spec(store, member).map(std::ptr::from_ref);
-    let mut sharers = stack_members(store, service);
-    sharers.retain(|member| !member.removing && namespace(member) == namespace(service));
-
-    let mut bypassed = Vec::new();
-    for route in sharers.iter().copied().flat_map(Service::routes) {
-        let Some(target) = route.target_port().filter(|_| is_restricted(route)) else { continue };
-        for publisher in sharers.iter().copied() {
-            if publisher.spec.ports.iter().any(|port| exposes(port, target)) {
-                bypassed.push((route, publisher));
-            }
+    services: Vec<&'a Service>,
+) -> Vec<(&'a HttpRoute, &'a str)> {
+    let mut by_owner: BTreeMap<_, Vec<&Service>> = BTreeMap::new();
+    for service in services {
+        if !service.spec.ports.is_empty() || service.routes().iter().any(is_restricted) {
+            let owner = service.stack.ok_or(service.id);
+            by_owner.entry(owner).or_default().push(service);
         }
     }
-    bypassed
-}
 
-/// Returns whether other machines can reach the TCP port `target` of a container through `port`.
-fn exposes(port: &PortSpec, target: u16) -> bool {
-    port.protocol() == PortProtocol::Tcp
-        && port.target_ports().contains(&u32::from(target))
-        && !port.address().is_some_and(|address| address.is_loopback())
+    let mut bypassed = Vec::new();
+    for services in by_owner.into_values() {
+        let members = stack_members(store, services[0]).into_iter();
+        let remaining = members.filter(|member| !member.removing);
+        let layout = Layout::new(remaining.map(|member| &*member.spec));
+        let namespaces: BTreeSet<&str> =
+            services.into_iter().map(|service| layout.namespace(&service.spec.name)).collect();
+
+        let mut restricted = layout.restricted_routes();
+        restricted.retain(|(namespace, _), _| namespaces.contains(namespace));
+        let published = layout.take_published(&mut restricted).into_iter();
+        bypassed.extend(published.map(|(routed, publisher)| (routed.route, publisher)));
+    }
+    bypassed
 }
 
 /// Formats a host and a path for messages.
@@ -283,26 +258,4 @@ fn narrowed(route: &HttpRoute, host: &str, path: &str) -> Option<HttpRoute> {
         strip_prefix: route.strip_prefix && is_same_path,
         ..route.clone()
     })
-}
-
-/// Makes a new `route` agree with the `existing` routes of its host, which has one certificate.
-fn use_certificate_of_host<'a>(
-    route: &mut HttpRoute,
-    existing: impl Iterator<Item = &'a HttpRoute>,
-) {
-    let of_host = existing.filter(|other| other.host == route.host);
-    let covering =
-        |other: &&HttpRoute| route.path.starts_with(&other.path).then_some(other.path.len());
-    if let Some(other) = of_host.max_by_key(covering) {
-        route.tls = other.tls;
-        route.certificate.clone_from(&other.certificate);
-        route.key.clone_from(&other.key);
-    }
-}
-
-fn set_route(spec: &mut ServiceSpec, route: HttpRoute) {
-    match spec.routes.iter_mut().find(|old| old.host == route.host && old.path == route.path) {
-        Some(old) => *old = route,
-        None => spec.routes.push(route),
-    }
 }

@@ -108,7 +108,7 @@ fn collects_exactly_the_unused_versions() {
                             store,
                             &service,
                             0,
-                            shoal_proto::v1::SecretChoice::Replace,
+                            shoal_proto::v1::SecretChoice::Replace.into(),
                             context,
                             changes,
                         )

@@ -1,6 +1,7 @@
 //! Keeps the current access rules of routes in an earlier spec of a stack, with the secrets and the
 //! auth services that they need.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::spec::route::AuthUrl;
@@ -14,36 +15,47 @@ use crate::store::{Store, container_name};
 use crate::volume::mounts;
 
 /// Adds the access rules that the stack's routes have now to `spec`, which is an earlier snapshot.
-/// Returns notes on what it keeps. A rule that cannot be kept is left to the review of consequences.
+/// Returns notes on what it keeps.
+///
+/// If any rule cannot be kept, `spec` stays unchanged. Consent drops all rules, so the review of
+/// consequences must list them all.
 pub(crate) fn keep_access_rules(store: &Store, spec: &mut StackSpec) -> Vec<String> {
     let Some(stack) = store.stack_by_name(&spec.name) else { return Vec::new() };
     let Some(member) = store.stack_services(stack.id).next() else { return Vec::new() };
     let services = store.stack_services(stack.id).map(Arc::as_ref).collect();
-    let rules = CurrentRules::new(services, |_| true);
-    let lost = rules.lost(&Vec::from_iter(declared_routes(spec)));
+    let Some(rules) = CurrentRules::new(store, services, |_| true) else { return Vec::new() };
+    let lost = rules.lost(&Vec::from_iter(specs(spec)));
     if lost.is_empty() {
         return Vec::new();
     }
 
+    let original = spec.clone();
     let current = snapshot::take(store, &spec.name);
     let mut notes = Vec::new();
-    for url in lost.iter().filter_map(|lost| lost.auth_url.as_ref()) {
-        if let Some(name) = own_service(url, &current.name) {
-            notes.extend(keep_auth_service(spec, &current, name));
-        }
+    let auth_urls = lost.iter().filter_map(|lost| lost.auth_url.as_ref());
+    let auth_services: BTreeSet<&str> =
+        auth_urls.filter_map(|url| own_service(url, &current.name)).collect();
+    for name in auth_services {
+        notes.extend(keep_auth_service(spec, &current, name));
     }
 
-    let declared: Vec<String> = spec.services.iter().map(|service| service.name.clone()).collect();
+    let declared: BTreeSet<String> = spec.services.iter().map(|service| service.name.clone()).collect();
     let has_auth_service = |route: &HttpRoute| {
         let Some(url) = route.auth_url() else { return false };
         match own_service(&url, &current.name) {
-            Some(name) => declared.iter().any(|other| other == name),
+            Some(name) => declared.contains(name),
             None => store.auth_service(member, route).is_some(),
         }
     };
     let mut specs: Vec<_> =
         spec.services.iter_mut().flat_map(|service| &mut service.spec).collect();
     notes.extend(rules.keep(&mut specs, has_auth_service));
+
+    let keeps_all = rules.lost(&Vec::from_iter(declared_routes(spec))).is_empty();
+    if !keeps_all {
+        *spec = original;
+        return Vec::new();
+    }
 
     declare_payloads(spec, &current);
     notes
@@ -117,9 +129,8 @@ fn conflicts(service: &ServiceSpec, other: &ServiceSpec) -> bool {
 
 /// Gives the auth service its current routes, which serve the sign-in page, unless they are taken.
 fn keep_sign_in_routes(spec: &mut StackSpec, auth: &StackService) {
-    let is_free = |route: &&HttpRoute| {
-        !declared_routes(spec).any(|other| other.host == route.host && other.path == route.path)
-    };
+    let taken: BTreeSet<_> = declared_routes(spec).map(|route| (&route.host, &route.path)).collect();
+    let is_free = |route: &&HttpRoute| !taken.contains(&(&route.host, &route.path));
     let routes = auth.spec.iter().flat_map(|auth| &auth.routes);
     let routes: Vec<HttpRoute> = routes.filter(is_free).cloned().collect();
 

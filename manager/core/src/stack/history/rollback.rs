@@ -28,6 +28,8 @@ pub struct RollbackOptions {
     pub skip_jobs: bool,
     /// Whether secrets and the variables of a Git source keep their current values.
     pub keep_secrets: bool,
+    /// Whether routes return exactly to the revision, without their current access rules.
+    pub drop_access_rules: bool,
 }
 
 /// Records the changes that return a stack to `revision`.
@@ -189,12 +191,39 @@ pub(crate) fn restored_spec(
     options: RollbackOptions,
 ) -> (StackSpec, Vec<String>) {
     let current = snapshot::take(store, &revision.snapshot.name);
+    let (mut spec, mut notes) = with_kept_data(store, revision, &current, options);
+    if options.keep_secrets {
+        let kept = variables::keep_in_stack(store, revision, &current, &mut spec);
+        notes.extend(kept.iter().map(|variable| format!("keeping variable {}", variable.name)));
+    }
+    notes.extend(keep_access_rules(store, &mut spec));
+    (spec, notes)
+}
+
+/// Gives `source`, which a rollback to `revision` stores, the variables that `keep_secrets` keeps.
+pub fn keep_source_variables(store: &Store, revision: &StackRevision, source: &mut StackSource) {
+    let current = snapshot::take(store, &revision.snapshot.name);
+    let options = RollbackOptions { keep_secrets: true, ..RollbackOptions::default() };
+    let (mut spec, _) = with_kept_data(store, revision, &current, options);
+    for variable in variables::keep_in_stack(store, revision, &current, &mut spec) {
+        variable.keep_in_source(source);
+    }
+}
+
+/// Returns the revision's spec with the backup policies, mirrors and secrets that it keeps of
+/// `current`, and notes on them.
+fn with_kept_data(
+    store: &Store,
+    revision: &StackRevision,
+    current: &StackSpec,
+    options: RollbackOptions,
+) -> (StackSpec, Vec<String>) {
     let mut spec = match options.after_failure {
         true => without_later_deploys(store, revision, current.clone()),
         false => revision.snapshot.clone(),
     };
-    let mut notes = keep_backup_policies(&mut spec, &current, options.after_failure);
-    notes.extend(keep_mirrors(store, &mut spec, &current));
+    let mut notes = keep_backup_policies(&mut spec, current, options.after_failure);
+    notes.extend(keep_mirrors(store, &mut spec, current));
     let mut spec = snapshot::with_data(store, &spec);
 
     // With an earlier password, the kept policies could not open their repositories.
@@ -227,7 +256,9 @@ pub(crate) fn restored_spec(
     if options.keep_secrets {
         notes.extend(variables::keep_in_stack(store, revision, &current, &mut spec));
     }
-    notes.extend(keep_access_rules(store, &mut spec));
+    if !options.drop_access_rules {
+        notes.extend(keep_access_rules(store, &mut spec));
+    }
     (spec, notes)
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::v1::{HttpRoute, UpdateState};
+use shoal_proto::v1::{ForwardAuth, HttpRoute, UpdateState};
 
 use super::*;
 use crate::alert::Evaluator;
@@ -71,4 +71,30 @@ fn failure_action_that_would_lose_a_rule_pauses() {
     assert_eq!(web.update.state(), UpdateState::Paused);
     let message = &web.update.message;
     assert!(message.contains("ctl service rollback app_web --accept public-route"), "{message}");
+}
+
+#[test]
+fn kept_auth_service_that_crashes_fails_the_rollback_until_the_rule_is_dropped() {
+    let mut site = Site { broken: "auth:1", ..Site::running(&[routed(1, "/app", &[])]) };
+    let public_routes = site.web().routes().to_vec();
+
+    let mut spec = routed(1, "/app", &[]);
+    spec.services.extend(stack_spec("app", &["auth"]).services);
+    let auth = declared(&mut spec, "auth");
+    container(auth).image = "auth:1".to_owned();
+    let restart = auth.task.get_or_insert_default().restart.get_or_insert_default();
+    restart.set_condition(RestartCondition::None);
+    let check = ForwardAuth { url: "http://auth:1".to_owned(), ..ForwardAuth::default() };
+    declared(&mut spec, "web").routes[0].forward_auth = Some(check);
+
+    site.options.rollback_on_failure = true;
+    assert_eq!(site.deploy(&spec), RollbackFailed);
+    let rollout = site.rollout();
+    assert!(rollout.rollback_reasons.concat().contains("app_auth"), "{rollout:?}");
+    assert!(rollout.reasons.concat().contains("--accept public-route"), "{rollout:?}");
+
+    site.options.rollback_on_failure = false;
+    let options = RollbackOptions { drop_access_rules: true, ..RollbackOptions::default() };
+    assert_eq!(site.roll_back(options), Succeeded);
+    assert_eq!(site.web().routes(), public_routes);
 }

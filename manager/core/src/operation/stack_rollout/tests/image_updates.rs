@@ -158,7 +158,8 @@ fn no_way_back_is_undone_by_the_next_check() {
     let of_service: fn(&mut Site) = |site| {
         let web = site.web();
         site.cluster.commit(|store, context, changes| {
-            deploy::roll_back_service(store, &web, 0, SecretChoice::Keep, context, changes).unwrap()
+            deploy::roll_back_service(store, &web, 0, SecretChoice::Keep.into(), context, changes)
+                .unwrap()
         });
     };
     let as_in_a_restore: fn(&mut Site) = |site| _ = site.deploy(&following(app(1), "a", &auto()));

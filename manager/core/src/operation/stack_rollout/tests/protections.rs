@@ -107,7 +107,7 @@ fn service_rollback_needs_a_choice_for_a_changed_secret() {
     let web = site.web();
     let mut roll_back = |choice| {
         site.cluster.commit(|store, context, changes| {
-            deploy::roll_back_service(store, &web, 0, choice, context, changes)
+            deploy::roll_back_service(store, &web, 0, choice.into(), context, changes)
         })
     };
     let names = vec!["app_key".to_owned()];
