@@ -82,6 +82,27 @@ pub struct Verdict {
 }
 
 impl Verdict {
+    /// Judges a consequence for the named object. `description` starts with a verb.
+    pub(crate) fn add(
+        &mut self,
+        request: Request<'_>,
+        kind: Kind,
+        object: String,
+        description: String,
+    ) {
+        match decision(kind, request.origin) {
+            Decision::Ignore => {}
+            Decision::Ask if !request.consent.covers(kind) => {
+                self.unaccepted.push(Consequence { kind: kind.into(), object, description });
+            }
+            Decision::Ask | Decision::Warn => self.warn(request.origin, &description),
+        }
+    }
+
+    fn warn(&mut self, origin: Origin, description: &str) {
+        self.warnings.push(format!("this {} {description}", origin.noun()));
+    }
+
     /// Returns the warnings of a change that may be committed.
     ///
     /// # Errors
@@ -108,8 +129,14 @@ pub fn review(store: &Store, changes: &Changes, request: Request<'_>) -> Result<
     }
 
     let after = applied(store, changes)?;
-    let mut review =
-        Review { before: store, after: &after, request, written: &written, found: BTreeSet::new() };
+    let mut review = Review {
+        before: store,
+        after: &after,
+        request,
+        written: &written,
+        found: BTreeSet::new(),
+        suspected: BTreeSet::new(),
+    };
     auth::detect(&mut review);
     coverage::detect(&mut review);
     data::detect(&mut review);
@@ -149,6 +176,8 @@ struct Review<'a> {
     written: &'a BTreeSet<Key>,
     /// The kind, the object and the description of each consequence.
     found: BTreeSet<(Kind, String, String)>,
+    /// The descriptions of effects that are too uncertain for a question. They become warnings.
+    suspected: BTreeSet<String>,
 }
 
 impl<'a> Review<'a> {
@@ -215,18 +244,12 @@ impl<'a> Review<'a> {
     }
 
     fn judge(self) -> Verdict {
-        let Request { origin, consent, .. } = self.request;
         let mut verdict = Verdict::default();
         for (kind, object, description) in self.found {
-            match decision(kind, origin) {
-                Decision::Ignore => {}
-                Decision::Ask if !consent.covers(kind) => {
-                    verdict.unaccepted.push(Consequence { kind: kind.into(), object, description });
-                }
-                Decision::Ask | Decision::Warn => {
-                    verdict.warnings.push(format!("this {} {description}", origin.noun()));
-                }
-            }
+            verdict.add(self.request, kind, object, description);
+        }
+        for description in &self.suspected {
+            verdict.warn(self.request.origin, description);
         }
         verdict
     }

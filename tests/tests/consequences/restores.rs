@@ -90,7 +90,8 @@ fn older_data_is_migrated_again_and_a_removed_stack_keeps_its_data() {
     ctl(&agent, 0, "stack rm --force app");
     let plan = ctl(&agent, 0, "stack restore app --dry-run");
     assert!(plan.stderr.contains("--keep-data"), "{plan:?}");
-    ctl(&agent, 0, "stack restore app --keep-data --force");
+    assert_fails(&agent, "stack restore app --keep-data --force", "empty anonymous volumes");
+    ctl(&agent, 0, "stack restore app --keep-data --force --accept other-data");
     assert_eq!(in_volume(&agent, "cat schema"), "v1\nv2\n");
 }
 

@@ -14,7 +14,7 @@ use crate::orchestrator::{manual_stop, rerun};
 use crate::rules::placement::{PlacementRules, Violation};
 use crate::store::{Node, Service, Store, Task, Volume};
 use crate::volume::unavailable::Unavailable;
-use crate::volume::{advice, data_time, placement};
+use crate::volume::{advice, placement};
 
 /// Returns the next step for a task that has terminated.
 pub(super) fn exited(task: &Task) -> String {
@@ -246,15 +246,12 @@ fn unavailable_data(store: &Store, error: &Unavailable) -> Option<String> {
 
 /// Lists the ways to replace a volume's data, starting with its backup.
 fn lost_data(store: &Store, volume: &Volume) -> String {
-    let is_outdated = |time| !rerun::outdated(store, volume, time).is_empty();
-    let choices = advice::choices_with_consent(store, volume, '`', is_outdated);
-    let step = format!("If the data is lost, {choices}.");
-
-    let oldest = data_time::storable(store, Some(data_time::UNKNOWN));
-    match oldest.is_some_and(is_outdated) {
-        true => format!("{step} One-shot services whose results the data lacks then run again."),
-        false => step,
-    }
+    let reruns = |time| {
+        let one_shots = rerun::outdated(store, volume, time);
+        one_shots.iter().map(|service| service.spec.name.clone()).collect::<Vec<_>>()
+    };
+    let choices = advice::choices_with_consent(store, volume, '`', reruns);
+    format!("If the data is lost, {choices}.")
 }
 
 /// Names what a volume operation depends on.

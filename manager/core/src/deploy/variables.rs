@@ -3,23 +3,67 @@
 //! A spec does not record where a variable was interpolated. An earlier value is therefore replaced
 //! only where the current spec has the current value between the same characters. That keeps
 //! `postgres://postgres:postgres@db` intact, except for its password.
+//!
+//! A variable is left alone if it would be inserted more often than it occurs now, or if that exceeds
+//! the [`Limits`]. The review then reports its reversal.
 
+pub(crate) mod references;
 #[cfg(test)]
 mod tests;
 mod texts;
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use prost::Message as _;
 use shoal_proto::v1::{PayloadKind, ServiceSpec, StackSource, StackSpec};
 
+use self::references::References;
+use crate::rules::budget::{Budget, Exhausted};
 use crate::secrets_configs::references_mut;
 use crate::store::{Service, StackRevision, Store};
 
 /// Minimum length of a value that is recognized in a field without a current counterpart.
 const MIN_DISTINCTIVE_LEN: usize = 8;
+/// Maximum number of bytes by which the kept values enlarge one rollback.
+const MAX_GROWTH: usize = 1 << 20;
+/// Limit on the search for the values in one rollback, in bytes of configs.
+const MAX_WORK: usize = 128 << 20;
+/// The work for one byte of a service spec, whose fields are visited by reflection.
+const WORK_PER_SPEC_BYTE: usize = 16;
+/// Maximum number of bytes of a project that are read to find the defaults of unset variables.
+const MAX_DEFAULTS_WORK: usize = 16 << 20;
+
+/// Minimum length of a value whose absence from a service counts without a known earlier value.
+const MIN_TRACEABLE_LEN: usize = 4;
+
+/// The current and the restored text of a field or a config.
+type TextPair = (String, String);
 
 /// The characters before and after a value in a text.
 type Neighbors = (Option<char>, Option<char>);
+
+/// The text of each field of a service spec, by its path.
+type Fields = BTreeMap<String, String>;
+
+/// What one rollback may still spend on keeping variables.
+struct Limits {
+    growth: Budget,
+    work: Budget,
+}
+
+impl Limits {
+    fn new() -> Self {
+        Self { growth: Budget::new(MAX_GROWTH), work: Budget::new(MAX_WORK) }
+    }
+}
+
+/// Where the current value of a variable occurs.
+#[derive(Default)]
+struct Occurrences {
+    neighbors: BTreeSet<Neighbors>,
+    count: usize,
+}
 
 /// A stored variable whose value in an earlier revision differs from the deployed value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,67 +86,192 @@ impl ChangedVariable<'_> {
     }
 
     /// Returns `text` with the current value in place of the earlier value. `counterpart` is the
-    /// current text of the same field, and `known` has the value's neighbors in all current fields.
+    /// current text of the same field, and `known` has the value's occurrences in all current fields.
     fn kept_in(
         &self,
         text: &str,
         counterpart: Option<&str>,
-        known: &BTreeSet<Neighbors>,
-    ) -> String {
-        let expected = match counterpart {
-            Some(current) if current == text => return text.to_owned(),
-            Some(current) if current.contains(self.current) => self.neighbors_in([current]),
-            _ if self.earlier.len() >= MIN_DISTINCTIVE_LEN => known.clone(),
-            _ => return text.to_owned(),
+        known: &Occurrences,
+        growth: &mut Budget,
+    ) -> Result<String, Exhausted> {
+        if counterpart == Some(text) {
+            return Ok(text.to_owned());
+        }
+        let in_counterpart = self.occurrences_in(counterpart);
+        let expected = match in_counterpart.count {
+            0 if self.earlier.len() >= MIN_DISTINCTIVE_LEN => known,
+            _ => &in_counterpart,
         };
 
+        let mut replacements = Budget::new(expected.count);
         let mut kept = String::new();
         let mut copied = 0;
-        for (start, value) in text.match_indices(self.earlier) {
-            if expected.contains(&neighbors(text, start, value)) {
+        for start in positions(text, self.earlier) {
+            if expected.neighbors.contains(&neighbors(text, start, self.earlier)) {
+                replacements.spend(1)?;
+                growth.spend(self.current.len().saturating_sub(self.earlier.len()))?;
                 kept.push_str(&text[copied..start]);
                 kept.push_str(self.current);
-                copied = start + value.len();
+                copied = start + self.earlier.len();
             }
         }
         kept.push_str(&text[copied..]);
-        kept
+        Ok(kept)
     }
 
-    /// Returns the neighbors of each occurrence of the current value.
-    fn neighbors_in<'t>(&self, texts: impl IntoIterator<Item = &'t str>) -> BTreeSet<Neighbors> {
-        let mut found = BTreeSet::new();
+    /// Returns whether the restored texts lack the current value where the current texts have it. A
+    /// short value can occur by chance, so it is lost only if no restored text has it.
+    fn is_lost(&self, pairs: &[TextPair]) -> bool {
+        let has_value = |text: &str| {
+            self.occurrences_in([text]).neighbors.into_iter().any(|(before, after)| {
+                !before.is_some_and(char::is_alphanumeric)
+                    && !after.is_some_and(char::is_alphanumeric)
+            })
+        };
+        let is_dropped =
+            pairs.iter().any(|(current, restored)| has_value(current) && !has_value(restored));
+        let is_distinctive = self.current.len() >= MIN_DISTINCTIVE_LEN;
+        is_dropped && (is_distinctive || !pairs.iter().any(|(_, restored)| has_value(restored)))
+    }
+
+    /// Returns whether the restored texts lack the current value where the current texts have it. A
+    /// short value can occur by chance, so it is lost only if no restored text has it.
+    fn is_lost(&self, pairs: &[TextPair]) -> bool {
+        let is_boundary = |neighbor: Option<char>| !neighbor.is_some_and(char::is_alphanumeric);
+        let has_value = |text: &str| {
+            let mut found = self.occurrences_in([text]).neighbors.into_iter();
+            found.any(|(before, after)| is_boundary(before) && is_boundary(after))
+        };
+
+        let is_dropped =
+            pairs.iter().any(|(current, restored)| has_value(current) && !has_value(restored));
+        let is_distinctive = self.current.len() >= MIN_DISTINCTIVE_LEN;
+        is_dropped && (is_distinctive || !pairs.iter().any(|(_, restored)| has_value(restored)))
+    }
+
+    /// Finds the current value in `texts`.
+    fn occurrences_in<'t>(&self, texts: impl IntoIterator<Item = &'t str>) -> Occurrences {
+        let mut found = Occurrences::default();
         for text in texts {
-            let occurrences = text.match_indices(self.current);
-            found.extend(occurrences.map(|(start, value)| neighbors(text, start, value)));
+            for start in positions(text, self.current) {
+                found.neighbors.insert(neighbors(text, start, self.current));
+                found.count += 1;
+            }
         }
         found
     }
 
-    /// Keeps the current value in the fields of `spec`. `current` has the service's current fields.
+    /// Keeps the current value in the fields of `spec`, which is unusable after an error. `current`
+    /// has the service's current fields.
     fn keep_in_fields(
         &self,
         spec: &mut ServiceSpec,
-        current: Option<&BTreeMap<String, String>>,
-        known: &BTreeSet<Neighbors>,
-    ) {
+        current: Option<&Fields>,
+        known: &Occurrences,
+        growth: &mut Budget,
+    ) -> Result<(), Exhausted> {
+        let mut result = Ok(());
         texts::edit(spec, &mut |path, text| {
             let counterpart = current.and_then(|fields| fields.get(path)).map(String::as_str);
-            let kept = self.kept_in(text, counterpart, known);
-            match counterpart {
+            match (self.kept_in(text, counterpart, known, growth), counterpart) {
                 // The earlier digest would override a kept tag.
-                Some(image) if path == texts::IMAGE && kept != text => image.to_owned(),
-                _ => kept,
+                (Ok(kept), Some(image)) if path == texts::IMAGE && kept != text => image.to_owned(),
+                (Ok(kept), _) => kept,
+                (Err(exhausted), _) => {
+                    result = Err(exhausted);
+                    text.to_owned()
+                }
             }
         });
+        result
     }
 
     /// Returns a config's `data` with the current value, if that changes it.
-    fn kept_in_config(&self, data: &[u8], current: &[u8]) -> Option<Vec<u8>> {
-        let text = std::str::from_utf8(data).ok()?;
-        let kept = self.kept_in(text, std::str::from_utf8(current).ok(), &BTreeSet::new());
-        (kept != text).then(|| kept.into_bytes())
+    fn kept_in_config(
+        &self,
+        data: &[u8],
+        current: &[u8],
+        limits: &mut Limits,
+    ) -> Result<Option<Vec<u8>>, Exhausted> {
+        limits.work.spend(data.len() + current.len())?;
+        let Ok(text) = std::str::from_utf8(data) else { return Ok(None) };
+        let counterpart = std::str::from_utf8(current).ok();
+        let kept = self.kept_in(text, counterpart, &Occurrences::default(), &mut limits.growth)?;
+        Ok((kept != text).then(|| kept.into_bytes()))
     }
+
+    /// Returns `spec` with the current value. `fields` has the current fields of each service.
+    fn kept_in_stack(
+        &self,
+        store: &Store,
+        spec: &StackSpec,
+        fields: &BTreeMap<&str, Fields>,
+        limits: &mut Limits,
+    ) -> Result<StackSpec, Exhausted> {
+        let all_texts = fields.values().flat_map(BTreeMap::values).map(String::as_str);
+        let known = self.occurrences_in(all_texts);
+        let mut spec = spec.clone();
+        for service in spec.services.iter_mut().flat_map(|service| &mut service.spec) {
+            let current = fields.get(service.name.as_str());
+            self.keep_in_fields(service, current, &known, &mut limits.growth)?;
+        }
+
+        for declared in spec.payloads.iter_mut().filter(|declared| !declared.external) {
+            let config = declared.spec.as_ref().filter(|spec| spec.kind() == PayloadKind::Config);
+            let newest = config.and_then(|spec| store.newest_payload(spec.kind(), &spec.name));
+            if let Some(newest) = newest
+                && let Some(data) = self.kept_in_config(&declared.data, &newest.data, limits)?
+            {
+                declared.data = data;
+            }
+        }
+        Ok(spec)
+    }
+
+    /// Returns `spec` with the current value, and with the newest version of each config that has
+    /// the earlier value. The rollback of a service creates no versions.
+    fn kept_in_service(
+        &self,
+        store: &Store,
+        spec: &ServiceSpec,
+        fields: &Fields,
+        limits: &mut Limits,
+    ) -> Result<ServiceSpec, Exhausted> {
+        let mut spec = spec.clone();
+        if !self.can_be_kept() {
+            return Ok(spec);
+        }
+
+        let known = self.occurrences_in(fields.values().map(String::as_str));
+        self.keep_in_fields(&mut spec, Some(fields), &known, &mut limits.growth)?;
+
+        for used in references_mut(&mut spec).filter(|used| used.kind() == PayloadKind::Config) {
+            let earlier = used.payload_id.parse().ok().and_then(|id| store.payload(id));
+            let newest = store.newest_payload(PayloadKind::Config, &used.name);
+            if let Some((earlier, newest)) = earlier.zip(newest)
+                && self.kept_in_config(&earlier.data, &newest.data, limits)?.is_some()
+            {
+                used.payload_id = newest.id.to_string();
+            }
+        }
+        Ok(spec)
+    }
+
+    /// Records in `source` that the variable has its current value.
+    pub(crate) fn keep_in_source(&self, source: &mut StackSource) {
+        source.file_variables.remove(self.name);
+        let values = match &mut source.project {
+            Some(project) => &mut project.variables,
+            None => &mut source.file_variables,
+        };
+        values.insert(self.name.to_owned(), self.current.to_owned());
+    }
+}
+
+/// Returns where `value` starts in `text`, in a time that depends only on the length of `text`.
+fn positions(text: &str, value: &str) -> impl Iterator<Item = usize> {
+    let matches = (value.len() <= text.len()).then(|| text.match_indices(value));
+    matches.into_iter().flatten().map(|(start, _)| start)
 }
 
 fn neighbors(text: &str, start: usize, value: &str) -> Neighbors {
@@ -113,6 +282,65 @@ fn neighbors(text: &str, start: usize, value: &str) -> Neighbors {
 fn value<'a>(source: &'a StackSource, name: &str) -> Option<&'a str> {
     let given = source.project.as_ref().and_then(|project| project.variables.get(name));
     given.or_else(|| source.file_variables.get(name)).map(String::as_str)
+}
+
+/// Finds the values that variables had in an earlier deploy.
+struct EarlierValues<'a> {
+    source: &'a StackSource,
+    mentioned: OnceCell<References<'a>>,
+    work: Budget,
+}
+
+impl<'a> EarlierValues<'a> {
+    fn of(source: &'a StackSource) -> Self {
+        Self { source, mentioned: OnceCell::new(), work: Budget::new(MAX_DEFAULTS_WORK) }
+    }
+
+    /// Returns `None` if the deploy did not read the variable. An unset variable has the default in
+    /// the files, or else is empty.
+    fn get(&mut self, name: &str) -> Option<&'a str> {
+        let source = self.source;
+        value(source, name).or_else(|| {
+            let project = source.project.as_ref()?;
+            let mentioned = self.mentioned.get_or_init(|| References::of(project));
+            if !mentioned.interpolated.contains(name) && !mentioned.bare.contains(name) {
+                return None;
+            }
+
+            let bytes = project.files.iter().map(|file| file.content.len()).sum();
+            let allowed = self.work.spend(bytes).ok();
+            Some(
+                allowed.and_then(|()| references::default_value(project, name)).unwrap_or_default(),
+            )
+        })
+    }
+}
+
+/// Returns the texts of the fields that both specs have.
+fn field_pairs(current: &ServiceSpec, restored: &ServiceSpec) -> Vec<TextPair> {
+    let mut restored = texts::of(restored);
+    let fields = texts::of(current).into_iter();
+    fields.filter_map(|(path, text)| Some((text, restored.remove(&path)?))).collect()
+}
+
+/// Returns the texts of the fields and configs that `spec` shares with the current stack.
+fn stack_pairs(store: &Store, spec: &StackSpec) -> Vec<TextPair> {
+    let mut pairs = Vec::new();
+    for restored in spec.services.iter().flat_map(|service| &service.spec) {
+        if let Some(current) = store.service_by_name(&restored.name) {
+            pairs.extend(field_pairs(&current.spec, restored));
+        }
+    }
+
+    let text = |data: &[u8]| String::from_utf8_lossy(data).into_owned();
+    for declared in spec.payloads.iter().filter(|declared| !declared.external) {
+        let config = declared.spec.as_ref().filter(|spec| spec.kind() == PayloadKind::Config);
+        if let Some(newest) = config.and_then(|spec| store.newest_payload(spec.kind(), &spec.name))
+        {
+            pairs.push((text(&newest.data), text(&declared.data)));
+        }
+    }
+    pairs
 }
 
 /// Returns the stored variables of the stack's Git source to which `earlier` gives another value
@@ -129,34 +357,23 @@ pub(crate) fn changed<'a>(
         return Vec::new();
     };
 
+    let mut earlier_values = EarlierValues::of(source);
     let changed = git.secrets.variables.keys().filter_map(|name| {
-        let (earlier, current) = value(source, name).zip(value(deployed, name))?;
+        let current = value(deployed, name)?;
+        let earlier = earlier_values.get(name)?;
         (earlier != current).then_some(ChangedVariable { name, earlier, current })
     });
     changed.collect()
 }
 
-/// Gives `source`, which a rollback to `revision` stores, the variables that it keeps.
-pub fn keep_source_variables(store: &Store, revision: &StackRevision, source: &mut StackSource) {
-    let variables = changed(store, &revision.snapshot.name, revision);
-    for variable in variables.into_iter().filter(ChangedVariable::can_be_kept) {
-        source.file_variables.remove(variable.name);
-        let values = match &mut source.project {
-            Some(project) => &mut project.variables,
-            None => &mut source.file_variables,
-        };
-        values.insert(variable.name.to_owned(), variable.current.to_owned());
-    }
-}
-
 /// Keeps the current values in `spec`, which restores `revision` and has its configs' data. Returns
-/// a note for each variable.
-pub(crate) fn keep_in_stack(
-    store: &Store,
-    revision: &StackRevision,
+/// the variables that are kept.
+pub(crate) fn keep_in_stack<'a>(
+    store: &'a Store,
+    revision: &'a StackRevision,
     current: &StackSpec,
     spec: &mut StackSpec,
-) -> Vec<String> {
+) -> Vec<ChangedVariable<'a>> {
     let mut variables = changed(store, &current.name, revision);
     variables.retain(ChangedVariable::can_be_kept);
     if variables.is_empty() {
@@ -166,31 +383,27 @@ pub(crate) fn keep_in_stack(
     let services = current.services.iter().flat_map(|service| &service.spec);
     let fields: BTreeMap<&str, _> =
         services.map(|service| (service.name.as_str(), texts::of(service))).collect();
-    for variable in &variables {
-        let all_texts = fields.values().flat_map(BTreeMap::values);
-        let known = variable.neighbors_in(all_texts.map(String::as_str));
-        for service in spec.services.iter_mut().flat_map(|service| &mut service.spec) {
-            let current = fields.get(service.name.as_str());
-            variable.keep_in_fields(service, current, &known);
-        }
 
-        for declared in spec.payloads.iter_mut().filter(|declared| !declared.external) {
-            let config = declared.spec.as_ref().filter(|spec| spec.kind() == PayloadKind::Config);
-            let newest = config.and_then(|spec| store.newest_payload(spec.kind(), &spec.name));
-            if let Some(newest) = newest
-                && let Some(data) = variable.kept_in_config(&declared.data, &newest.data)
-            {
-                declared.data = data;
-            }
+    let mut limits = Limits::new();
+    let mut kept = Vec::new();
+    for variable in variables {
+        let both = spec.services.iter().chain(&current.services);
+        let spec_bytes: usize = both.map(|service| service.encoded_len()).sum();
+        if limits.work.spend(spec_bytes * WORK_PER_SPEC_BYTE + spec.encoded_len()).is_err() {
+            break;
+        }
+        if let Ok(edited) = variable.kept_in_stack(store, spec, &fields, &mut limits)
+            && !variable.is_lost(&stack_pairs(store, &edited))
+        {
+            *spec = edited;
+            kept.push(variable);
         }
     }
-
-    let note = |variable: &ChangedVariable<'_>| format!("keeping variable {}", variable.name);
-    variables.iter().map(note).collect()
+    kept_by(store, spec, kept)
 }
 
 /// Keeps the current values in `spec`, an earlier spec of `service`. Returns the variables for which
-/// that makes a difference.
+/// that makes a difference, those whose current values `spec` still lacks, and those beyond the limits.
 pub(crate) fn keep_in_service<'a>(
     store: &'a Store,
     service: &Service,
@@ -200,36 +413,29 @@ pub(crate) fn keep_in_service<'a>(
     // A service's revision has no source, so any earlier value may be in it.
     let revisions = store.stack_revisions(stack.id);
     let candidates = revisions.flat_map(|revision| changed(store, &stack.spec.name, revision));
-    let candidates: BTreeSet<_> = candidates.filter(ChangedVariable::can_be_kept).collect();
+    let candidates: BTreeSet<_> = candidates.collect();
     if candidates.is_empty() {
         return Vec::new();
     }
 
     let fields = texts::of(&service.spec);
-    let mut kept = Vec::new();
+    let spec_bytes = service.spec.encoded_len() + spec.encoded_len();
+    let mut limits = Limits::new();
+    let mut affected = Vec::new();
     for variable in candidates {
-        let original = spec.clone();
-        let known = variable.neighbors_in(fields.values().map(String::as_str));
-        variable.keep_in_fields(spec, Some(&fields), &known);
-        keep_configs(store, variable, spec);
-        if *spec != original {
-            kept.push(variable);
+        let allowed = limits.work.spend(spec_bytes * WORK_PER_SPEC_BYTE);
+        match allowed.and_then(|()| variable.kept_in_service(store, spec, &fields, &mut limits)) {
+            Ok(edited) => {
+                let is_lost = variable.current.len() >= MIN_TRACEABLE_LEN
+                    && variable.is_lost(&field_pairs(&service.spec, &edited));
+                if edited != *spec || is_lost {
+                    affected.push(variable);
+                }
+                *spec = edited;
+            }
+            Err(Exhausted) => affected.push(variable),
         }
     }
-    kept.dedup_by_key(|variable| variable.name);
-    kept
-}
-
-/// Uses the newest version of each config that has the variable's earlier value. The rollback of a
-/// service creates no versions.
-fn keep_configs(store: &Store, variable: ChangedVariable<'_>, spec: &mut ServiceSpec) {
-    for used in references_mut(spec).filter(|used| used.kind() == PayloadKind::Config) {
-        let earlier = used.payload_id.parse().ok().and_then(|id| store.payload(id));
-        let newest = store.newest_payload(PayloadKind::Config, &used.name);
-        if let Some((earlier, newest)) = earlier.zip(newest)
-            && variable.kept_in_config(&earlier.data, &newest.data).is_some()
-        {
-            used.payload_id = newest.id.to_string();
-        }
-    }
+    affected.dedup_by_key(|variable| variable.name);
+    affected
 }

@@ -1,5 +1,6 @@
-//! Runs jobs and one-shot services again when a volume gets data from before their completion. A
-//! restored database would otherwise lack the migrations that its clients need.
+//! Runs one-shot dependencies again when a volume gets data from before their completion. A restored
+//! database would otherwise lack the migrations that its clients need. Other jobs never run again,
+//! because they may purge the restored data or overwrite a dump with it.
 //!
 //! Whatever replaces the data records its time in the volume's record, so the rule holds for every
 //! command and survives a change of leader. No spec changes, so a rerun is not a revision.
@@ -10,14 +11,15 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{DependencyCondition, StackRolloutState, TaskState};
 use shoal_proto::{ServiceId, StackId, Timestamp, VolumeId};
 
-use super::{finished_work, run_state, stop};
+use super::{dependency, finished_work, run_state, stop};
 use crate::clock_random::Context;
+use crate::rules::ingress::backends::{namespace_spec, uses_host_network};
 use crate::rules::revision;
-use crate::store::{Changes, Service, Stack, Store, Volume};
+use crate::store::{Changes, Service, ServiceMode, Stack, Store, Volume};
 use crate::volume::mounts;
 
-/// Returns the completed jobs and one-shot services whose results are missing if `volume` has data
-/// of `data_time`. They write to the volume, or depend on a service that does.
+/// Returns the services that run again if `volume` gets data of `data_time`. These are the one-shot
+/// dependencies in the stacks of its writers that can reach a writer, and may have run since.
 pub(crate) fn outdated<'a>(
     store: &'a Store,
     volume: &Volume,
@@ -35,28 +37,87 @@ pub(crate) fn outdated_with<'a>(
 ) -> Vec<&'a Service> {
     let writers = writers(store, volume);
     let stacks: BTreeSet<StackId> = writers.values().filter_map(|writer| writer.stack).collect();
-    let mut candidates = writers.clone();
-    for service in stacks.into_iter().flat_map(|id| store.stack_services(id)) {
-        candidates.insert(service.id, &**service);
-    }
+    let services = stacks.into_iter().flat_map(|id| store.stack_services(id));
 
-    let mut has_completed_since = |service: &Service| {
-        completed_at(service).is_some_and(|at| system_time(&at) > system_time(&data_time))
-    };
-    let mut found = Vec::new();
-    for service in candidates.into_values() {
-        if service.removing || !has_completed_since(service) {
-            continue;
-        }
-
-        let dependencies = run_state::dependencies(store, vec![service], |_| true);
-        let depends_on_writer = dependencies.keys().any(|id| writers.contains_key(id));
-        if depends_on_writer || writers.contains_key(&service.id) {
-            found.push(service);
-        }
-    }
+    let mut found: Vec<&Service> = services.map(|service| &**service).collect();
+    found.retain(|service| {
+        dependency::is_one_shot(store, service)
+            && may_have_run_since(store, service, completed_at(service), data_time)
+            && writers.values().any(|writer| reaches(store, service, writer))
+    });
     found.sort_by(|left, right| left.spec.name.cmp(&right.spec.name));
     found
+}
+
+/// Returns the services of any stack that write to `volume`, or can reach a service that does.
+pub(crate) fn clients<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Service> {
+    let writers = writers(store, volume);
+    let mut found: Vec<&Service> = store.services().map(|service| &**service).collect();
+    found.retain(|service| {
+        !service.removing && writers.values().any(|writer| reaches(store, service, writer))
+    });
+    found.sort_by(|left, right| left.spec.name.cmp(&right.spec.name));
+    found
+}
+
+/// Returns whether the age of the volume's data matters, because a job or a later deploy may have
+/// changed that data.
+pub(crate) fn is_age_relevant(store: &Store, volume: &Volume) -> bool {
+    clients(store, volume).into_iter().any(|client| {
+        let stack = client.stack.and_then(|id| store.stack(id));
+        stack.is_some_and(|stack| stack.revision > 1)
+            || dependency::is_one_shot(store, client)
+            || finished_work::is_complete(store, client)
+    })
+}
+
+/// Returns whether a one-shot dependency may have written results after `data_time`.
+fn may_have_run_since(
+    store: &Store,
+    service: &Service,
+    completed_at: Option<Timestamp>,
+    data_time: Timestamp,
+) -> bool {
+    let is_idle = service.spec.schedule.is_some() || service.mode() == ServiceMode::Replicated(0);
+    if service.removing || is_idle {
+        return false;
+    }
+
+    let is_later = |at: &Timestamp| system_time(at) > system_time(&data_time);
+    if let Some(at) = completed_at {
+        return is_later(&at);
+    }
+
+    // The latest run has failed or not ended, but any deploy since may have completed another.
+    let has_run = store.service_tasks(service.id).any(|task| {
+        matches!(task.state(), TaskState::Running | TaskState::Complete | TaskState::Failed)
+    });
+    let latest = service.stack.and_then(|id| store.stack_revisions(id).next_back());
+    has_run && latest.is_some_and(|revision| is_later(&revision.meta.created_at))
+}
+
+/// Returns whether `service` is `writer`, or can connect to it.
+fn reaches(store: &Store, service: &Service, writer: &Service) -> bool {
+    if service.id == writer.id {
+        return true;
+    }
+
+    // A writer that waits for a service to complete is not there while that service runs.
+    let depends_on = |first: &Service, second: &Service| {
+        run_state::dependencies(store, vec![first], |_| true).contains_key(&second.id)
+    };
+    let precedes_writer = || dependency::is_one_shot(store, service) && depends_on(writer, service);
+    let is_neighbor = shares_network(store, service, writer) && !precedes_writer();
+    is_neighbor || depends_on(service, writer)
+}
+
+fn shares_network(store: &Store, first: &Service, second: &Service) -> bool {
+    let networks = |service: &Service| -> BTreeSet<String> {
+        let attached = namespace_spec(store, service).into_iter().flat_map(|spec| &spec.networks);
+        attached.map(|attachment| attachment.network_id.clone()).collect()
+    };
+    let is_on_host = uses_host_network(store, first) && uses_host_network(store, second);
+    is_on_host || !networks(first).is_disjoint(&networks(second))
 }
 
 /// Returns the services that mount `volume`, unless they only read it.
@@ -82,7 +143,12 @@ pub(crate) fn reconcile(store: &Store, id: VolumeId, context: &Context<'_>, chan
     let Some(volume) = store.volume(id) else { return };
     let Some(data_time) = volume.backup.rewound_to else { return };
 
-    let one_shots = outdated(store, volume, data_time);
+    // An unfinished one-shot stays outdated after it was started again.
+    let mut one_shots = outdated(store, volume, data_time);
+    one_shots.retain(|service| {
+        finished_work::is_complete(store, service)
+            || !volume.backup.rerun_services.contains(&service.spec.name)
+    });
     if one_shots.is_empty() {
         let mut settled = Volume::clone(volume);
         settled.backup.rewound_to = None;
@@ -137,7 +203,10 @@ fn hold_dependents(
                 && one_shots.iter().any(|one_shot| one_shot.spec.name == dependency.service)
         });
         let is_active = !service.removing && !service.is_stopped();
-        if waits && is_active && !service.is_job() && !finished_work::is_complete(store, service) {
+        let is_rerun = one_shots.iter().any(|one_shot| one_shot.id == service.id);
+        let is_server =
+            !is_rerun && !service.is_job() && !finished_work::is_complete(store, service);
+        if waits && is_active && is_server {
             let mut held = Service::clone(service);
             retire_tasks(store, &mut held, context, changes);
             changes.update(context, held);

@@ -12,27 +12,30 @@ const MAX_COPIES: usize = 3;
 /// Describes the backup, the reachable stale copies and an empty start, in that order. Commands are
 /// enclosed in `quote`.
 pub(crate) fn choices(store: &Store, volume: &Volume, quote: char) -> String {
-    choices_with_consent(store, volume, quote, |_| false)
+    choices_with_consent(store, volume, quote, |_| Vec::new())
 }
 
-/// Works like [`choices`], and adds the consent that a command needs if `is_outdated` holds for the
-/// time of its data.
+/// Works like [`choices`], and adds the consent that a command needs, with the services that it runs
+/// again. `reruns` returns their names for the time of the command's data.
 pub(crate) fn choices_with_consent(
     store: &Store,
     volume: &Volume,
     quote: char,
-    is_outdated: impl Fn(Timestamp) -> bool,
+    reruns: impl Fn(Timestamp) -> Vec<String>,
 ) -> String {
     let name = match store.volumes_named(&volume.name).nth(1) {
         Some(_) => volume.unique_name(),
         None => volume.name.clone(),
     };
     let command = |verb: &str, flags: &str, time: Option<Timestamp>| {
-        let consent = match data_time::storable(store, time).is_some_and(&is_outdated) {
-            true => format!(" --accept {}", ConsequenceKind::OutdatedData),
-            false => String::new(),
-        };
-        format!("{quote}ctl volume {verb} {name}{flags}{consent}{quote}")
+        let command = format!("ctl volume {verb} {name}{flags}");
+        let services = data_time::storable(store, time).map(&reruns).unwrap_or_default();
+        if services.is_empty() {
+            return format!("{quote}{command}{quote}");
+        }
+
+        let kind = ConsequenceKind::OutdatedData;
+        format!("{quote}{command} --accept {kind}{quote} (runs {} again)", services.join(", "))
     };
     let adopt = |node: &Node| {
         let flags = format!(" --node {}", node.shell_safe_name());

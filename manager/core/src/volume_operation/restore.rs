@@ -85,12 +85,12 @@ pub fn outcome(store: &Store, batch: &str) -> Option<Result<(), OperationError>>
     }
 }
 
-/// Returns whether [`start_restore`] needs the time of the snapshot, because the volume has the
-/// results of one-shot services.
+/// Returns whether [`start_restore`] needs the time of the snapshot, because the volume may have
+/// the results of jobs or of later deploys.
 #[must_use]
 pub fn needs_snapshot_time(store: &Store, request: &RestoreVolumeRequest) -> bool {
     lookup::volume(store, target_name(request))
-        .is_ok_and(|volume| !rerun::outdated(store, volume, data_time::UNKNOWN).is_empty())
+        .is_ok_and(|volume| rerun::is_age_relevant(store, volume))
 }
 
 /// Returns the name of the volume that receives the data.

@@ -203,3 +203,64 @@ fn wait_for_a_rerun_ignores_the_earlier_completion() {
         }
     }
 }
+
+/// Returns the warnings of a restore of the database's volume.
+fn warnings(site: &mut Site, taken_at: Timestamp) -> String {
+    site.0.with(|store, context| {
+        let mut changes = Changes::default();
+        restore("app_data", taken_at)(store, context, &mut changes);
+        review(store, &changes, Request::new(Origin::Restore)).unwrap().warnings.join("\n")
+    })
+}
+
+#[test]
+fn only_an_awaited_one_shot_that_reaches_the_writer_runs_again() {
+    for (awaited_by, has_network, state, reruns, warning) in [
+        (Some("web"), true, TaskState::Complete, true, ""),
+        (Some("web"), true, TaskState::Failed, true, ""),
+        (Some("web"), true, TaskState::Running, true, ""),
+        (Some("web"), false, TaskState::Complete, false, "ctl stack restore app"),
+        (Some("db"), true, TaskState::Complete, false, "revision 3 of stack app"),
+        (None, true, TaskState::Complete, false, "ctl service update --force"),
+    ] {
+        let (mut site, _) = Site::new();
+        let before = timestamp(site.0.now);
+        site.0.now += Duration::from_secs(1);
+
+        let mut spec = app(2);
+        spec.services.extend(stack_spec("app", &["migrate"]).services);
+        let task = declared(&mut spec, "migrate").task.get_or_insert_default();
+        task.restart.get_or_insert_default().set_condition(RestartCondition::None);
+        task.networks.retain(|_| has_network);
+        if let Some(name) = awaited_by {
+            declared(&mut spec, name).depends_on = vec![Dependency {
+                service: "app_migrate".into(),
+                condition: DependencyCondition::Completed.into(),
+                required: true,
+                ..Dependency::default()
+            }];
+        }
+        site.deploy(&spec);
+        end_migration(&mut site, state);
+
+        let case = format!("{awaited_by:?}, {has_network}, {state:?}");
+        let found = findings(&mut site, restore("app_data", before));
+        assert_eq!(!found.is_empty(), reruns, "{case}");
+        assert!(warnings(&mut site, before).contains(warning), "{case}");
+
+        site.0.commit(restore("app_data", before));
+        site.run(MAX_STEPS);
+        let backup = site.volume("app_data").backup;
+        assert_eq!(backup.rerun_services.contains(&"app_migrate".to_owned()), reruns, "{case}");
+        assert_eq!(backup.rewound_to, None, "{case}");
+    }
+}
+
+#[test]
+fn advice_names_the_services_that_run_again() {
+    let (site, ..) = migrated();
+    let volume = site.volume("app_data");
+    let reruns = |_| vec!["app_migrate".to_owned()];
+    let advice = crate::volume::advice::choices_with_consent(&site.0.store, &volume, '`', reruns);
+    assert!(advice.contains("--accept outdated-data` (runs app_migrate again)"), "{advice}");
+}

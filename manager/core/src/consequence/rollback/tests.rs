@@ -1,6 +1,7 @@
 //! Tests of reverted variables, and of returns to revisions that were rolled back.
 
 use shoal_proto::GitSourceId;
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{self, ComposeProject, GitSecrets, SecretChoice, StackSource, StackSpec};
 
 use super::*;
@@ -100,6 +101,40 @@ fn service_rollback_needs_a_choice_for_a_variable() {
     );
     assert!(rotated.roll_back_web(SecretChoice::Keep).asked.is_empty());
     assert_eq!(environment(&rotated), ["URL=pg://pg:new@db", "VERSION=1"]);
+}
+
+#[test]
+fn variable_beyond_the_limits_is_not_kept_and_needs_consent() {
+    let mut rotated = synced(["pg", "new"]);
+    // The current spec has the value once, and the next revision has it twice.
+    let store = &rotated.cluster.store;
+    let sources: Vec<_> = store
+        .stack_revisions(store.stack_by_name("app").unwrap().id)
+        .map(|revision| revision.source.clone())
+        .collect();
+    rotated.deploy(Origin::GitSync, &app(3, "pg@db,pg:pg"), sources[0].as_ref());
+    rotated.deploy(Origin::GitSync, &app(4, "new"), sources[1].as_ref());
+
+    let by_stack = rotated.clone().roll_back(Origin::Rollback, 3, true);
+    let by_service = rotated.roll_back_web(SecretChoice::Keep);
+    for outcome in [by_stack, by_service] {
+        assert_eq!(outcome.asked, [Kind::RevertedVariable]);
+        assert!(!outcome.messages.contains("keeping variable"), "{outcome:?}");
+    }
+}
+
+#[test]
+fn consent_answers_for_variables_but_not_for_secrets() {
+    let accepted = Consent::default().with(Kind::RevertedVariable);
+    for (names, consent, is_answered) in [
+        ("${PASSWORD}", accepted, true),
+        ("${PASSWORD}", Consent::default(), false),
+        ("app_key ${PASSWORD}", accepted, false),
+    ] {
+        let list = names.split(' ').map(str::to_owned).collect();
+        let error = deploy::check_secret_rollback(list, 1, SecretChoice::Unspecified).unwrap_err();
+        assert_eq!(error.is_answered_by(consent), is_answered, "{names}");
+    }
 }
 
 #[test]

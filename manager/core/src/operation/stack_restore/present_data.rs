@@ -1,5 +1,7 @@
 //! Compares a backup with the data that its stack has left in the cluster.
 
+use std::collections::BTreeSet;
+
 use shoal_proto::v1::VolumeState;
 
 use super::{RestoreError, services};
@@ -28,6 +30,47 @@ pub(super) fn check(store: &Store, point: &RestorePoint) -> Result<Vec<String>, 
         warnings.push(format!("the data of {volume} is gone, and the backup does not have it"));
     }
     Ok(warnings)
+}
+
+/// Returns a warning if the stack was removed, which has deleted its present secrets and its history.
+pub(super) fn earlier_secrets(store: &Store, point: &RestorePoint) -> Option<String> {
+    let number = point.revision.id.number;
+    store.stack_by_name(&point.revision.snapshot.name).is_none().then(|| {
+        format!(
+            "secrets and variables are those of the backup (revision {number}); if a later deploy \
+             changed a password that the data has, set that password again"
+        )
+    })
+}
+
+/// Describes the anonymous volumes of the services that the restore creates again, with the names of
+/// those services. A new service never finds the anonymous volumes of a removed service.
+pub(super) fn abandoned_anonymous_volumes(
+    store: &Store,
+    point: &RestorePoint,
+) -> BTreeSet<(String, String)> {
+    let mut found = BTreeSet::new();
+    for service in services(&point.store, &point.revision.snapshot.name) {
+        let name = &service.spec.name;
+        // The volumes of a job belong to one run.
+        if service.is_job() || store.service_by_name(name).is_some() {
+            continue;
+        }
+
+        let tasks = point.store.service_tasks(service.id);
+        for task in tasks.filter(|task| task.has_anonymous_volumes() && !task.storage_superseded) {
+            let Some(node) = task.node.and_then(|id| point.store.node(id)) else { continue };
+            let description = format!(
+                "starts service {name} on new empty anonymous volumes, instead of the data in {} \
+                 on node {} (the removal has kept those that were not empty; copy their data to a \
+                 named volume)",
+                task.status.anonymous_volumes.join(", "),
+                node.spec.name
+            );
+            found.insert((name.clone(), description));
+        }
+    }
+    found
 }
 
 /// Returns a warning if the restore of a removed stack replaces data that it could keep.

@@ -11,7 +11,7 @@ use super::{RestoreError, commit, constraints, present_data, services, version};
 use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::consequence::{self, Origin, Request};
-use crate::deploy::{DeployError, keep_source_variables};
+use crate::deploy::DeployError;
 use crate::operation::git_source::{self, Caller};
 use crate::operation::restore_point::{RestorePoint, VolumePoint};
 use crate::orchestrator::finished_work;
@@ -253,7 +253,7 @@ fn plan(
     let keep_secrets = requester.keep_data && !plan.stack_id.is_empty();
     let mut source = revision.source.clone();
     if keep_secrets && let Some(source) = &mut source {
-        keep_source_variables(store, &revision, source);
+        history::keep_source_variables(store, &revision, source);
     }
 
     let (mut spec, notes) = spec_to_deploy(store, &revision, requester.consent, keep_secrets);

@@ -519,3 +519,50 @@ fn git_source_returns_suspended_within_the_permissions_of_the_user() {
     assert!(source.is_suspended());
     assert_eq!(source.secrets, secrets);
 }
+
+#[test]
+fn present_data_keeps_the_present_secrets_unless_the_stack_was_removed() {
+    for (keep_data, is_removed, password, warning) in [
+        (true, false, 2, "the data is kept"),
+        (true, true, 1, "secrets and variables are those of the backup"),
+        (false, false, 1, "secret app_key returns"),
+    ] {
+        let (mut site, point) = Site::new();
+        if is_removed {
+            site.remove();
+        }
+
+        let requester = Requester { keep_data, ..Requester::default() };
+        let started = site.0.commit(|store, context, changes| {
+            start(store, (&point, ""), requester, context, changes).unwrap()
+        });
+        site.run(MAX_STEPS);
+        assert!(started.warnings.concat().contains(warning), "{:?}", started.warnings);
+        let secret = site.0.store.newest_payload(PayloadKind::Secret, "app_key").unwrap();
+        assert_eq!(secret.data.to_vec(), [password], "{keep_data}, {is_removed}");
+    }
+}
+
+#[test]
+fn present_data_in_an_anonymous_volume_of_a_removed_service_needs_consent() {
+    for is_removed in [false, true] {
+        let (mut site, mut point) = Site::new();
+        let mut saved = site.0.clone();
+        let task = saved.store.tasks().find(|task| task.is_live()).unwrap();
+        let mut status = task.status.clone();
+        status.anonymous_volumes = vec!["unnamed".to_owned()];
+        let report = store::Change::Report { task: task.id, status };
+        saved.apply(vec![report]);
+        point.store = saved.store.clone();
+        if is_removed {
+            site.remove();
+        }
+
+        let requester = Requester { keep_data: true, ..Requester::default() };
+        let (started, _) = site.0.propose(|store, context, changes| {
+            start(store, (&point, ""), requester, context, changes)
+        });
+        let refusal = started.err().map(|error| error.to_string()).unwrap_or_default();
+        assert_eq!(refusal.contains("the data in unnamed on node"), is_removed, "{refusal}");
+    }
+}

@@ -10,7 +10,7 @@ use shoal_proto::v1::{HttpRoute, PayloadReference, TaskSpec, UpdateState};
 use crate::store::{Attachment, Service, Store, Task};
 
 /// Maximum length of a chain of `network_mode: service:` references that is followed.
-const MAX_CHAIN_LEN: usize = 16;
+pub(super) const MAX_CHAIN_LEN: usize = 16;
 /// Number of bytes by which a replaced CA file may exceed the new file and still be trusted.
 const MAX_FORMER_CA_EXCESS: usize = 8 << 10;
 
@@ -30,7 +30,7 @@ fn is_reachable(store: &Store, network: NetworkId) -> bool {
 }
 
 /// Returns the spec that defines the network namespace of a service's tasks.
-pub(super) fn namespace_spec<'a>(store: &'a Store, service: &'a Service) -> Option<&'a TaskSpec> {
+pub(crate) fn namespace_spec<'a>(store: &'a Store, service: &'a Service) -> Option<&'a TaskSpec> {
     let next =
         |spec: &&'a TaskSpec| store.service_by_name(mode(spec).service()?)?.spec.task.as_ref();
     successors(service.spec.task.as_ref(), next).take(MAX_CHAIN_LEN).last()

@@ -6,15 +6,15 @@ use shoal_proto::v1::ComposeProject;
 
 /// The names that the files of a project mention, outside comments.
 #[derive(Debug, Default)]
-pub(super) struct References<'a> {
+pub(crate) struct References<'a> {
     /// The names in `$NAME` and `${NAME}`, unless the same env file assigns them.
-    pub(super) interpolated: BTreeSet<&'a str>,
+    pub(crate) interpolated: BTreeSet<&'a str>,
     /// The list items and keys without a value, which is how a variable is passed through.
-    pub(super) bare: BTreeSet<&'a str>,
+    pub(crate) bare: BTreeSet<&'a str>,
 }
 
 impl<'a> References<'a> {
-    pub(super) fn of(project: &'a ComposeProject) -> Self {
+    pub(crate) fn of(project: &'a ComposeProject) -> Self {
         let mut found = Self::default();
         for file in &project.files {
             let Ok(text) = std::str::from_utf8(&file.content) else { continue };
@@ -27,6 +27,21 @@ impl<'a> References<'a> {
         }
         found
     }
+}
+
+/// Returns the value in `${NAME:-value}` or `${NAME-value}`, if the project gives the variable exactly
+/// one default and that default is a literal.
+pub(super) fn default_value<'a>(project: &'a ComposeProject, name: &str) -> Option<&'a str> {
+    let opening = format!("${{{name}");
+    let texts = project.files.iter().filter_map(|file| std::str::from_utf8(&file.content).ok());
+    let mut defaults = BTreeSet::new();
+    for line in texts.flat_map(str::lines).map(without_comment) {
+        for rest in line.split(opening.as_str()).skip(1) {
+            let default = rest.strip_prefix(":-").or_else(|| rest.strip_prefix('-'));
+            defaults.extend(default.and_then(|text| text.split('}').next()));
+        }
+    }
+    defaults.pop_first().filter(|default| defaults.is_empty() && !default.contains('$'))
 }
 
 fn is_name_char(letter: char) -> bool {
