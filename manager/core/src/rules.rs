@@ -3,6 +3,7 @@
 //!
 //! A rule may depend only on [`crate::store`], [`crate::clock_random`] and other rules.
 
+pub(crate) mod budget;
 pub(crate) mod colocation;
 pub mod cron_schedule;
 pub mod cutover;

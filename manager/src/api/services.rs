@@ -130,9 +130,17 @@ impl Api {
                 if !drop_access_rules {
                     notes.extend(deploy::kept_access_rules(store, service, revision));
                 }
-                let revision =
+                let mut roll_back = |options| {
                     deploy::roll_back_service(store, service, revision, options, context, changes)
-                        .map_err(deploy_status)?;
+                };
+                let result = match roll_back(options) {
+                    Err(error) if error.is_answered_by(intent.consent) => {
+                        let secrets = SecretChoice::Replace;
+                        roll_back(deploy::ServiceRollbackOptions { secrets, ..options })
+                    }
+                    result => result,
+                };
+                let revision = result.map_err(deploy_status)?;
                 stack_size::check_growth(store, changes)?;
                 let unchanged = changes.is_empty();
                 let stack = service.stack.and_then(|id| store.stack(id)).filter(|_| !unchanged);

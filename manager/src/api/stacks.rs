@@ -161,8 +161,12 @@ fn decide_rollback(
 ) -> Result<DeploySummary, Status> {
     if !request.after_failure && !request.dry_run {
         let names = history::changed_secrets(store, target);
-        deploy::check_secret_rollback(names, target.id.number, request.secrets())
-            .map_err(|error| deploy_status(error).with_detail("current", &current.to_string()))?;
+        if let Err(error) =
+            deploy::check_secret_rollback(names, target.id.number, request.secrets())
+            && !error.is_answered_by(consent)
+        {
+            return Err(deploy_status(error).with_detail("current", &current.to_string()));
+        }
     }
 
     let options = RollbackOptions {
@@ -284,7 +288,7 @@ impl Api {
         if request.secrets() == SecretChoice::Keep
             && let Some(source) = &mut source
         {
-            deploy::keep_source_variables(&store, &target, source);
+            history::keep_source_variables(&store, &target, source);
         }
         let change = StackChange::Rollback { target, source, expected, request };
 

@@ -6,7 +6,6 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::ServiceId;
-use shoal_proto::v1::HttpRoute;
 
 use super::{Kind, Origin, Review};
 use crate::rules::ingress::access::{self, CurrentRules};
@@ -33,8 +32,11 @@ fn lost_rules(review: &mut Review<'_>) {
         let first = services[0];
         let old = before.service(first.id).map_or(first, |old| &**old);
         let members = access::stack_members(before, old);
-        let current = CurrentRules::new(members, |member| written.contains(&member.id));
-        let restored: Vec<&HttpRoute> = services.into_iter().flat_map(Service::routes).collect();
+        let is_written = |member: &Service| written.contains(&member.id);
+        let Some(current) = CurrentRules::new(before, members, is_written) else { continue };
+
+        let remaining = services.into_iter().filter(|service| !service.removing);
+        let restored: Vec<_> = remaining.map(|service| &*service.spec).collect();
         for lost in current.lost(&restored) {
             review.add(Kind::PublicRoute, &lost.address, &lost.to_string());
         }
@@ -52,17 +54,13 @@ fn bypassed_rules(review: &mut Review<'_>) {
         }
     }
 
-    let after = review.after;
-    for service in services {
-        for (route, publisher) in access::bypassed_routes(after, service) {
-            let name = &publisher.spec.name;
-            let description = format!(
-                "publishes port {} of service {name}, which bypasses the access rules of {}; \
-                 remove the published port, because the route does not need it",
-                route.port,
-                access::address(&route.host, &route.path)
-            );
-            review.add(Kind::BypassedRoute, name, &description);
-        }
+    for (route, name) in access::bypassed_routes(review.after, services) {
+        let description = format!(
+            "publishes port {} of service {name}, which bypasses the access rules of {}; remove the \
+             published port, because the route does not need it",
+            route.port,
+            access::address(&route.host, &route.path)
+        );
+        review.add(Kind::BypassedRoute, name, &description);
     }
 }

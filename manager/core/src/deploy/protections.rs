@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{PayloadKind, SecretChoice, ServiceSpec, StackSpec};
+use shoal_proto::api::consequence::Consent;
+use shoal_proto::v1::{ConsequenceKind, PayloadKind, SecretChoice, ServiceSpec, StackSpec};
 
 use super::DeployError;
 use crate::secrets_configs::references_mut;
@@ -89,6 +90,16 @@ pub fn check_secret_rollback(
     match choice == SecretChoice::Unspecified && !names.is_empty() {
         true => Err(DeployError::RevertedSecrets { names, revision }),
         false => Ok(()),
+    }
+}
+
+impl DeployError {
+    /// Returns whether this refuses a rollback only for variables, whose reversal `consent` accepts.
+    #[must_use]
+    pub fn is_answered_by(&self, consent: Consent) -> bool {
+        let Self::RevertedSecrets { names, .. } = self else { return false };
+        consent.covers(ConsequenceKind::RevertedVariable)
+            && names.iter().all(|name| name.starts_with("${"))
     }
 }
 

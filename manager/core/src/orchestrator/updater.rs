@@ -672,12 +672,13 @@ pub(super) fn check_rollback(
     service: &Service,
     earlier: &Revision,
 ) -> Result<(), RollbackBlocked> {
-    if let Some(clash) =
-        allocator::find_port_conflict(store, &service.spec.name, &earlier.spec.ports)
-    {
+    let mut spec = (*earlier.spec).clone();
+    ingress::access::keep_in_service(store, service, &mut spec);
+
+    if let Some(clash) = allocator::find_port_conflict(store, &service.spec.name, &spec.ports) {
         return Err(RollbackBlocked::PortInUse { port: clash.port, owner: clash.owner });
     }
-    if let Some(port) = ingress::port_taken_by(store, service, &earlier.spec) {
+    if let Some(port) = ingress::port_taken_by(store, service, &spec) {
         return Err(RollbackBlocked::IngressPort(port));
     }
 
@@ -691,8 +692,6 @@ pub(super) fn check_rollback(
         });
     }
 
-    let mut spec = (*earlier.spec).clone();
-    ingress::access::keep_in_service(store, service, &mut spec);
     if let Some(lost) = ingress::access::lost_in_service(store, service, &spec).first() {
         let service = service.spec.name.clone();
         return Err(RollbackBlocked::PublicRoute { service, lost: lost.to_string() });
@@ -705,7 +704,7 @@ pub(super) fn check_rollback(
         }
     }
 
-    let restored = Service { spec: earlier.spec.clone(), ..service.clone() };
+    let restored = Service { spec: spec.into(), ..service.clone() };
     if let Some((_, _, reserved)) = store.reservation_conflict(&restored, store.host_owner(service))
     {
         return Err(RollbackBlocked::Reserved(reserved));

@@ -26,7 +26,9 @@ use shoal_proto::v1::{
 pub(crate) use access_rules::keep_access_rules;
 pub use expired_volumes::expired_volumes;
 pub use plan::{PlanOptions, plan};
-pub use rollback::{RollbackOptions, changed_secrets, restored_source, roll_back};
+pub use rollback::{
+    RollbackOptions, changed_secrets, keep_source_variables, restored_source, roll_back,
+};
 pub(crate) use rollback::{restored_spec, rules_kept_after_failure, unrestored_paths};
 
 use crate::clock_random::Context;

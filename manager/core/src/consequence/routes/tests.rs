@@ -1,11 +1,12 @@
 //! Tests of kept, lost and bypassed access rules.
 
 use shoal_proto::v1::{
-    PayloadReference, PayloadSpec, PortProtocol, PortSpec, SecretChoice, StackPayload, StackSpec,
+    HttpRoute, PayloadReference, PayloadSpec, PortProtocol, PortSpec, SecretChoice, StackPayload,
+    StackSpec,
 };
 
 use super::*;
-use crate::consequence::history_fixture::{Fixture, route, route_with_auth};
+use crate::consequence::history_fixture::{Fixture, Outcome, route, route_with_auth};
 use crate::deploy::{self, ServiceRollbackOptions};
 use crate::stack::history::{self, RollbackOptions};
 use crate::testing::{declared, port, stack_spec};
@@ -51,15 +52,70 @@ fn going_back_keeps_each_rule_and_what_it_needs() {
             services.flat_map(|service| service.routes().to_vec()).collect()
         };
 
-        for origin in GOING_BACK.map(Some).into_iter().chain([None]) {
-            let mut fixture = deployed.clone();
-            let outcome = match origin {
-                Some(origin) => fixture.roll_back(origin, 1, false),
-                None => fixture.roll_back_web(SecretChoice::Unspecified),
-            };
-            assert!(outcome.asked.is_empty(), "{origin:?}: {outcome:?}");
-            assert!(outcome.messages.contains("keeping the current"), "{origin:?}: {outcome:?}");
-            assert_eq!(routed(&fixture), routed(&deployed), "{origin:?}");
+        for (fixture, outcome) in ways_back(&deployed) {
+            assert!(outcome.asked.is_empty(), "{outcome:?}");
+            assert!(outcome.messages.contains("keeping the current"), "{outcome:?}");
+            assert_eq!(routed(&fixture), routed(&deployed), "{outcome:?}");
+        }
+    }
+}
+
+/// Returns the result of each way back to revision 1.
+fn ways_back(deployed: &Fixture) -> Vec<(Fixture, Outcome)> {
+    let results = GOING_BACK.map(Some).into_iter().chain([None]).map(|origin| {
+        let mut fixture = deployed.clone();
+        let outcome = match origin {
+            Some(origin) => fixture.roll_back(origin, 1, false),
+            None => fixture.roll_back_web(SecretChoice::Unspecified),
+        };
+        (fixture, outcome)
+    });
+    results.collect()
+}
+
+fn with_port(routes: &[HttpRoute], port: PortSpec) -> StackSpec {
+    let mut spec = app(routes);
+    declared(&mut spec, "web").ports = vec![port];
+    spec
+}
+
+#[test]
+fn going_back_does_not_expose_a_protected_backend() {
+    for protected in [app(&[restricted()]), with_password(), with_auth_service()] {
+        for (earlier, host) in [
+            (with_port(&[], port(8080)), "a.lan"),
+            (with_port(&[route("a.lan")], port(8080)), "a.lan"),
+            (with_port(&[route("old.lan")], port(8080)), "old.lan"),
+            (app(&[route("old.lan")]), "old.lan"),
+        ] {
+            let deployed = Fixture::new(&[earlier, protected.clone()]);
+            let guard = deployed.spec("app_web").routes[0].clone();
+            let expected = [HttpRoute { host: host.to_owned(), ..guard }];
+
+            for (fixture, outcome) in ways_back(&deployed) {
+                assert!(outcome.asked.is_empty(), "{outcome:?}");
+                assert!(outcome.messages.contains("keeping the current"), "{outcome:?}");
+                assert_eq!(fixture.spec("app_web").routes, expected, "{outcome:?}");
+                assert!(fixture.spec("app_web").ports.is_empty(), "{outcome:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn port_that_is_not_left_out_is_harmless_or_needs_consent() {
+    let closed = || app(&[restricted()]);
+    for (earlier, current, asks) in [
+        (PortSpec { host_ip: "127.0.0.1".to_owned(), ..port(8080) }, closed(), false),
+        (PortSpec { target_port: 22, ..port(8080) }, closed(), false),
+        (port(8080), app(&[restricted(), route("b.lan")]), false),
+        (port(8080), with_port(&[restricted()], port(8081)), false),
+        (PortSpec { extra_ports: 5, ..port(8080) }, closed(), true),
+    ] {
+        let deployed = Fixture::new(&[with_port(&[], earlier), current]);
+        for (fixture, outcome) in ways_back(&deployed) {
+            assert_eq!(outcome.asked == [Kind::PublicRoute], asks, "{outcome:?}");
+            assert_eq!(fixture.spec("app_web").ports.len(), 1, "{outcome:?}");
         }
     }
 }
@@ -68,7 +124,7 @@ fn going_back_keeps_each_rule_and_what_it_needs() {
 fn rule_that_cannot_be_kept_needs_consent() {
     let stripped = HttpRoute { path: "/app".to_owned(), strip_prefix: true, ..route("a.lan") };
     let admin = HttpRoute { path: "/app/admin".to_owned(), ..restricted() };
-    let deployed = Fixture::new(&[app(&[stripped]), app(&[admin])]);
+    let deployed = Fixture::new(&[app(&[stripped]), app(&[route("a.lan"), admin])]);
 
     for origin in GOING_BACK {
         assert_eq!(deployed.clone().roll_back(origin, 1, false).asked, [Kind::PublicRoute]);
@@ -110,7 +166,8 @@ fn question_lists_every_route_that_consent_opens() {
     let stripped = HttpRoute { path: "/app".to_owned(), strip_prefix: true, ..route("a.lan") };
     let admin = HttpRoute { path: "/app/admin".to_owned(), ..restricted() };
     let keepable = HttpRoute { host: "b.lan".to_owned(), ..restricted() };
-    let mut fixture = Fixture::new(&[app(&[stripped, route("b.lan")]), app(&[admin, keepable])]);
+    let mut fixture =
+        Fixture::new(&[app(&[stripped, route("b.lan")]), app(&[admin, keepable, route("c.lan")])]);
 
     assert_eq!(fixture.clone().roll_back(Origin::Rollback, 1, false).asked, [Kind::PublicRoute; 2]);
     assert_eq!(fixture.roll_back_web(SecretChoice::Unspecified).asked, [Kind::PublicRoute; 2]);
@@ -140,10 +197,12 @@ fn published_port_of_a_restricted_route_causes_a_warning() {
         for origin in [Origin::Deploy, Origin::GitSync] {
             outcomes.push(Fixture::new(&[]).deploy(origin, &open, None));
         }
-        let mut fixture = Fixture::new(&[open, closed]);
+        let mut moved = open.clone();
+        declared(&mut moved, "web").ports[0].published_port = 8081;
         for origin in [Origin::Rollback, Origin::Restore] {
-            outcomes.push(fixture.clone().roll_back(origin, 1, false));
+            outcomes.push(Fixture::new(&[open.clone(), moved.clone()]).roll_back(origin, 1, false));
         }
+        let mut fixture = Fixture::new(&[closed]);
         outcomes.push(fixture.change(Origin::Edit, |store, context, changes| {
             let web = store.service_by_name("app_web").unwrap();
             let mut spec = (*web.spec).clone();

@@ -117,6 +117,12 @@ impl<'a> CurrentRules<'a> {
             comparison.keep_rules(overlaps, &has_auth_service)
         }));
         notes.extend(self.edit(specs, |comparison| comparison.close_ports(&has_auth_service)));
+
+        if !notes.is_empty() {
+            notes.push(
+                "to restore the earlier routes exactly, add --accept public-route".to_owned(),
+            );
+        }
         notes
     }
 

@@ -53,7 +53,7 @@ pub(crate) fn port_sharer<'a>(
 }
 
 /// Returns the route that gets the requests for a host and path.
-pub(super) fn serving<'a>(
+fn serving<'a>(
     routes: impl Iterator<Item = &'a HttpRoute>,
     host: &str,
     path: &str,

@@ -39,7 +39,8 @@ pub(crate) fn keep_access_rules(store: &Store, spec: &mut StackSpec) -> Vec<Stri
         notes.extend(keep_auth_service(spec, &current, name));
     }
 
-    let declared: BTreeSet<String> = spec.services.iter().map(|service| service.name.clone()).collect();
+    let declared: BTreeSet<String> =
+        spec.services.iter().map(|service| service.name.clone()).collect();
     let has_auth_service = |route: &HttpRoute| {
         let Some(url) = route.auth_url() else { return false };
         match own_service(&url, &current.name) {
@@ -47,11 +48,11 @@ pub(crate) fn keep_access_rules(store: &Store, spec: &mut StackSpec) -> Vec<Stri
             None => store.auth_service(member, route).is_some(),
         }
     };
-    let mut specs: Vec<_> =
+    let mut restored: Vec<_> =
         spec.services.iter_mut().flat_map(|service| &mut service.spec).collect();
-    notes.extend(rules.keep(&mut specs, has_auth_service));
+    notes.extend(rules.keep(&mut restored, has_auth_service));
 
-    let keeps_all = rules.lost(&Vec::from_iter(declared_routes(spec))).is_empty();
+    let keeps_all = rules.lost(&Vec::from_iter(specs(spec))).is_empty();
     if !keeps_all {
         *spec = original;
         return Vec::new();
@@ -129,7 +130,8 @@ fn conflicts(service: &ServiceSpec, other: &ServiceSpec) -> bool {
 
 /// Gives the auth service its current routes, which serve the sign-in page, unless they are taken.
 fn keep_sign_in_routes(spec: &mut StackSpec, auth: &StackService) {
-    let taken: BTreeSet<_> = declared_routes(spec).map(|route| (&route.host, &route.path)).collect();
+    let taken: BTreeSet<_> =
+        declared_routes(spec).map(|route| (&route.host, &route.path)).collect();
     let is_free = |route: &&HttpRoute| !taken.contains(&(&route.host, &route.path));
     let routes = auth.spec.iter().flat_map(|auth| &auth.routes);
     let routes: Vec<HttpRoute> = routes.filter(is_free).cloned().collect();

@@ -196,11 +196,14 @@ pub(crate) fn restored_spec(
         let kept = variables::keep_in_stack(store, revision, &current, &mut spec);
         notes.extend(kept.iter().map(|variable| format!("keeping variable {}", variable.name)));
     }
-    notes.extend(keep_access_rules(store, &mut spec));
+    if !options.drop_access_rules {
+        notes.extend(keep_access_rules(store, &mut spec));
+    }
     (spec, notes)
 }
 
 /// Gives `source`, which a rollback to `revision` stores, the variables that `keep_secrets` keeps.
+/// The review reports the others as reverted.
 pub fn keep_source_variables(store: &Store, revision: &StackRevision, source: &mut StackSource) {
     let current = snapshot::take(store, &revision.snapshot.name);
     let options = RollbackOptions { keep_secrets: true, ..RollbackOptions::default() };
@@ -252,13 +255,6 @@ fn with_kept_data(
     }
     supplied.append(&mut spec.project_secrets);
     spec.project_secrets = supplied;
-
-    if options.keep_secrets {
-        notes.extend(variables::keep_in_stack(store, revision, &current, &mut spec));
-    }
-    if !options.drop_access_rules {
-        notes.extend(keep_access_rules(store, &mut spec));
-    }
     (spec, notes)
 }
 

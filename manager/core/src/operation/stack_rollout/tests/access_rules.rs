@@ -26,6 +26,9 @@ fn routed(version: u32, path: &str, allow: &[&str]) -> StackSpec {
 fn after_failed_deploy(path: &str, is_stack_rollback: bool) -> Site {
     let mut site = Site { broken: "web:2", ..Site::running(&[routed(1, "/app", &[])]) };
     let mut spec = routed(2, path, &["10.0.0.0/8"]);
+    // An open route keeps the rule from applying to the whole backend.
+    let routes = &mut declared(&mut spec, "web").routes;
+    routes.push(HttpRoute { host: "b.lan".to_owned(), allow: Vec::new(), ..routes[0].clone() });
     site.options.rollback_on_failure = is_stack_rollback;
     if !is_stack_rollback {
         let update = declared(&mut spec, "web").update.get_or_insert_default();

@@ -28,14 +28,19 @@ fn restored_routes_admit_nobody_new_and_stay_open_elsewhere() {
         ("a.lan=::1", "a.lan=::/0", "a.lan=::1", false),
         ("a.lan=::/0", "a.lan=::1", "a.lan=::1", false),
         ("a.lan", "a.lan=::1", "a.lan=::1", false),
-        ("a.lan=::1", "b.lan", "b.lan", false),
-        ("a.lan/x=::1", "a.lan/xy", "a.lan/xy", false),
+        ("a.lan=::1", "b.lan", "b.lan=::1", false),
+        ("a.lan=::1 a.lan/hook", "b.lan", "b.lan=::1", false),
+        ("a.lan=::1 c.lan", "b.lan", "b.lan", false),
+        ("a.lan/x=::1", "a.lan/xy", "a.lan/xy=::1", false),
+        ("a.lan/x=::1 c.lan", "a.lan/xy", "a.lan/xy", false),
         ("a.lan=::1", "a.lan/x", "a.lan/x=::1", false),
         ("a.lan a.lan/x=::1", "a.lan", "a.lan a.lan/x=::1", false),
         ("a.lan=::1 a.lan/x", "a.lan", "a.lan=::1 a.lan/x", false),
-        ("a.lan=::1", "*.lan", "*.lan a.lan=::1", false),
+        ("a.lan=::1", "*.lan", "*.lan=::1", false),
+        ("a.lan=::1 c.lan", "*.lan", "*.lan a.lan=::1", false),
         ("*.lan=::1", "a.lan", "a.lan=::1", false),
-        ("a.lan/x/y=::1", "a.lan/x!", "a.lan/x!", true),
+        ("a.lan/x/y=::1", "a.lan/x!", "a.lan/x!=::1", false),
+        ("a.lan a.lan/x/y=::1", "a.lan/x!", "a.lan/x!", true),
     ] {
         let mut web = service(1, "web", 1);
         spec_of(&mut web).routes = routes(current);
@@ -49,5 +54,26 @@ fn restored_routes_admit_nobody_new_and_stay_open_elsewhere() {
 
         assert!(keep_in_service(&store, &web, &mut spec).is_empty());
         assert_eq!(spec.routes, routes(expected), "a repetition changes nothing");
+    }
+}
+
+#[test]
+fn comparison_of_too_many_routes_counts_as_a_loss() {
+    let paths = |allow: &str| Vec::from_iter((0..500).map(|n| format!("*.lan/p{n}{allow}")));
+    let hosts = Vec::from_iter((0..500).map(|n| format!("h{n}.lan")));
+    let both = [paths("=::1"), hosts.clone()].concat();
+    for (current, restored, expected) in [
+        (both.clone(), hosts.clone(), vec![LostRules::unknown()]),
+        (both.clone(), both, vec![]),
+        (paths(""), hosts, vec![]),
+    ] {
+        let mut web = service(1, "web", 1);
+        spec_of(&mut web).routes = routes(&current.join(" "));
+        let mut spec =
+            ServiceSpec { routes: routes(&restored.join(" ")), ..service_spec("web", 1) };
+        let store = Store::default();
+
+        assert!(keep_in_service(&store, &web, &mut spec).is_empty());
+        assert_eq!(lost_in_service(&store, &web, &spec), expected);
     }
 }

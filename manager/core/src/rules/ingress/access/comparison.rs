@@ -1,0 +1,299 @@
+//! Compares the current routes and ports with those after going back, in bounded time.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost::Message as _;
+use shoal_proto::v1::{HttpRoute, PortSpec, ServiceSpec};
+
+use super::layout::{Backend, Layout, RouteIndex, Routed};
+use super::{CurrentRules, LostRules, add_missing_rules, address, missing_rules, narrowed};
+use crate::rules::budget::{Budget, Exhausted};
+
+/// Limit on one comparison, roughly in bytes of routes. It suffices for over 10,000 ordinary routes.
+const MAX_WORK: usize = 4 << 20;
+/// The work of looking up one host and path.
+const LOOKUP_WORK: usize = 128;
+
+/// Changes to the restored specs that keep access rules.
+#[derive(Default)]
+pub(super) struct Edits {
+    /// The routes to add or replace, by service.
+    routes: BTreeMap<String, Vec<HttpRoute>>,
+    /// The ports to leave out, by service and position.
+    closed_ports: BTreeMap<String, BTreeSet<usize>>,
+    notes: Vec<String>,
+}
+
+impl Edits {
+    fn set_route(&mut self, service: &str, route: HttpRoute) {
+        self.routes.entry(service.to_owned()).or_default().push(route);
+    }
+
+    /// Changes `specs`, and returns the notes.
+    pub(super) fn apply(mut self, specs: &mut [&mut ServiceSpec]) -> Vec<String> {
+        for spec in specs {
+            if let Some(routes) = self.routes.remove(&spec.name) {
+                set_routes(spec, routes);
+            }
+            for position in self.closed_ports.remove(&spec.name).into_iter().flatten().rev() {
+                spec.ports.remove(position);
+            }
+        }
+        self.notes
+    }
+}
+
+fn set_routes(spec: &mut ServiceSpec, routes: Vec<HttpRoute>) {
+    let location = |route: &HttpRoute| address(&route.host, &route.path);
+    let positions: BTreeMap<String, usize> = spec.routes.iter().map(location).zip(0..).collect();
+    for route in routes {
+        match positions.get(&location(&route)) {
+            Some(position) => spec.routes[*position] = route,
+            None => spec.routes.push(route),
+        }
+    }
+}
+
+/// A host and path, with the route whose rules it must have and the route that would serve it.
+pub(super) struct Overlap<'a> {
+    host: &'a str,
+    path: &'a str,
+    current: Routed<'a>,
+    restored: Routed<'a>,
+}
+
+impl Overlap<'_> {
+    fn work(&self) -> usize {
+        let (current, restored) = (self.current.route, self.restored.route);
+        let range_checks = current.allow.len().saturating_mul(restored.allow.len());
+        range_checks.saturating_add(current.encoded_len() + restored.encoded_len())
+    }
+
+    fn lost(&self) -> Option<LostRules> {
+        LostRules::between(address(self.host, self.path), self.current.route, self.restored.route)
+    }
+}
+
+/// The current services of a stack, and the same stack with restored specs.
+pub(super) struct Comparison<'a> {
+    rules: &'a CurrentRules<'a>,
+    restored: Layout<'a>,
+    /// The restored and the unchanged services.
+    next: Layout<'a>,
+    /// The current route of each protected backend, by that backend's place in `next`.
+    guards: BTreeMap<Backend<'a>, Routed<'a>>,
+}
+
+impl<'a> Comparison<'a> {
+    pub(super) fn new(rules: &'a CurrentRules<'a>, restored: &[&'a ServiceSpec]) -> Self {
+        let next = Layout::new(rules.unchanged.iter().copied().chain(restored.iter().copied()));
+        let remaining = rules.guards.iter().filter(|guard| next.specs.contains_key(guard.service));
+        let guards = remaining.filter_map(|guard| Some((next.backend(*guard)?, *guard))).collect();
+        Self { rules, restored: Layout::new(restored.iter().copied()), next, guards }
+    }
+
+    /// Returns the rules that the restored routes lack.
+    pub(super) fn lost_by_routes(&self) -> Result<Vec<LostRules>, Exhausted> {
+        let overlaps = self.new_locations()?.into_iter().chain(self.shared_locations()?);
+        Ok(overlaps.filter_map(|overlap| overlap.lost()).collect())
+    }
+
+    /// Returns the rules of the protected backends that clients would reach without a route.
+    pub(super) fn lost_by_ports(&self) -> Vec<LostRules> {
+        let published = self.next.ports().filter_map(|(name, port)| self.opened_by(name, port));
+        let on_host = self.guards.keys().copied().filter(|backend| self.next.is_on_host(*backend));
+        let opened: BTreeSet<Backend<'a>> = published.chain(on_host).collect();
+
+        let lost = opened.into_iter().filter_map(|backend| {
+            let Routed { service, route } = *self.guards.get(&backend)?;
+            let address = format!("port {} of service {service}", route.port);
+            LostRules::between(address, route, &HttpRoute::default())
+        });
+        lost.collect()
+    }
+
+    /// Returns a protected backend that `port` of `service` publishes.
+    fn opened_by(&self, service: &'a str, port: &PortSpec) -> Option<Backend<'a>> {
+        let exposed = self.next.exposed_by(service, port)?;
+        self.guards.range(exposed).next().map(|(backend, _)| *backend)
+    }
+
+    /// Returns the restored routes to a protected backend at locations that do not lead to it now.
+    pub(super) fn new_locations(&self) -> Result<Vec<Overlap<'a>>, Exhausted> {
+        let now = &self.rules.current;
+        let mut budget = Budget::new(MAX_WORK);
+        let mut overlaps = Vec::new();
+        for restored in self.restored.all_routes() {
+            let guard = self.next.backend(restored).and_then(|backend| self.guards.get(&backend));
+            let Some(current) = guard.copied() else { continue };
+
+            let (host, path) = (restored.route.host.as_str(), restored.route.path.as_str());
+            let served = now.routes.serving(host, path).and_then(|served| now.backend(*served));
+            if served != now.backend(current) {
+                let overlap = Overlap { host, path, current, restored };
+                budget.spend(overlap.work())?;
+                overlaps.push(overlap);
+            }
+        }
+        Ok(overlaps)
+    }
+
+    /// Returns the requests that a current route serves and a restored route would forward.
+    /// Wildcards and shorter paths come first.
+    pub(super) fn shared_locations(&self) -> Result<Vec<Overlap<'a>>, Exhausted> {
+        if self.has_same_routes() {
+            return Ok(Vec::new());
+        }
+
+        let mut budget = Budget::new(MAX_WORK);
+        let mut overlaps = Vec::new();
+        for (host, path) in self.locations(&mut budget)? {
+            let current = self.rules.current.routes.serving(host, path).copied();
+            let next = self.next.routes.serving(host, path).copied();
+            let Some((current, restored)) = current.zip(next) else { continue };
+
+            let is_restored = self.restored.specs.contains_key(restored.service);
+            if is_restored && restored.route.target_port().is_some() {
+                let overlap = Overlap { host, path, current, restored };
+                budget.spend(overlap.work())?;
+                overlaps.push(overlap);
+            }
+        }
+        Ok(overlaps)
+    }
+
+    fn has_same_routes(&self) -> bool {
+        let current = self.rules.current.all_routes().map(|routed| routed.route);
+        current.eq(self.next.all_routes().map(|routed| routed.route))
+    }
+
+    /// Returns the paths of each host that has both current and restored routes. The wildcard sorts
+    /// before the characters of a label, and a path before its extensions.
+    fn locations(&self, budget: &mut Budget) -> Result<BTreeSet<(&'a str, &'a str)>, Exhausted> {
+        let (current, restored) = (&self.rules.current.routes, &self.restored.routes);
+        let hosts: BTreeSet<&'a str> = current.hosts().chain(restored.hosts()).collect();
+
+        let mut locations = BTreeSet::new();
+        for host in hosts {
+            if current.matching(host).next().is_none() || restored.matching(host).next().is_none() {
+                continue;
+            }
+            for routed in current.matching(host).chain(restored.matching(host)).copied() {
+                budget.spend(LOOKUP_WORK + routed.route.path.len())?;
+                locations.insert((host, routed.route.path.as_str()));
+            }
+        }
+        Ok(locations)
+    }
+
+    /// Gives each of `overlaps` the rules of its current route.
+    ///
+    /// A rule for a part of a route gets a route of its own, so that the rest stays open. That is
+    /// impossible below a prefix that is stripped.
+    pub(super) fn keep_rules(
+        &self,
+        overlaps: Vec<Overlap<'a>>,
+        has_auth_service: &dyn Fn(&HttpRoute) -> bool,
+    ) -> Edits {
+        let mut planned = RouteIndex::new();
+        for Routed { route, .. } in self.restored.all_routes() {
+            planned.insert(&route.host, &route.path, Cow::Borrowed(route));
+        }
+
+        let mut edits = Edits::default();
+        for Overlap { host, path, current, restored } in overlaps {
+            let Some(open) = narrowed(restored.route, host, path) else { continue };
+            let mut wanted = open.clone();
+            add_missing_rules(&mut wanted, current.route, has_auth_service(current.route));
+
+            let kept = missing_rules(&wanted, &open);
+            if !kept.is_empty() {
+                let (rules, address) = (kept.join(" and "), address(host, path));
+                edits.notes.push(format!("keeping the current {rules} of {address}"));
+            } else if current.service != restored.service {
+                // An exception from a rule holds only for the service that has it now.
+                continue;
+            }
+
+            let served = planned.serving(host, path).and_then(|route| narrowed(route, host, path));
+            if served.as_ref() != Some(&wanted) {
+                self.use_certificate_of_host(&mut wanted);
+                planned.insert(host, path, Cow::Owned(wanted.clone()));
+                edits.set_route(restored.service, wanted);
+            }
+        }
+        edits
+    }
+
+    /// Leaves out the ports that publish a protected backend. If no route would lead to it, it keeps
+    /// its current route, so that it stays reachable and protected. A port stays if that is
+    /// impossible, or if it also leads to other container ports.
+    pub(super) fn close_ports(&self, has_auth_service: &dyn Fn(&HttpRoute) -> bool) -> Edits {
+        let mut reachable: BTreeSet<Backend<'a>> =
+            self.next.all_routes().filter_map(|routed| self.next.backend(routed)).collect();
+        let can_add_routes = !self.takes_ingress_port();
+
+        let mut edits = Edits::default();
+        for (service, spec) in self.restored.specs.iter().map(|(name, spec)| (*name, *spec)) {
+            for (position, port) in spec.ports.iter().enumerate() {
+                let Some(backend) = self.opened_by(service, port) else { continue };
+                if port.target_ports().count() > 1 {
+                    continue;
+                }
+                let guard = self.guards[&backend];
+                let address = address(&guard.route.host, &guard.route.path);
+
+                if !reachable.contains(&backend) {
+                    let has_rules =
+                        guard.route.forward_auth.is_none() || has_auth_service(guard.route);
+                    if !(can_add_routes && has_rules && self.has_room_for(guard, backend)) {
+                        continue;
+                    }
+                    let mut route = guard.route.clone();
+                    self.use_certificate_of_host(&mut route);
+                    edits.set_route(guard.service, route);
+                    edits.notes.push(format!("keeping the current route {address}"));
+                    reachable.insert(backend);
+                }
+
+                edits.closed_ports.entry(service.to_owned()).or_default().insert(position);
+                edits.notes.push(format!(
+                    "not publishing port {} of service {service}, which would bypass the access \
+                     rules of {address}",
+                    port.target_port
+                ));
+            }
+        }
+        edits
+    }
+
+    /// Returns whether a port that stays published is one of those that routes need.
+    fn takes_ingress_port(&self) -> bool {
+        self.restored.ports().any(|(service, port)| {
+            let last = port.published_port.saturating_add(port.extra_ports);
+            let is_taken =
+                |number: &u16| (port.published_port..=last).contains(&u32::from(*number));
+            self.rules.ingress_ports.iter().any(is_taken) && self.opened_by(service, port).is_none()
+        })
+    }
+
+    /// Returns whether the current route `guard` can be added to its restored service.
+    fn has_room_for(&self, guard: Routed<'_>, backend: Backend<'_>) -> bool {
+        self.restored.specs.contains_key(guard.service)
+            && self.next.has_network(backend)
+            && !self.next.routes.contains(&guard.route.host, &guard.route.path)
+    }
+
+    /// Makes a new `route` agree with the other routes of its host, which has one certificate.
+    fn use_certificate_of_host(&self, route: &mut HttpRoute) {
+        let routes = &self.next.routes;
+        let covering = routes.serving(&route.host, &route.path);
+        let covering = covering.filter(|other| other.route.host == route.host);
+        if let Some(other) = covering.or_else(|| routes.first_of(&route.host)) {
+            route.tls = other.route.tls;
+            route.certificate.clone_from(&other.route.certificate);
+            route.key.clone_from(&other.route.key);
+        }
+    }
+}
