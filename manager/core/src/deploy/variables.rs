@@ -122,21 +122,6 @@ impl ChangedVariable<'_> {
     /// Returns whether the restored texts lack the current value where the current texts have it. A
     /// short value can occur by chance, so it is lost only if no restored text has it.
     fn is_lost(&self, pairs: &[TextPair]) -> bool {
-        let has_value = |text: &str| {
-            self.occurrences_in([text]).neighbors.into_iter().any(|(before, after)| {
-                !before.is_some_and(char::is_alphanumeric)
-                    && !after.is_some_and(char::is_alphanumeric)
-            })
-        };
-        let is_dropped =
-            pairs.iter().any(|(current, restored)| has_value(current) && !has_value(restored));
-        let is_distinctive = self.current.len() >= MIN_DISTINCTIVE_LEN;
-        is_dropped && (is_distinctive || !pairs.iter().any(|(_, restored)| has_value(restored)))
-    }
-
-    /// Returns whether the restored texts lack the current value where the current texts have it. A
-    /// short value can occur by chance, so it is lost only if no restored text has it.
-    fn is_lost(&self, pairs: &[TextPair]) -> bool {
         let is_boundary = |neighbor: Option<char>| !neighbor.is_some_and(char::is_alphanumeric);
         let has_value = |text: &str| {
             let mut found = self.occurrences_in([text]).neighbors.into_iter();
@@ -399,7 +384,7 @@ pub(crate) fn keep_in_stack<'a>(
             kept.push(variable);
         }
     }
-    kept_by(store, spec, kept)
+    kept
 }
 
 /// Keeps the current values in `spec`, an earlier spec of `service`. Returns the variables for which
