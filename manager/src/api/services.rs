@@ -119,7 +119,8 @@ impl Api {
             intent.consent = intent.consent.with(ConsequenceKind::RevertedVariable);
         }
 
-        let drop_access_rules = intent.consent.covers(ConsequenceKind::PublicRoute);
+        let consent = intent.consent;
+        let drop_access_rules = consent.covers(ConsequenceKind::PublicRoute);
         let options = deploy::ServiceRollbackOptions { secrets, drop_access_rules };
 
         let (((id, revision, unchanged, notes), mut warnings), store) = self
@@ -134,7 +135,7 @@ impl Api {
                     deploy::roll_back_service(store, service, revision, options, context, changes)
                 };
                 let result = match roll_back(options) {
-                    Err(error) if error.is_answered_by(intent.consent) => {
+                    Err(error) if error.is_answered_by(consent) => {
                         let secrets = SecretChoice::Replace;
                         roll_back(deploy::ServiceRollbackOptions { secrets, ..options })
                     }

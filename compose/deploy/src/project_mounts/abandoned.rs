@@ -21,13 +21,13 @@ pub(super) fn abandoned_paths(
     changes: &MountChanges,
     delivered: &[SourceMount],
 ) -> Vec<String> {
-    let Some(home) = cluster.home.as_ref().filter(|_| !cluster.relocates) else {
+    let Some(home) = cluster.project_node.as_ref().filter(|_| !cluster.relocates) else {
         return Vec::new();
     };
 
     let mut abandoned = BTreeSet::new();
     for old in cluster.previous.iter().filter(|old| !old.read_only) {
-        let mut records = cluster.records.iter();
+        let mut records = cluster.volumes.iter();
         let record =
             records.find(|record| record.name == old.host_path && record.node_id == home.id);
         let successor = delivered.iter().find(|new| {
