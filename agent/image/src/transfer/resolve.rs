@@ -65,7 +65,7 @@ impl ImageStore {
             // built on another node and never pushed.
             let came_with_service = pulled == Some(SystemTime::UNIX_EPOCH);
             if !error.is_unavailable() && !came_with_service {
-                return Err(error);
+                return Err(error.into());
             }
 
             let is_local = came_with_service && !error.is_unavailable();
