@@ -124,7 +124,7 @@ impl Client {
                     store,
                     service,
                     number,
-                    shoal_proto::v1::SecretChoice::Replace,
+                    shoal_proto::v1::SecretChoice::Replace.into(),
                     context,
                     &mut changes,
                 )
