@@ -10,7 +10,7 @@ import time
 from clients import DoubleLedger
 from copies import Copy
 from lab import each, say
-from nodes import Guest
+from nodes import Failure, Guest
 from stack import POLL_INTERVAL, Workload, protection
 
 # Each round has its own seed and new volumes, which this many faults do not fill.
@@ -97,8 +97,14 @@ class Round:
         self.lab.ctl(f"volume move --detach {self.stack.volumes[0]} --to {self.stack.roles()[1]}")
 
     def growth(self, *_):
+        try:
+            self.stack.deploy("--detach", size=f"{self.size + GROWTH_MIB}m")
+        except Failure as refusal:
+            # The cluster refuses to change a mirror until an earlier move has ended.
+            if "its move is in progress" in str(refusal):
+                return False
+            raise
         self.size += GROWTH_MIB
-        self.stack.deploy("--detach", size=f"{self.size}m")
 
     FAULTS = (power_cut, both_power_cuts, power_cut_in_resync, isolation, link_cut, revert, agent_kill, stall, move,
               growth)
