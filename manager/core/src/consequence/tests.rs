@@ -13,6 +13,7 @@ fn verdict(kinds: &[Kind], origin: Origin, consent: Consent) -> Verdict {
         request,
         written: &written,
         found: BTreeSet::new(),
+        suspected: BTreeSet::new(),
     };
     for kind in kinds {
         review.add(*kind, "app", "has an effect");

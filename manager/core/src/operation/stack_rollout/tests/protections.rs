@@ -105,7 +105,7 @@ fn rollback_keeps_or_restores_a_secret() {
 fn service_rollback_needs_a_choice_for_a_changed_secret() {
     let mut site = Site::running(&[with_secret(1, "old"), with_secret(2, "new")]);
     let web = site.web();
-    let mut roll_back = |choice| {
+    let mut roll_back = |choice: SecretChoice| {
         site.cluster.commit(|store, context, changes| {
             deploy::roll_back_service(store, &web, 0, choice.into(), context, changes)
         })
