@@ -72,13 +72,13 @@ fn interpolated_names(line: &str) -> impl Iterator<Item = &str> {
 }
 
 fn bare_names(line: &str) -> impl Iterator<Item = &str> {
-    line.split([',', '[', ']', '}']).filter_map(|item| {
+    line.split([',', '[', ']']).filter_map(|item| {
         let (before, item) = item.rsplit_once('{').unwrap_or(("", item));
         if before.ends_with('$') {
             return None;
         }
 
-        let item = item.trim().trim_start_matches("- ");
+        let item = item.split('}').next()?.trim().trim_start_matches("- ");
         let (key, value) = item.split_once(':').unwrap_or((item, ""));
         let name = key.trim().trim_matches(['"', '\'']);
         matches!(value.trim(), "" | "~" | "null").then_some(name)
