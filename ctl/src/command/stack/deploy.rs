@@ -112,7 +112,7 @@ pub(crate) struct Deploy {
     wait: WaitArgs,
 }
 
-/// What a deploy or a plan needs besides the stack.
+/// Inputs of a deploy or a plan, other than the stack.
 pub(super) struct Prepared {
     pub(super) state: DeployState,
     pub(super) options: DeployOptions,

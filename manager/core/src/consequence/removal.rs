@@ -1,4 +1,4 @@
-//! Finds what a removal deletes for good, and the anonymous volumes that it leaves behind.
+//! Finds what a removal deletes permanently, and the anonymous volumes that it leaves behind.
 
 #[cfg(test)]
 mod tests;

@@ -49,7 +49,7 @@ impl Origin {
     }
 }
 
-/// What follows from a consequence.
+/// The action to take when a change has a consequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
     /// Nothing. The consequence is what the user asked for, or cannot occur.
@@ -84,7 +84,7 @@ pub fn decision(kind: Kind, origin: Origin) -> Decision {
         Kind::UnsetVariable =>      [Ask,   Ask,  No,   No,   No,   No,     No,   No],
         Kind::OtherProject =>       [Ask,   Ask,  No,   No,   No,   No,     No,   No],
         Kind::AuthOutage =>         [Ask,   Ask,  Ask,  Ask,  Ask,  Ask,    No,   No],
-        // Whoever may stop a stack's auth service may also stop the stack's routes.
+        // A user who may stop a stack's auth service may also stop the stack's routes.
         Kind::LockedRoute =>        [Warn,  Warn, Warn, Warn, No,   Warn,   No,   No],
         Kind::RolledBackRevision => [No,    No,   No,   Ask,  No,   No,     No,   No],
         // An automatic rollback and an image update keep manual changes.

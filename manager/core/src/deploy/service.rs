@@ -138,7 +138,7 @@ pub fn update_service(
 /// Options for [`roll_back_service`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ServiceRollbackOptions {
-    /// What happens to secrets and stored variables whose values have changed.
+    /// The policy for secrets and stored variables whose values have changed.
     pub secrets: SecretChoice,
     /// Whether routes return exactly to the revision, without their current access rules.
     pub drop_access_rules: bool,

@@ -46,7 +46,7 @@ type Neighbors = (Option<char>, Option<char>);
 /// The text of each field of a service spec, by its path.
 type Fields = BTreeMap<String, String>;
 
-/// What one rollback may still spend on keeping variables.
+/// The remaining budgets of one rollback for keeping variables.
 struct Limits {
     growth: Budget,
     work: Budget,

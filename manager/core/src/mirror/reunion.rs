@@ -59,7 +59,8 @@ pub(super) fn advance(group: &Group<'_>, context: &mut Context<'_>) -> Option<Ve
     group.pairs.iter().map(|pair| keep_primary(pair, context)).collect()
 }
 
-/// Returns the record with which the primary's copy continues, unless it lacks writes for good.
+/// Returns the record with which the primary's copy continues, or `None` if that copy permanently
+/// lacks writes.
 fn keep_primary(pair: &Pair<'_>, context: &Context<'_>) -> Option<Volume> {
     if !is_interrupted(pair) {
         return Some(pair.volume.clone());

@@ -169,7 +169,7 @@ pub fn create(
 }
 
 /// Checks the writers of the clone `name`, which `store` includes with the records of its copies.
-/// Those records have the original's choices for replicas. Returns warnings.
+/// The copies' records have the original's choices for replicas. Returns warnings.
 fn check_clone_writers(
     store: &Store,
     name: &str,

@@ -12,7 +12,7 @@ use shoal_proto::v1::{TaskSpec, TaskState};
 
 use crate::store::{ColocatedTask, Service, ServiceMode, Slot, Store, Task};
 
-/// What a task shares with its provider.
+/// The kind of resource that a task shares with its provider.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Share {
     Namespaces,

@@ -33,7 +33,7 @@ pub(super) struct VolumeIndex {
     mirror_sizes: OrdMap<String, OrdSet<(u64, StackId)>>,
 }
 
-/// What to do with the index entries of an object.
+/// The operation to apply to the index entries of an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Edit {
     Add,

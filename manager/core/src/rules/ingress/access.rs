@@ -27,7 +27,7 @@ use crate::store::{Revision, Service, Store};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{description}")]
 pub(crate) struct LostRules {
-    /// What becomes open.
+    /// The host and path, or the container port, that opens to more clients.
     pub(crate) address: String,
     description: String,
     /// The URL of the auth service, if `forward_auth` is lost.
