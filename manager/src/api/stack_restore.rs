@@ -6,7 +6,6 @@ use shoal_core::clock_random::Context;
 use shoal_core::operation::restore_point::RestorePoint;
 use shoal_core::operation::stack_restore::{self, Requester, RestoreError};
 use shoal_core::store::{Changes, Store};
-use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{RestoreStackRequest, StackRestore, StackRestoreState};
 use tonic::Status;
 
@@ -82,8 +81,8 @@ impl Api {
         let requester = Requester {
             author: self.author(),
             access: deployer.map(|user| &user.access),
-            // A dry run lists all consequences as warnings.
-            consent: if request.dry_run { Consent::all() } else { self.intent.consent },
+            consent: self.intent.consent,
+            dry_run: request.dry_run,
             keep_data: request.keep_data,
         };
         let started =

@@ -1,10 +1,12 @@
-//! Restores that would outdate a migration, leave out data or replace the data of a removed stack.
+//! Restores that would outdate a migration, leave out data, open a protected site or replace the data
+//! of a removed stack.
 
 use std::path::Path;
 
 use shoal_tests::{Agent, TestCluster, images_missing, serial_guard, skip, until};
 
 use crate::backup::volume_backups::{assert_fails, ctl, in_volume};
+use crate::ingress::{self, Curl, internal_ca};
 
 /// The migration appends its version to a file in the database's volume.
 const FILES: &str = r#"
@@ -147,4 +149,38 @@ fn advice_for_a_lost_database_ends_with_a_site_that_accepts_writes() {
 
     let insert = "insert into orders (v1, v2) values (1, 2)";
     manager.must(&["exec", "app_web", "psql", "-c", insert]);
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn restore_keeps_a_site_closed_unless_the_user_opens_it() {
+    let _turn = serial_guard();
+    if skip() || images_missing(["python"]) {
+        return;
+    }
+    let cluster = TestCluster::start(1, 0);
+    let (outside, manager) = (cluster.switch.host(50), &cluster.managers[0]);
+    manager.import_packed("python");
+    let site = |rule: &str| {
+        format!(
+            "services: {{web: {{<<: *app, init: true, volumes: ['data:/data'], \
+             x-shoal-ingress: [{{host: app.lan, port: 8000{rule}}}]}}}}\nvolumes: {{data: }}"
+        )
+    };
+    let repository = tempfile::tempdir().unwrap();
+    ingress::deploy(manager, "app", &site(""));
+    set_policy(manager, repository.path());
+    ctl(manager, 0, "stack backup app");
+    ingress::deploy(manager, "app", &site(", allow: [203.0.113.0/24]"));
+    let curl = Curl { from: &outside, to: &manager.host, ca: &internal_ca(manager) };
+
+    for line in ["stack restore app --dry-run", "stack restore app --force"] {
+        let done = ctl(manager, 0, line);
+        let note = "keeping the current allow list of app.lan";
+        assert!(done.stderr.contains(note), "{line}: {done:?}");
+    }
+    curl.expect("https://app.lan/", " 403");
+
+    ctl(manager, 0, "stack restore app --force --accept public-route");
+    curl.expect("https://app.lan/", " 200");
 }

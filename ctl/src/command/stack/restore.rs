@@ -83,14 +83,16 @@ impl Restore {
             request.at = restore.backed_up_at.filter(|_| restore.backup.is_empty());
             request.backup = restore.backup;
             request.dry_run = false;
+            let previewed = restore.warnings;
             restore = request_restore(client, &request, &mut consent).await?;
+            print_new_warnings(&restore, &previewed);
         }
 
         let committed = tokio::select! {
             committed = wait_for_commit(client, restore.clone()) => committed?,
             _ = tokio::signal::ctrl_c() => bail!("interrupted; the restore continues{}", cancel_hint(&restore)),
         };
-        output::warnings(committed.warnings.get(restore.warnings.len()..).unwrap_or_default());
+        print_new_warnings(&committed, &restore.warnings);
         wait_for_start(client, &committed, self.keep_data).await
     }
 }
@@ -124,6 +126,13 @@ fn print_plan(restore: &StackRestore) -> anyhow::Result<()> {
     }
     output::warnings(&restore.warnings);
     Ok(())
+}
+
+/// Prints the warnings of `restore` that are not among those already `shown`.
+fn print_new_warnings(restore: &StackRestore, shown: &[String]) {
+    let mut warnings = restore.warnings.clone();
+    warnings.retain(|warning| !shown.contains(warning));
+    output::warnings(&warnings);
 }
 
 fn cancel_hint(restore: &StackRestore) -> String {

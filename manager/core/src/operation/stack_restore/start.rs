@@ -31,8 +31,11 @@ pub struct Requester<'a> {
     pub author: Option<&'a Author>,
     /// The user's permissions, or `None` for an admin.
     pub access: Option<&'a Access>,
-    /// The consequences that the user accepts.
+    /// The consequences that the user accepts. Consent to a public route also drops the access rules
+    /// that the backup lacks.
     pub consent: Consent,
+    /// Whether the restore is only previewed. Consequences that lack consent are then warnings.
+    pub dry_run: bool,
     /// Whether the user restores only the revision and the Git source, onto the present data.
     pub keep_data: bool,
 }
@@ -117,7 +120,9 @@ fn record_reviewed(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<StackRestore, RestoreError> {
-    let Requester { author, access, consent, .. } = requester;
+    let Requester { author, access, dry_run, .. } = requester;
+    // A dry run lists all consequences as warnings. Its plan still follows the user's own consent.
+    let consent = if dry_run { Consent::all() } else { requester.consent };
     let request = Request { consent, access, ..Request::new(Origin::Restore) };
     let mut verdict = if requester.keep_data {
         // An earlier revision on the present data has the consequences of a rollback.

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use prost::Message;
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
     Access, BackupDump, BackupJob, BackupPolicy, BackupSummary, CloneStackRequest, ClusterState,
-    Dependency, DumpLoader, GitSecrets, Mount, NodeState, PayloadKind, PayloadReference,
-    PayloadSpec, ReportVolumeStepRequest, RestartCondition, StackPayload, StackRestore, StackSpec,
-    StackVolume, TaskState, UserRole, VolumeCopy,
+    ConsequenceKind, Dependency, DumpLoader, GitSecrets, HttpRoute, Mount, NodeState, PayloadKind,
+    PayloadReference, PayloadSpec, ReportVolumeStepRequest, RestartCondition, StackPayload,
+    StackRestore, StackSpec, StackVolume, TaskState, UserRole, VolumeCopy,
 };
 use shoal_proto::{GitSourceId, NodeId, PROTOCOL_VERSION};
 
@@ -564,5 +565,57 @@ fn present_data_in_an_anonymous_volume_of_a_removed_service_needs_consent() {
         });
         let refusal = started.err().map(|error| error.to_string()).unwrap_or_default();
         assert_eq!(refusal.contains("the data in unnamed on node"), is_removed, "{refusal}");
+    }
+}
+
+/// Returns [`app`] with a route that admits only `allow`, or everyone if it is empty.
+fn routed_app(version: u8, allow: &[String]) -> StackSpec {
+    let mut spec = app(version);
+    let route = HttpRoute {
+        host: "a.lan".into(),
+        path: "/".into(),
+        port: 80,
+        allow: allow.to_vec(),
+        ..HttpRoute::default()
+    };
+    declared(&mut spec, "web").routes = vec![route];
+    spec
+}
+
+#[test]
+fn access_rule_added_after_the_backup_stays_without_consent_as_the_dry_run_says() {
+    let (mut protected, mut point) = Site::new();
+    protected.deploy(&routed_app(1, &[]));
+    point.store = protected.0.store.clone();
+    point.revision = history::as_running(&point.store, "app").unwrap();
+    let office = ["10.0.0.0/8".to_owned()];
+    protected.deploy(&routed_app(2, &office));
+
+    let public = Consent::default().with(ConsequenceKind::PublicRoute);
+    for (consent, keeps_rule) in [(Consent::default(), true), (public, false)] {
+        let mut site = Site(protected.0.clone());
+        let requester = Requester { consent, ..Requester::default() };
+        let (preview, _) = site.0.propose(|store, context, changes| {
+            let dry_run = Requester { dry_run: true, ..requester };
+            start(store, (&point, ""), dry_run, context, changes).unwrap()
+        });
+        let started = site.0.commit(|store, context, changes| {
+            start(store, (&point, ""), requester, context, changes).unwrap()
+        });
+
+        let warnings = &started.warnings;
+        let has_note = warnings.concat().contains("keeping the current allow list of a.lan");
+        let reports_opening = warnings
+            .iter()
+            .any(|warning| warning.starts_with("this restore") && warning.contains("a.lan"));
+        assert_eq!((has_note, reports_opening), (keeps_rule, !keeps_rule), "{warnings:?}");
+        assert_eq!(preview.warnings, started.warnings);
+
+        site.run(MAX_STEPS);
+        assert_eq!(site.state(), StackRestoreState::Committed);
+        assert_eq!(site.running(), ["db:1", "web:1"]);
+        let web = site.0.store.service_by_name("app_web").unwrap();
+        let allowed = if keeps_rule { office.to_vec() } else { Vec::new() };
+        assert_eq!(web.spec.routes[0].allow, allowed);
     }
 }
