@@ -110,6 +110,22 @@ fn starting_a_service_that_was_scaled_to_zero_by_hand_needs_approval() {
 }
 
 #[test]
+fn undoing_a_manual_edit_needs_approval_even_if_the_commit_changes_nothing() {
+    let mut site = Site::new().running(&app("1"));
+    site.cluster.commit(|store, context, changes| {
+        let web = store.service_by_name("app_web").unwrap();
+        let mut spec = (*web.spec).clone();
+        let container = spec.task.get_or_insert_default().container.get_or_insert_default();
+        container.env.push("FEATURE=off".to_owned());
+        deploy::update_service(store, web, 0, spec, context, changes).unwrap();
+
+        let author = Author { user: "ann".to_owned(), ..Author::default() };
+        stack::history::drift::record_edits(store, Some(&author), context, changes);
+    });
+    assert_waits(&site, &app("1"), "undoes a change: ann changed environment.FEATURE");
+}
+
+#[test]
 fn image_that_moves_its_volume_needs_approval() {
     let images = [("db:17", "/db/data"), ("db:17.1", "/db/data"), ("db:18", "/db")];
     let images = images.map(|(image, path)| (image.to_owned(), vec![path.to_owned()]));
