@@ -102,6 +102,69 @@ fn going_back_does_not_expose_a_protected_backend() {
     }
 }
 
+/// Builds the stack `app` with the secrets of `base`, and a `frontend` service if that has routes.
+fn site(base: &StackSpec, web: &[HttpRoute], frontend: &[HttpRoute]) -> StackSpec {
+    let mut spec = app(web);
+    if !frontend.is_empty() {
+        spec = stack_spec("app", &["web", "frontend"]);
+        declared(&mut spec, "web").routes = web.to_vec();
+        declared(&mut spec, "frontend").routes = frontend.to_vec();
+    }
+    StackSpec { payloads: base.payloads.clone(), ..spec }
+}
+
+#[test]
+fn going_back_does_not_lock_a_public_site() {
+    let public = || route("a.lan");
+    let mistyped = || HttpRoute { port: 81, ..public() };
+    for mut base in [app(&[restricted()]), with_password()] {
+        let rule = declared(&mut base, "web").routes[0].clone();
+        let path = || HttpRoute { path: "/admin".to_owned(), ..rule.clone() };
+        let host = || HttpRoute { host: "admin.lan".to_owned(), ..rule.clone() };
+
+        for (earlier, web, frontend) in [
+            (vec![public(), path()], vec![path()], vec![public()]),
+            (vec![public(), path()], vec![mistyped(), path()], vec![]),
+            (vec![public(), path()], vec![path()], vec![]),
+            (vec![public(), host()], vec![host()], vec![public()]),
+            (vec![public(), host()], vec![mistyped(), host()], vec![]),
+            (vec![public(), host()], vec![host()], vec![]),
+            (vec![public(), host()], vec![host()], vec![route("b.lan")]),
+            // The rule is new, but the site is still public.
+            (vec![public()], vec![host()], vec![public()]),
+            (vec![public()], vec![mistyped(), host()], vec![]),
+        ] {
+            let mut deployed = Fixture::new(&[site(&base, &earlier, &[])]);
+            let expected = deployed.spec("app_web").routes.clone();
+            deployed.deploy(Origin::Deploy, &site(&base, &web, &frontend), None);
+
+            // A service cannot take its route back from another service on its own.
+            let service_rollback = frontend.is_empty().then_some(None);
+            for origin in GOING_BACK.map(Some).into_iter().chain(service_rollback) {
+                let mut fixture = deployed.clone();
+                let outcome = match origin {
+                    Some(origin) => fixture.roll_back(origin, 1, false),
+                    None => fixture.roll_back_web(SecretChoice::Unspecified),
+                };
+                assert!(outcome.asked.is_empty(), "from {web:?}: {outcome:?}");
+                assert_eq!(fixture.spec("app_web").routes, expected, "from {web:?}: {outcome:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn port_beside_a_rule_of_the_earlier_revision_stays_closed() {
+    for routes in [vec![restricted()], vec![restricted(), route("b.lan")]] {
+        let deployed = Fixture::new(&[with_port(&routes, port(8080)), app(&[restricted()])]);
+        for (fixture, outcome) in ways_back(&deployed) {
+            assert!(outcome.asked.is_empty(), "{outcome:?}");
+            assert_eq!(fixture.spec("app_web").routes, routes, "{outcome:?}");
+            assert!(fixture.spec("app_web").ports.is_empty(), "{outcome:?}");
+        }
+    }
+}
+
 #[test]
 fn port_that_is_not_left_out_is_harmless_or_needs_consent() {
     let closed = || app(&[restricted()]);

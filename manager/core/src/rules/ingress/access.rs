@@ -3,7 +3,8 @@
 //! Going back to an earlier revision keeps the current rules. Routes are compared by the requests
 //! that they serve, so a rule also survives if the earlier route has a wildcard or a shorter path.
 //! A backend that clients now reach only through restricted routes stays protected: its routes on
-//! other hosts get the rules too, and its port is not published.
+//! other hosts get the rules too, and its port is not published. A route stays open if its location is
+//! public now, or if the earlier revision already had those rules beside it.
 
 mod comparison;
 mod layout;

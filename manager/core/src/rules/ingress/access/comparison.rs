@@ -7,7 +7,9 @@ use prost::Message as _;
 use shoal_proto::v1::{HttpRoute, PortSpec, ServiceSpec};
 
 use super::layout::{Backend, Layout, RouteIndex, Routed};
-use super::{CurrentRules, LostRules, add_missing_rules, address, missing_rules, narrowed};
+use super::{
+    CurrentRules, LostRules, add_missing_rules, address, is_restricted, missing_rules, narrowed,
+};
 use crate::rules::budget::{Budget, Exhausted};
 
 /// Limit on one comparison, roughly in bytes of routes. It suffices for over 10,000 ordinary routes.
@@ -120,6 +122,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns the restored routes to a protected backend at locations that do not lead to it now.
+    /// Leaves out those that are public now, or that the restored specs chose beside the same rules.
     pub(super) fn new_locations(&self) -> Result<Vec<Overlap<'a>>, Exhausted> {
         let now = &self.rules.current;
         let mut budget = Budget::new(MAX_WORK);
@@ -129,14 +132,36 @@ impl<'a> Comparison<'a> {
             let Some(current) = guard.copied() else { continue };
 
             let (host, path) = (restored.route.host.as_str(), restored.route.path.as_str());
-            let served = now.routes.serving(host, path).and_then(|served| now.backend(*served));
-            if served != now.backend(current) {
-                let overlap = Overlap { host, path, current, restored };
-                budget.spend(overlap.work())?;
+            let served = now.routes.serving(host, path).copied();
+            let has_same_backend =
+                served.and_then(|served| now.backend(served)) == now.backend(current);
+            // A redirect makes nothing public: it may lead to the protected route.
+            let is_public = served.is_some_and(|served| {
+                served.route.target_port().is_some() && !is_restricted(served.route)
+            });
+            if has_same_backend || is_public {
+                continue;
+            }
+
+            let overlap = Overlap { host, path, current, restored };
+            budget.spend(overlap.work())?;
+            if !self.restores_guard(current, &mut budget)? {
                 overlaps.push(overlap);
             }
         }
         Ok(overlaps)
+    }
+
+    /// Returns whether a restored route has the host, path, backend and rules of `guard`.
+    fn restores_guard(&self, guard: Routed<'a>, budget: &mut Budget) -> Result<bool, Exhausted> {
+        let (host, path) = (guard.route.host.as_str(), guard.route.path.as_str());
+        let Some(restored) = self.restored.routes.get(host, path).copied() else {
+            return Ok(false);
+        };
+        budget.spend(Overlap { host, path, current: guard, restored }.work())?;
+
+        let has_same_backend = self.next.backend(restored) == self.next.backend(guard);
+        Ok(has_same_backend && missing_rules(guard.route, restored.route).is_empty())
     }
 
     /// Returns the requests that a current route serves and a restored route would forward.

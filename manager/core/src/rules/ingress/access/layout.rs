@@ -33,7 +33,12 @@ impl<'a, T> RouteIndex<'a, T> {
     }
 
     pub(super) fn contains(&self, host: &str, path: &str) -> bool {
-        self.0.get(host).is_some_and(|paths| paths.contains_key(path.trim_end_matches('/')))
+        self.get(host, path).is_some()
+    }
+
+    /// Returns the value of exactly this host and path.
+    pub(super) fn get(&self, host: &str, path: &str) -> Option<&T> {
+        self.0.get(host)?.get(path.trim_end_matches('/'))
     }
 
     pub(super) fn hosts(&self) -> impl Iterator<Item = &'a str> {
