@@ -557,7 +557,7 @@ fn cdi_devices_are_injected() {
         }}}}]}}"#,
         out.display()
     );
-    let description = CdiFile::new(&text);
+    let description = CdiFile::for_gpus(&text);
     let shown = run(
         &agent,
         &[

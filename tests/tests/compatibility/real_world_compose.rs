@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use shoal_tests::{Agent, TestCluster, serial_guard, skip};
+use shoal_tests::{Agent, CdiFile, TestCluster, serial_guard, skip};
 
 use container::{Container, Peers, command_of};
 use project::Project;
@@ -38,28 +38,12 @@ const DEFAULT_PROJECTS: [&str; 6] = [
     "rest",
 ];
 
-/// A CDI device spec installed in /var/run/cdi and removed on drop.
-struct CdiSpec(PathBuf);
-
-impl CdiSpec {
-    fn new() -> Self {
-        let dir = Path::new("/var/run/cdi");
-        fs::create_dir_all(dir).unwrap();
-        let path = dir.join(format!("shoal-field-{}.yaml", std::process::id()));
-        let edits =
-            "{env: [STAND_IN=1], deviceNodes: [{path: /dev/stand-in, hostPath: /dev/zero}]}";
-        let text = format!(
-            "cdiVersion: 0.6.0\nkind: nvidia.com/gpu\ndevices: [{{name: all, containerEdits: {edits}}}]\n"
-        );
-        fs::write(&path, text).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for CdiSpec {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-    }
+/// Installs a stand-in for an NVIDIA GPU.
+fn stand_in_gpu() -> CdiFile {
+    let edits = "{env: [STAND_IN=1], deviceNodes: [{path: /dev/stand-in, hostPath: /dev/zero}]}";
+    CdiFile::for_gpus(&format!(
+        "cdiVersion: 0.6.0\nkind: nvidia.com/gpu\ndevices: [{{name: all, containerEdits: {edits}}}]\n"
+    ))
 }
 
 /// Unpacks the applications from the compose corpus (compose/tests/corpus/README.md), adds the
@@ -155,7 +139,7 @@ fn differences(agents: &[&Agent], project: &Project) -> Vec<String> {
 fn compare(nodes: u8) {
     let cluster = TestCluster::start(1, nodes - 1);
     let agents = cluster.agents();
-    let _device = CdiSpec::new();
+    let _device = stand_in_gpu();
     let dirs = unpack(agents[0].dir());
     let projects: Vec<Project> = dirs.iter().map(|dir| Project::open(agents[0], dir)).collect();
     let mut programs = Programs::default();
