@@ -62,8 +62,8 @@ export async function deployerLimits(ui: Dashboard) {
   await ui.sees("exec sleep 3600");
   await ui.button("Remove").click();
   await ui.sees("Its volumes and host paths are kept", ui.dialog);
+  // The rollback has restored the files that ctl deployed, so the removal needs no consent.
   await ui.field("Type queue to confirm").fill("queue");
-  await ui.field("Accept this consequence (lost-source)").check();
   await ui.confirm("Remove");
   await ui.row("shop").waitFor();
 }
