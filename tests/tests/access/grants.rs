@@ -172,7 +172,9 @@ fn cannot_send_what_no_compose_file_can(scene @ Scene { agent, ci, .. }: &Scene<
 }
 
 fn cannot_raise_ulimits(Scene { agent, ci, .. }: &Scene<'_>) {
-    ci.must(&deploy(agent, "shop", "ulimits: {nofile: 2000}"));
+    // This deploy drops the anonymous volume of the previous one.
+    let line = deploy(agent, "shop", "ulimits: {nofile: 2000}");
+    ci.must(&format!("{line} --accept anonymous-volume"));
     ci.is_denied(&deploy(agent, "shop", "ulimits: {rtprio: 99}"), "grant host");
     ci.is_denied(&deploy(agent, "shop", "ulimits: {memlock: -1}"), "bootstrap.memory_lock=false");
     let limits = agent.must(&["exec", "shop_web", "sh", "-c", "ulimit -n; ulimit -r"]);

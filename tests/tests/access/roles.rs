@@ -37,7 +37,7 @@ const DEPLOYER: &str = "
     PlanStack PullImage PushImage RemoveClusterVolume RemoveConfig RemoveImage RemoveSecret
     RemoveService RemoveStack RemoveVolume ReplicateImage ResetVolume ResolveImage RestartContainer
     RestoreVolume RollbackService RollbackStack ScaleService SetMaintenance SetServiceRunState
-    SetStackRunState ApplyImageUpdate CheckImageUpdates
+    PlanShutdown SetStackRunState ApplyImageUpdate CheckImageUpdates
     GetStackRestore RestoreStack StartContainer StartVolumeImport StopContainer
     TagImage TopContainer UpdateConfig UpdateSecret UpdateService ValidateProject";
 const NODE_SERVICES: [&str; 7] =

@@ -59,8 +59,11 @@ fn deploy(agent: &Agent, compose: &str, version: &str) {
     agent.must(&["stack", "deploy", "-f", &file, "app"]);
 }
 
+/// Sets the policy, and returns with a complete backup and none in progress.
 fn set_policy(agent: &Agent, repository: &Path) {
     ctl(agent, 0, &format!("backup policy set {}", repository.display()));
+    // The policy starts a first backup. This run joins it or waits behind it.
+    ctl(agent, 0, "backup run");
 }
 
 #[test]
@@ -138,7 +141,6 @@ fn advice_for_a_lost_database_ends_with_a_site_that_accepts_writes() {
     deploy(manager, POSTGRES, "v1");
     ctl(manager, 0, "node update --availability active w1");
     set_policy(manager, repository.path());
-    ctl(manager, 0, "backup run");
     deploy(manager, POSTGRES, "v2");
 
     drop(cluster.workers.pop());

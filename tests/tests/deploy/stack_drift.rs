@@ -91,7 +91,7 @@ fn deploys_name_the_changes_that_they_undo() {
                 in the dashboard's editor";
     expect("stack ls", &[edit]);
     let refusal = manager.expect_exit(1, &["stack", "rm", "shop"]).stderr;
-    assert!(refusal.contains("dashboard") && refusal.contains("--force"), "{refusal}");
+    assert!(refusal.contains("dashboard") && refusal.contains("--accept lost-source"), "{refusal}");
     expect("stack rollback --dry-run shop", &["this rollback undoes", edit]);
     expect("stack plan --reveal", &[edit, "environment.MODE: new -> old"]);
     expect("stack deploy -d", &["warning: this deploy undoes", edit]);

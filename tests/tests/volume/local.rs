@@ -311,7 +311,10 @@ fn subpath_confines_container_to_subdirectory() {
     let part = |path: &str| {
         let mount =
             format!("{{type: volume, source: data, target: /x, volume: {{subpath: {path}}}}}");
-        deploy(&agent, &with_volume(&mount, "{}"))
+        let file = agent.file("app.yml", &with_volume(&mount, "{}"));
+        // Each new subpath may show the service other data.
+        let accept = "--accept=other-data";
+        agent.ctl(&["stack", "deploy", "-f", &file, "--timeout", "60s", accept, "app"])
     };
     for path in ["only", "link"] {
         let deployed = part(path);
