@@ -267,6 +267,8 @@ fn replacement_task_inherits_layer_and_volumes() {
     assert!(!shown.contains("started with"), "{shown}");
 
     agent.must(&["service", "rm", "db"]);
+    let prune = || agent.must(&["volume", "prune", "-f"]);
+    until("the kept volume is pruned", prune, |pruned| pruned.contains("Deleted Volumes"));
     let left = || {
         let data = agent.dir().join("data");
         let mut names = Command::new("ls");
@@ -592,7 +594,8 @@ fn rollback_returns_to_node_with_data() {
         &[&back[..], &["--constraint", "node.role==manager"]].concat(),
     );
     let moved = ["--constraint-rm", "node.role==manager", "--constraint-add", "node.role==worker"];
-    let update = [&["service", "update", "-q", "--entrypoint", "/nope"][..], &moved, &["db"]];
+    let failing = ["service", "update", "-q", "--accept=anonymous-volume", "--entrypoint", "/nope"];
+    let update = [&failing[..], &moved, &["db"]];
     assert_ne!(manager.ctl(&update.concat()).code, 0);
     assert_eq!(files_at_start(manager, "db", 2), "start kept own");
 }

@@ -3,8 +3,10 @@
 #[cfg(test)]
 pub(super) mod tests;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use shoal_proto::NodeId;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{Mount, MountType, ServiceSpec, SourceMount, VolumeReplicas};
 
@@ -178,20 +180,30 @@ impl Review<'_> {
         }
     }
 
-    /// Checks that the new constraints leave each task on the node of its anonymous volumes.
+    /// Checks that the new constraints move no task away from its anonymous volumes.
     fn check_constraints(&mut self, old: &Service, new: &Service) {
-        let store = self.before;
-        let [old_rules, new_rules] = [old, new].map(|service| {
-            PlacementRules::from_constraints(&service.spec.task().placement().constraints)
-        });
-        let must_move = store
-            .service_tasks(old.id)
-            .filter(|task| task.has_anonymous_volumes() && !task.storage_superseded)
-            .filter_map(|task| store.node(task.node?))
-            .any(|node| old_rules.violation(node).is_none() && new_rules.violation(node).is_some());
+        let origin = self.request.origin;
+        // The tasks of a global service never move, and an excluded node keeps their volumes. If a
+        // failed deploy has moved the tasks, it has also created their volumes.
+        if new.is_global() || origin == Origin::AutomaticRollback {
+            return;
+        }
 
-        // If a failed deploy has moved the tasks, it has also created their volumes.
-        if must_move && self.request.origin != Origin::AutomaticRollback {
+        let store = self.before;
+        let [old_excluded, new_excluded] = [old, new].map(|service| nodes_to_leave(store, service));
+        let must_leave = |task: &Task| task.node.is_some_and(|id| new_excluded.contains(&id));
+        let was_leaving = |task: &Task| task.node.is_some_and(|id| old_excluded.contains(&id));
+        let holders = || {
+            let tasks = store.service_tasks(old.id);
+            tasks.filter(|task| task.has_anonymous_volumes() && !task.storage_superseded)
+        };
+        // Until an update has finished, the previous node keeps the slot's volumes for a rollback.
+        let returns_to_data = |task: &Task| {
+            origin == Origin::Rollback
+                && holders().any(|other| other.slot == task.slot && !must_leave(other))
+        };
+
+        if holders().any(|task| must_leave(task) && !was_leaving(task) && !returns_to_data(task)) {
             let name = &old.spec.name;
             let description = format!("moves service {name} away from its anonymous volumes");
             self.add(Kind::AnonymousVolume, name, &description);
@@ -281,6 +293,17 @@ impl Review<'_> {
         );
         self.add(Kind::OtherData, name, &description);
     }
+}
+
+/// Returns the nodes from which the constraints of `service` move its tasks. If no node satisfies
+/// the constraints, the tasks have nowhere to move.
+fn nodes_to_leave(store: &Store, service: &Service) -> BTreeSet<NodeId> {
+    let rules = PlacementRules::from_constraints(&service.spec.task().placement().constraints);
+    let has_destination = store.nodes().any(|node| rules.violation(node).is_none());
+    if !has_destination {
+        return BTreeSet::new();
+    }
+    store.nodes().filter(|node| rules.violation(node).is_some()).map(|node| node.id).collect()
 }
 
 /// Returns whether the previous revision of `service`, or that of its stack, lacks `mount`.

@@ -291,15 +291,24 @@ fn project_path_may_move_with_its_checkout_and_its_data() {
 }
 
 #[test]
-fn only_a_constraint_that_excludes_the_node_endangers_anonymous_volumes() {
-    let mut site = Site::new().deployed(&request(&app(&[":/data"]))).started(1);
-    for (operator, expected) in [("==", ""), ("!=", "anonymous-volume")] {
-        let constraints = vec![format!("node.id{operator}{}", node(1).id)];
+fn only_a_constraint_that_moves_a_task_endangers_anonymous_volumes() {
+    let on_node = |number: u128| {
+        let constraints = vec![format!("node.id=={}", node(number).id)];
         let mut spec = app(&[":/data"]);
         declared(&mut spec, "db").task.get_or_insert_default().placement =
             Some(Placement { constraints, ..Placement::default() });
-        assert_eq!(asked(site.review_deploy(Origin::Deploy, &request(&spec))), expected);
+        request(&spec)
+    };
+    let mut site = Site::new().deployed(&request(&app(&[":/data"]))).started(1);
+    site.cluster.put(node(2));
+    for (number, expected) in [(1, ""), (2, "anonymous-volume"), (3, "")] {
+        let verdict = site.review_deploy(Origin::Deploy, &on_node(number));
+        assert_eq!(asked(verdict), expected, "node {number}");
     }
+
+    // Node 3 does not exist, so the task stays with its data until the constraint is corrected.
+    let mut site = site.deployed(&on_node(3));
+    assert_eq!(asked(site.review_deploy(Origin::Deploy, &on_node(2))), "anonymous-volume");
 }
 
 #[test]
