@@ -4,7 +4,7 @@
 #     VERSION=2 ctl stack deploy -f compose.yml          # two at a time
 #     VERSION=oops ctl stack deploy -f compose.yml       # fails to start; version 2 keeps running
 #     ctl service history rolling_web
-#     ctl service rollback rolling_web                   # all at once
+#     ctl service rollback --to 1 rolling_web            # all at once
 #     VERSION=3 ctl stack deploy -f compose.yml --rollback-on-failure --detach
 #     ctl stack stop rolling                             # the balancer first; keeps the logs
 #     ctl stack start rolling

@@ -92,12 +92,19 @@ fn syncs_do_not_undo_what_an_operator_has_done() {
 
     let manual = format!("stack deploy shop -f {}/compose.yaml", repository.dir.display());
     expect(1, &manual, "ctl stack source suspend shop");
-    for rollback in ["stack rollback shop", "service rollback shop_web"] {
-        expect(0, rollback, "syncing from Git is suspended");
+    let roll_back = |line: &str| {
+        expect(0, line, "syncing from Git is suspended");
         expect(1, "stack sync shop", "rolled back by");
         expect(0, "exec shop_web env", "V=1");
-        expect(0, "stack source resume shop", &second);
-    }
+    };
+    roll_back("stack rollback shop");
+    expect(0, "stack source resume shop", &second);
+
+    // The rollback of one service is a manual change, which the commit would undo.
+    roll_back("service rollback shop_web");
+    expect(2, "stack source resume shop", "undoes a change");
+    expect(0, &format!("stack source approve shop --commit {second}"), "");
+    expect(0, "exec shop_web env", "V=2");
 
     let tasks = agent.running("shop");
     repository.git(&["update-ref", "-d", "refs/heads/main"]);
