@@ -139,7 +139,7 @@ impl From<&Service> for v1::Service {
             ports: service.ports.clone(),
             removing: service.removing,
             revisions: Vec::new(),
-            run: Some(service.run).filter(|run| run.changed_at.is_some()),
+            run: Some(service.run).filter(|run| *run != v1::RunStatus::default()),
             last_spec_version: service.last_spec_version,
             update: Some(service.update.clone()),
             job: Some(service.job.clone()),
