@@ -120,7 +120,8 @@ pub(crate) struct Restore {
     /// Snapshot ID
     #[arg(default_value = "latest", value_parser = NonEmptyStringValueParser::new())]
     snapshot: String,
-    /// Restore on this node [default: the volume's node if it is up, or this node]
+    /// Restore on this node [default: the volume's node if it is up, or else this node or one on which
+    /// the volume's services can run]
     #[arg(long)]
     node: Option<String>,
     /// Restore into another volume and leave the original unchanged

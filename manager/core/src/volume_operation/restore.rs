@@ -119,7 +119,12 @@ pub fn start_restore(
     let (original, repository) = locate(store, &source)?;
     let name = target_name(request);
     let volume = volume_to_fill(store, name, request.replace, context)?;
-    let node = reading_node(store, &source, [Some(&volume), original].into_iter().flatten())?.id;
+    let preferred = reading_node(store, &source, [Some(&volume), original].into_iter().flatten())?;
+    let may_choose = source.node.is_empty() && reachable_node(store, &volume).is_none();
+    let node = match may_choose {
+        true => placement::suitable_node(store, &volume, preferred),
+        false => preferred.id,
+    };
 
     // The volume's own service loads a dump if it can, and otherwise that of the original.
     let candidates = [&volume.source, original.map_or(&source.volume, |record| &record.source)];

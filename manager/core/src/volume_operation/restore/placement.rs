@@ -7,7 +7,7 @@ use shoal_proto::v1::NodeState;
 
 use super::super::{OperationError, group, request};
 use super::Fill;
-use crate::store::{Store, Volume};
+use crate::store::{Node, Store, Volume};
 
 /// Returns the node for each of `fills`. Volumes that one task uses end up on the same node.
 pub(super) fn targets(store: &Store, fills: &[Fill]) -> Result<Vec<NodeId>, OperationError> {
@@ -33,6 +33,15 @@ pub(super) fn targets(store: &Store, fills: &[Fill]) -> Result<Vec<NodeId>, Oper
 pub(crate) fn reachable_node(store: &Store, volume: &Volume) -> Option<NodeId> {
     let node = store.node(volume.node?)?;
     (node.status.state() == NodeState::Ready).then_some(node.id)
+}
+
+/// Returns `preferred`, unless the volume's users cannot run there but can on another node.
+pub(super) fn suitable_node(store: &Store, volume: &Volume, preferred: &Node) -> NodeId {
+    let volumes = [Arc::new(volume.clone())];
+    if group::check_target(store, &volumes, preferred).is_ok() {
+        return preferred.id;
+    }
+    choose(store, &volumes).unwrap_or(preferred.id)
 }
 
 /// Returns `first` and the indexes of the fills that must be on the same node.
