@@ -142,7 +142,9 @@ fn fresh_checkout_on_the_same_node_needs_consent_unless_it_has_the_data() {
     refused(m1, DEPLOY, &["/srv/t/data", "--accept other-data"]);
     expect(m1, "t_db", "/d/f", "row");
 
-    // The data has moved with its project.
+    // The data has moved with its project, whose files are older than those of the fresh checkout.
+    let placeholder = fs::File::open(m1.host_path("/srv/moved/data/.gitkeep")).unwrap();
+    placeholder.set_modified(std::time::UNIX_EPOCH).unwrap();
     ctl(m1, &DEPLOY.replace("/srv/t/", "/srv/moved/"));
     expect(m1, "t_db", "/d/f", "row");
 

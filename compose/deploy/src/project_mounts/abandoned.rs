@@ -35,8 +35,13 @@ pub(super) fn abandoned_paths(
         });
         let Some((record, new)) = record.zip(successor) else { continue };
 
-        let is_abandoned = if new.host_path == old.host_path {
-            changes.is_replaced(old) && source.is_empty_dir(&new.host_path)
+        let is_abandoned = if changes.is_replaced(old) {
+            // The earlier path no longer has the data, so there is nothing to compare with.
+            let is_missing = source.is_dir(&new.host_path).is_err();
+            let has_moved = new.host_path != old.host_path;
+            source.is_empty_dir(&new.host_path) || (has_moved && is_missing)
+        } else if new.host_path == old.host_path {
+            false
         } else {
             let mounted_at = record.meta.and_then(|meta| meta.created_at).unwrap_or_default();
             lacks_data(source, &new.host_path, &old.host_path, system_time(&mounted_at))
