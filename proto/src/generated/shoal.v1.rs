@@ -6378,6 +6378,11 @@ pub struct HealthCheck {
     /// Consecutive failures before the container is unhealthy, or 0 to inherit the default of 3.
     #[prost(uint32, tag = "6")]
     pub retries: u32,
+    /// Port and path of an HTTP check, such as "8000/up". The agent sends the request from the
+    /// container's network namespace, and a status from 200 to 399 passes. Requires an empty `test`,
+    /// and replaces the image's command.
+    #[prost(string, tag = "7")]
+    pub http: ::prost::alloc::string::String,
 }
 impl ::prost::Name for HealthCheck {
     const NAME: &'static str = "HealthCheck";
