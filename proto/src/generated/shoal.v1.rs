@@ -7529,7 +7529,8 @@ pub struct TaskStatus {
     /// The command of the health check, which may come from the image. Set while the check fails.
     #[prost(string, tag = "16")]
     pub health_command: ::prost::alloc::string::String,
-    /// The ports that the service's HTTP routes use. Reported shortly after the task starts running.
+    /// The ports that the service's HTTP routes use. Reported once the container has started, and kept
+    /// after it has stopped.
     #[prost(message, repeated, tag = "17")]
     pub routed_ports: ::prost::alloc::vec::Vec<RoutedPort>,
     /// For how many seconds a terminated task was running.
@@ -7578,6 +7579,9 @@ pub struct RoutedPort {
         ::prost::alloc::string::String,
         i32,
     >,
+    /// Whether the task has waited for the port, or has had it open.
+    #[prost(bool, tag = "5")]
+    pub expected: bool,
 }
 impl ::prost::Name for RoutedPort {
     const NAME: &'static str = "RoutedPort";
@@ -7587,6 +7591,24 @@ impl ::prost::Name for RoutedPort {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.RoutedPort".into()
+    }
+}
+/// Makes a task wait for its routed ports before it counts as running. It has no effect if the task's
+/// health check runs a command or is disabled.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PortGate {
+    /// Routed ports that the task does not wait for, because earlier tasks ran without opening them.
+    #[prost(uint32, repeated, tag = "1")]
+    pub unused_ports: ::prost::alloc::vec::Vec<u32>,
+}
+impl ::prost::Name for PortGate {
+    const NAME: &'static str = "PortGate";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PortGate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PortGate".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7685,6 +7707,9 @@ pub struct Task {
     /// How a manual stop carries over between the tasks of the slot.
     #[prost(enumeration = "ManualStop", tag = "86")]
     pub manual_stop: i32,
+    /// Set only in assignments, for the tasks of a service that has HTTP routes.
+    #[prost(message, optional, tag = "94")]
+    pub port_gate: ::core::option::Option<PortGate>,
 }
 impl ::prost::Name for Task {
     const NAME: &'static str = "Task";
@@ -8127,6 +8152,8 @@ pub enum TaskActivity {
     /// An agent that restarts during this step continues with the hook in progress.
     PostStartHooks = 3,
     AwaitingHealthCheck = 4,
+    /// The container runs, but has not opened all the ports that its HTTP routes use.
+    AwaitingPorts = 94,
 }
 impl TaskActivity {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -8140,6 +8167,7 @@ impl TaskActivity {
             Self::AwaitingDiskSpace => "TASK_ACTIVITY_AWAITING_DISK_SPACE",
             Self::PostStartHooks => "TASK_ACTIVITY_POST_START_HOOKS",
             Self::AwaitingHealthCheck => "TASK_ACTIVITY_AWAITING_HEALTH_CHECK",
+            Self::AwaitingPorts => "TASK_ACTIVITY_AWAITING_PORTS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8150,6 +8178,7 @@ impl TaskActivity {
             "TASK_ACTIVITY_AWAITING_DISK_SPACE" => Some(Self::AwaitingDiskSpace),
             "TASK_ACTIVITY_POST_START_HOOKS" => Some(Self::PostStartHooks),
             "TASK_ACTIVITY_AWAITING_HEALTH_CHECK" => Some(Self::AwaitingHealthCheck),
+            "TASK_ACTIVITY_AWAITING_PORTS" => Some(Self::AwaitingPorts),
             _ => None,
         }
     }
