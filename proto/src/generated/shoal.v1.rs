@@ -34937,10 +34937,66 @@ impl ::prost::Name for KnownImage {
         "/shoal.v1.KnownImage".into()
     }
 }
+/// An image on a node that was built in the cluster, by a deploy or by a user.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuiltImage {
+    /// The image ID, and the digests of its manifests and indexes.
+    #[prost(string, repeated, tag = "1")]
+    pub digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Fully qualified tags.
+    #[prost(string, repeated, tag = "2")]
+    pub tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The repositories in which the image was created, in short form.
+    #[prost(string, repeated, tag = "3")]
+    pub repositories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// BuiltImageUse.recent_in of the last response.
+    #[prost(string, repeated, tag = "4")]
+    pub recent_in: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for BuiltImage {
+    const NAME: &'static str = "BuiltImage";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BuiltImage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BuiltImage".into()
+    }
+}
+/// What the cluster needs a built image for.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuiltImageUse {
+    /// Whether a deploy or a sync is known to have built the image.
+    #[prost(bool, tag = "1")]
+    pub from_deploy: bool,
+    /// The fully qualified tags under which deploys have built the image.
+    #[prost(string, repeated, tag = "2")]
+    pub deploy_tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The stacks that have the image in their current or previous revision, or that had when they were
+    /// removed and still have volumes. A service without a stack is listed as an empty name.
+    #[prost(string, repeated, tag = "3")]
+    pub recent_in: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Store version of the newest kept revision that has the image, or 0 if there is none.
+    #[prost(uint64, tag = "4")]
+    pub revision_version: u64,
+}
+impl ::prost::Name for BuiltImageUse {
+    const NAME: &'static str = "BuiltImageUse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BuiltImageUse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BuiltImageUse".into()
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckImagesRequest {
     #[prost(message, repeated, tag = "1")]
     pub images: ::prost::alloc::vec::Vec<KnownImage>,
+    /// Release 0.2 rejects this field.
+    #[prost(message, repeated, tag = "2")]
+    pub built: ::prost::alloc::vec::Vec<BuiltImage>,
 }
 impl ::prost::Name for CheckImagesRequest {
     const NAME: &'static str = "CheckImagesRequest";
@@ -34952,11 +35008,17 @@ impl ::prost::Name for CheckImagesRequest {
         "/shoal.v1.CheckImagesRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckImagesResponse {
     /// For each image, in request order: whether a service needs it and too few other nodes have it.
     #[prost(bool, repeated, tag = "1")]
     pub needed: ::prost::alloc::vec::Vec<bool>,
+    /// The use of each built image, in request order. Empty during a restore, which may need any image.
+    #[prost(message, repeated, tag = "2")]
+    pub built: ::prost::alloc::vec::Vec<BuiltImageUse>,
+    /// ID of the cluster that `built` applies to.
+    #[prost(string, tag = "3")]
+    pub cluster_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CheckImagesResponse {
     const NAME: &'static str = "CheckImagesResponse";
