@@ -3602,6 +3602,8 @@ pub enum AlertCondition {
     DeployFailed = 9,
     /// The latest run of a job failed.
     JobFailed = 10,
+    /// A scheduled run of a job was skipped, because it was late or an earlier run had not ended.
+    JobSkipped = 210,
     /// The latest backup of a volume or of the cluster failed.
     BackupFailed = 11,
     /// An ingress certificate cannot be issued or renewed.
@@ -3675,6 +3677,7 @@ impl AlertCondition {
             Self::ServiceUnschedulable => "ALERT_CONDITION_SERVICE_UNSCHEDULABLE",
             Self::DeployFailed => "ALERT_CONDITION_DEPLOY_FAILED",
             Self::JobFailed => "ALERT_CONDITION_JOB_FAILED",
+            Self::JobSkipped => "ALERT_CONDITION_JOB_SKIPPED",
             Self::BackupFailed => "ALERT_CONDITION_BACKUP_FAILED",
             Self::CertificateFailed => "ALERT_CONDITION_CERTIFICATE_FAILED",
             Self::LogShippingFailed => "ALERT_CONDITION_LOG_SHIPPING_FAILED",
@@ -3718,6 +3721,7 @@ impl AlertCondition {
             "ALERT_CONDITION_SERVICE_UNSCHEDULABLE" => Some(Self::ServiceUnschedulable),
             "ALERT_CONDITION_DEPLOY_FAILED" => Some(Self::DeployFailed),
             "ALERT_CONDITION_JOB_FAILED" => Some(Self::JobFailed),
+            "ALERT_CONDITION_JOB_SKIPPED" => Some(Self::JobSkipped),
             "ALERT_CONDITION_BACKUP_FAILED" => Some(Self::BackupFailed),
             "ALERT_CONDITION_CERTIFICATE_FAILED" => Some(Self::CertificateFailed),
             "ALERT_CONDITION_LOG_SHIPPING_FAILED" => Some(Self::LogShippingFailed),
@@ -15964,6 +15968,10 @@ pub struct StackRollout {
     /// The new images, if the rollout is an image update. Its rollback restores only these.
     #[prost(message, repeated, tag = "164")]
     pub images: ::prost::alloc::vec::Vec<ImageChange>,
+    /// Full names of the unchanged services that were failing before the request. They are not in
+    /// `services`, and do not affect the result.
+    #[prost(string, repeated, tag = "210")]
+    pub already_failing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for StackRollout {
     const NAME: &'static str = "StackRollout";
@@ -16613,6 +16621,9 @@ pub struct GitSync {
     /// Whether the failed deploy was undone.
     #[prost(bool, tag = "14")]
     pub rolled_back: bool,
+    /// StackRollout.already_failing of the finished rollout.
+    #[prost(string, repeated, tag = "210")]
+    pub already_failing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for GitSync {
     const NAME: &'static str = "GitSync";
@@ -16854,6 +16865,12 @@ pub struct JobStatus {
     /// until its tasks change. Also applies to a one-shot dependency that is not in a job mode.
     #[prost(bool, tag = "15")]
     pub skipped: bool,
+    /// Whether the latest run has exceeded ServiceSpec.job_timeout, so that it starts no more tasks.
+    #[prost(bool, tag = "210")]
+    pub timed_out: bool,
+    /// Whether a scheduled run was skipped since the latest run began, other than by a suspension.
+    #[prost(bool, tag = "211")]
+    pub missed_run: bool,
 }
 impl ::prost::Name for JobStatus {
     const NAME: &'static str = "JobStatus";
@@ -17037,6 +17054,10 @@ pub struct ServiceSpec {
     /// Set to follow the tag of the image. Changing it does not replace tasks.
     #[prost(message, optional, tag = "164")]
     pub image_update: ::core::option::Option<ImageUpdatePolicy>,
+    /// Time limit of each run, including its retries and waits. Jobs only. Unlimited if unset or zero.
+    /// Changing it does not start a run.
+    #[prost(message, optional, tag = "210")]
+    pub job_timeout: ::core::option::Option<::prost_types::Duration>,
 }
 impl ::prost::Name for ServiceSpec {
     const NAME: &'static str = "ServiceSpec";
