@@ -12432,6 +12432,9 @@ pub struct IssueCertificateRequest {
     /// Advertised address of a joining node.
     #[prost(string, tag = "6")]
     pub address: ::prost::alloc::string::String,
+    /// Set, without a token or a client certificate, by a worker whose certificate is not valid.
+    #[prost(message, optional, tag = "7")]
+    pub readmission: ::core::option::Option<ReadmissionProof>,
 }
 impl ::prost::Name for IssueCertificateRequest {
     const NAME: &'static str = "IssueCertificateRequest";
@@ -12441,6 +12444,26 @@ impl ::prost::Name for IssueCertificateRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.IssueCertificateRequest".into()
+    }
+}
+/// Proves that a request comes from the holder of a node's last key. The request succeeds only after
+/// an admin has readmitted the node with Control.ReclaimNode.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadmissionProof {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    /// ECDSA signature (P-256, SHA-256, ASN.1) of "shoal readmission", a line feed and `csr_pem`.
+    #[prost(bytes = "vec", tag = "2")]
+    pub signature: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for ReadmissionProof {
+    const NAME: &'static str = "ReadmissionProof";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReadmissionProof".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReadmissionProof".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -13078,6 +13101,10 @@ pub struct NodeStatus {
     /// Unset if the agent is too old for mirrors.
     #[prost(message, optional, tag = "129")]
     pub mirror_capability: ::core::option::Option<MirrorCapability>,
+    /// The certificate of the node's last session, as the leader saw it in the TLS handshake. Unset if
+    /// that leader was too old to record it.
+    #[prost(message, optional, tag = "194")]
+    pub certificate: ::core::option::Option<SessionCertificate>,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";
@@ -13087,6 +13114,31 @@ impl ::prost::Name for NodeStatus {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.NodeStatus".into()
+    }
+}
+/// The certificate with which a node has opened a session.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SessionCertificate {
+    #[prost(message, optional, tag = "1")]
+    pub not_before: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(message, optional, tag = "2")]
+    pub not_after: ::core::option::Option<::prost_types::Timestamp>,
+    /// The uncompressed P-256 public key, in Base64.
+    #[prost(string, tag = "3")]
+    pub public_key: ::prost::alloc::string::String,
+    /// When an admin allowed the holder of the key to replace this certificate although it is not valid.
+    /// The permission lasts ten minutes, and ends with the next session. See Control.ReclaimNode.
+    #[prost(message, optional, tag = "4")]
+    pub readmitted_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for SessionCertificate {
+    const NAME: &'static str = "SessionCertificate";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SessionCertificate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SessionCertificate".into()
     }
 }
 /// Problems that a node reports about itself. Each field is empty unless the problem exists.
@@ -18532,6 +18584,9 @@ pub struct ReclaimNodeResponse {
     /// Volumes of the former node whose current copy the host lacks. Their tasks keep waiting.
     #[prost(string, repeated, tag = "3")]
     pub missing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the node may now replace its certificate. It keeps its ID, and nothing is transferred.
+    #[prost(bool, tag = "4")]
+    pub readmitted: bool,
 }
 impl ::prost::Name for ReclaimNodeResponse {
     const NAME: &'static str = "ReclaimNodeResponse";
@@ -20405,7 +20460,8 @@ pub mod control_client {
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Gives a rejoined or restored host the volumes, name and labels of its former node, which is
-        /// removed.
+        /// removed. If the node is a worker that is down with an expired or not yet valid certificate, and no
+        /// former node is named, lets it replace that certificate instead.
         pub fn reclaim_node(
             &mut self,
             request: impl tonic::IntoRequest<super::ReclaimNodeRequest>,
@@ -21217,7 +21273,8 @@ pub mod control_server {
             request: tonic::Request<super::GetNodeImpactRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeImpact>, tonic::Status>;
         /// Gives a rejoined or restored host the volumes, name and labels of its former node, which is
-        /// removed.
+        /// removed. If the node is a worker that is down with an expired or not yet valid certificate, and no
+        /// former node is named, lets it replace that certificate instead.
         async fn reclaim_node(
             &self,
             request: tonic::Request<super::ReclaimNodeRequest>,
