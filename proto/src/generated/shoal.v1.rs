@@ -24729,6 +24729,10 @@ pub struct CreateContainerRequest {
     /// Image platform. Defaults to that of the local image, if any, or else the node's platform.
     #[prost(message, optional, tag = "4")]
     pub platform: ::core::option::Option<Platform>,
+    /// Secrets and configs of `config.service_id` that the node lacks. The manager that forwards the
+    /// call sets them. The node keeps them in memory only.
+    #[prost(message, repeated, tag = "5")]
+    pub payloads: ::prost::alloc::vec::Vec<Payload>,
 }
 impl ::prost::Name for CreateContainerRequest {
     const NAME: &'static str = "CreateContainerRequest";
@@ -25428,6 +25432,9 @@ pub struct ContainerRecord {
     /// set for a plain signal, which the container may survive.
     #[prost(message, optional, tag = "16")]
     pub stopping: ::core::option::Option<PendingStop>,
+    /// ID of the container that this one was created to debug; see ExecHeader.image.
+    #[prost(string, tag = "17")]
+    pub debug_target: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerRecord {
     const NAME: &'static str = "ContainerRecord";
@@ -25479,6 +25486,14 @@ pub struct ExecHeader {
     pub detach: bool,
     #[prost(message, optional, tag = "10")]
     pub size: ::core::option::Option<TerminalSize>,
+    /// Run the command in a temporary container of this image, which shares the processes and the
+    /// network of `container` and has its privileges. It is removed when the call ends. Cannot be
+    /// combined with `privileged` or `detach`, or used in CreateExec.
+    #[prost(string, tag = "11")]
+    pub image: ::prost::alloc::string::String,
+    /// Restricts what `image` may resolve to. A manager sets it for a deployer's call.
+    #[prost(message, optional, tag = "12")]
+    pub reader: ::core::option::Option<ImageReader>,
 }
 impl ::prost::Name for ExecHeader {
     const NAME: &'static str = "ExecHeader";
@@ -34817,6 +34832,10 @@ pub struct SetContainerNetworksRequest {
     /// Whether the container is running. Its DNS names only resolve while it runs.
     #[prost(bool, tag = "4")]
     pub running: bool,
+    /// Service that the container is modeled on, if any. On a manager, or on a node with a task or a
+    /// volume of that service, the container may join the service's networks that are not attachable.
+    #[prost(string, tag = "5")]
+    pub service_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for SetContainerNetworksRequest {
     const NAME: &'static str = "SetContainerNetworksRequest";
