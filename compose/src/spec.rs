@@ -163,6 +163,7 @@ pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-docker-socket", "the service itself"),
     ("x-shoal-env", "an entry of a service's secrets or configs"),
     ("x-shoal-fencing", "the service itself"),
+    ("x-shoal-http", "healthcheck"),
     ("x-shoal-image-update", "the service itself"),
     ("x-shoal-ingress", "the service itself"),
     ("x-shoal-live", "a bind mount"),
@@ -177,6 +178,7 @@ pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-shared", "a volume at the top level or a bind mount"),
     ("x-shoal-sticky", "the service itself"),
     ("x-shoal-strategy", "deploy.placement"),
+    ("x-shoal-timeout", "deploy"),
 ];
 
 impl Kind {

@@ -22,11 +22,24 @@ pub enum Feature {
     MirrorChecks,
     /// One-shot services run again when a volume gets data from before their completion.
     DataTimes,
+    /// Agents run the HTTP health checks of `x-shoal-http`.
+    HttpHealthChecks,
     /// A node keeps the anonymous volumes of a removed service, labeled with its stack.
     KeptAnonymousVolumes,
     /// A stack's restore can start its revision on the present data. Any manager may have to
     /// complete it.
     RestoreOntoPresentData,
+    /// A standalone container that is modeled on a service gets that service's networks, secrets and
+    /// configs without a running task.
+    RunWithoutTask,
+    /// An admin can let a worker replace a certificate that is not valid.
+    Readmission,
+    /// A rollout records the unchanged services that were already failing, and does not await them.
+    AlreadyFailingServices,
+    /// A job's runs can have a time limit, and a skipped run raises an alert.
+    JobLimits,
+    /// A task waits for its routed ports, and its status records that.
+    PortGate,
 }
 
 impl Feature {
@@ -35,6 +48,11 @@ impl Feature {
     pub fn is_in(self, protocol: u32) -> bool {
         let since = match self {
             Self::DataTimes | Self::MirrorChecks => 11,
+            Self::RunWithoutTask => 11,
+            Self::Readmission => 11,
+            Self::AlreadyFailingServices | Self::JobLimits => 11,
+            Self::PortGate => 11,
+            Self::HttpHealthChecks => 11,
             Self::KeptAnonymousVolumes | Self::RestoreOntoPresentData => 11,
         };
         protocol >= since

@@ -28,11 +28,17 @@ pub(super) fn read(
     if let Some(section) = deploy.subsection("resources") {
         resources(section, task, log);
     }
+
+    let mode = spec.mode.as_ref().and_then(|mode| mode.mode.as_ref());
+    let is_job = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));
     if let Some(section) = deploy.subsection("restart_policy") {
-        let mode = spec.mode.as_ref().and_then(|mode| mode.mode.as_ref());
-        let is_job = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));
         restart(section, task, is_job, log);
     }
+    if let Some(location) = deploy.location_of("x-shoal-timeout").filter(|_| !is_job) {
+        let path = deploy.key_path("x-shoal-timeout");
+        log.error(location, format!("{path}: requires mode replicated-job or global-job"));
+    }
+    spec.job_timeout = deploy.duration("x-shoal-timeout");
 
     task.placement = placement::read(names, &mut deploy, log);
     task.priority = deploy.parsed("x-shoal-priority", log, priority).unwrap_or(0);

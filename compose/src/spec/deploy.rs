@@ -18,6 +18,7 @@ pub(super) const DEPLOY: &[Attribute] = &[
     print_if_set("update_config", Kind::Record(UPDATE)),
     print_if_set("x-shoal-max-concurrent", Kind::Integer),
     print_if_set("x-shoal-priority", Kind::Integer),
+    print_if_set("x-shoal-timeout", Kind::Duration),
 ];
 
 const PLACEMENT: &[Attribute] = &[

@@ -16,6 +16,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("x-shoal-docker-socket", "Sets the role that a mounted Docker socket grants."),
     ("x-shoal-env", "Delivers the secret or config as this environment variable."),
     ("x-shoal-fencing", "Stops a task on an unreachable node before it is replaced."),
+    ("x-shoal-http", "Checks health with an HTTP request to a port and path, as in 8000/up."),
     ("x-shoal-image-update", "Reports or deploys a new image when its tag moves."),
     ("x-shoal-ingress", "Serves the service on a domain, as in shop.example.com:8000."),
     ("x-shoal-live", "Mounts the project path itself instead of a copy."),
@@ -30,6 +31,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("x-shoal-shared", "Declares that every node sees the same data here."),
     ("x-shoal-sticky", "Sends each client address to the same task."),
     ("x-shoal-strategy", "Spreads tasks across nodes, or packs them onto few."),
+    ("x-shoal-timeout", "Stops and fails a job's run that takes longer than this."),
 ];
 
 /// Returns the JSON Schema of a compose file, including Shoal's extensions.

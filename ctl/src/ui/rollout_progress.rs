@@ -118,6 +118,7 @@ pub(crate) async fn watch_rollout(
             }
         }
         notices.print_warnings(&display, &last.services);
+        notices.print_already_failing(&display, &last);
 
         // Explain the failure once, and then show the rollback's progress on a new display.
         let failed_rollout =
@@ -169,6 +170,18 @@ impl Notices {
             }
         }
         self.earlier_reasons = reasons.to_vec();
+    }
+
+    fn print_already_failing(&mut self, display: &Display, status: &RolloutStatus) {
+        for name in status.rollout.iter().flat_map(|rollout| &rollout.already_failing) {
+            let line = format!(
+                "warning: {name} is unchanged and was already failing, so it does not affect the \
+                 result; see \"ctl service ps {name}\""
+            );
+            if self.printed.insert(line.clone()) {
+                display.print(line);
+            }
+        }
     }
 
     fn print_warnings(&mut self, display: &Display, services: &[ServiceProgress]) {

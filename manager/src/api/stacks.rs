@@ -218,8 +218,11 @@ pub(super) fn response(
     undo: Option<u64>,
 ) -> Result<DeployStackResponse, Status> {
     let stack = lookup::stack(store, name).map_err(not_found)?;
-    let active = stack::rollout::awaited_services(store, stack, &summary).into_iter();
-    let awaited = active.map(|service| AwaitedService {
+    let mut active = stack::rollout::awaited_services(store, stack, &summary);
+    if let Some(rollout) = stack.rollout.as_ref().filter(|rollout| rollout.is_active()) {
+        active.retain(|service| !rollout.already_failing.contains(&service.name));
+    }
+    let awaited = active.into_iter().map(|service| AwaitedService {
         id: service.id,
         name: service.name,
         spec_version: service.spec_version,

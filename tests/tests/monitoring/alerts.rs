@@ -150,3 +150,34 @@ fn failing_services_are_reported_in_each_format() {
     let sent = format!("{:?}", ["/hook", "/slack", "/ntfy"].map(|path| hook.requests(path)));
     assert!(!sent.contains("-OUTPUT"), "{sent}");
 }
+
+#[test]
+fn hung_job_times_out_and_does_not_fail_a_deploy_of_another_service() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    let file = |version: u32| {
+        let text = format!(
+            "services:
+  web: {{image: busybox, command: sleep 1000, stop_grace_period: 0s, environment: [V={version}]}}
+  hung:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    deploy: {{mode: replicated-job, x-shoal-timeout: 1s}}
+"
+        );
+        agent.file("app.yml", &text)
+    };
+
+    let failed = agent.expect_exit(1, &["stack", "deploy", "-f", &file(1), "app"]);
+    assert!(failed.stderr.contains("exceeded its time limit"), "{failed:?}");
+    expect_status(&agent, "failed its last run: it exceeded its time limit");
+
+    let hotfix = agent.expect_exit(0, &["stack", "deploy", "-f", &file(2), "app"]);
+    let output = format!("{}{}", hotfix.stdout, hotfix.stderr);
+    assert!(output.contains("app_hung is unchanged and was already failing"), "{output}");
+    assert!(agent.ctl(&["exec", "app_web", "env"]).stdout.contains("V=2"));
+}

@@ -160,7 +160,7 @@ impl Options {
 
         self.update.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);
-        self.schedule.apply(&mut spec.schedule)?;
+        self.schedule.apply(spec)?;
 
         let task = spec.task.get_or_insert_default();
         for attached in &self.network {

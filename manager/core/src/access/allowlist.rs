@@ -48,10 +48,10 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     ),
     ("Dependency", "service condition required restart"),
     ("Duration", "seconds nanos"),
-    ("ExecHeader", "container command env working_dir user tty stdin detach size"),
+    ("ExecHeader", "container command env working_dir user tty stdin detach size image"),
     ("ForwardAuth", "url headers sign_in timeout backend_tls"),
     ("GenericReservation", "kind count"),
-    ("HealthCheck", "test interval timeout start_period start_interval retries"),
+    ("HealthCheck", "test interval timeout start_period start_interval retries http"),
     ("Hook", "command env user working_dir"),
     (
         "HttpRoute",
@@ -93,7 +93,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     (
         "ServiceSpec",
         "name labels task mode ports endpoint_mode depends_on update rollback schedule sticky routes \
-         image_update",
+         image_update job_timeout",
     ),
     ("StackSpec", "name volumes source inactive project_secrets clone_origin"),
     ("StackVolume", "key name external options backup mirror_bytes"),

@@ -35,7 +35,8 @@ impl<'a> Cause<'a> {
             return Self::quoted("a host shutdown interrupted it");
         }
         if status.error.is_empty() {
-            return Self::quoted("its command exited with code 0");
+            let has_exited = task.state().is_terminal();
+            return Self::quoted(if has_exited { "its command exited with code 0" } else { "" });
         }
 
         let has_hooks =

@@ -33,6 +33,7 @@ use super::cause::Cause;
 use super::planned::Interruptions;
 use super::{ProblemKey, key};
 use crate::rules::ingress::health::Reports;
+use crate::rules::lockout::lockout;
 use crate::rules::network_path;
 use crate::rules::node_shutdown::RETURN_TIMEOUT;
 use crate::rules::settings::Settings;
@@ -212,6 +213,7 @@ impl Scan<'_> {
             AlertCondition::MirrorDifferent | AlertCondition::MirrorFilesystem => {
                 Feature::MirrorChecks.is_in(protocol)
             }
+            AlertCondition::JobSkipped => Feature::JobLimits.is_in(protocol),
             // No wildcard: a new condition must state which protocol version it needs.
             AlertCondition::Unspecified
             | AlertCondition::QuorumLost
@@ -331,6 +333,17 @@ impl Scan<'_> {
         unverifiable.into_iter().for_each(|condition| self.keep(condition, node.id));
 
         let subject = || subject("node", node.id, &node.spec.name);
+        if let Some(cause) = lockout(node, self.now) {
+            let name = node.shell_safe_name();
+            let step = format!(
+                "Check the managers' clocks, start the host, and readmit it with its data: `ctl node \
+                 reclaim {name}`. If it was lost or stolen, run `ctl node rm {name}` instead."
+            );
+            let text = format!("is down, and cannot reconnect because {cause}");
+            self.report(NodeDown, subject(), &text, &step).news = vec![cause.to_string()];
+            return;
+        }
+
         if node.is_shutting_down() {
             // The node may also hang while it is still connected.
             let text = "has not returned from its shutdown";

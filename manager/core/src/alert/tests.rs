@@ -1,4 +1,5 @@
 mod backups;
+mod jobs;
 mod managers;
 mod mirrors;
 mod outages;

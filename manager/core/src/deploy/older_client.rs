@@ -1,14 +1,22 @@
 //! Keeps a client of an older protocol version from erasing the fields of a spec that it does not
 //! know.
 
-use shoal_proto::RELEASE_0_1_PROTOCOL;
 use shoal_proto::spec::selinux;
 use shoal_proto::v1::{ContainerSpec, ServiceSpec};
+use shoal_proto::{Feature, RELEASE_0_1_PROTOCOL};
 
 /// Restores the fields that a client of `protocol` lost when it read `old` and sent it as `new`.
 ///
 /// Each protocol version that adds fields gets its own block, which applies to all older clients.
 pub fn restore_unknown_fields(protocol: u32, old: &ServiceSpec, new: &mut ServiceSpec) {
+    // Fields of protocol version 11.
+    if !Feature::HttpHealthChecks.is_in(protocol) {
+        restore_http_check(old, new);
+    }
+    if !Feature::JobLimits.is_in(protocol) {
+        new.job_timeout = old.job_timeout;
+    }
+
     // Fields of protocol version 10.
     if protocol <= RELEASE_0_1_PROTOCOL {
         restore_route_options(old, new);
@@ -16,6 +24,17 @@ pub fn restore_unknown_fields(protocol: u32, old: &ServiceSpec, new: &mut Servic
         if let Some(container) = new.task.as_mut().and_then(|task| task.container.as_mut()) {
             restore_mount_options(old.task().container(), container);
         }
+    }
+}
+
+/// Restores an HTTP health check, unless the client has replaced or disabled the check.
+fn restore_http_check(old: &ServiceSpec, new: &mut ServiceSpec) {
+    let container = new.task.as_mut().and_then(|task| task.container.as_mut());
+    if let Some(check) = container.and_then(|container| container.healthcheck.as_mut())
+        && let Some(before) = &old.task().container().healthcheck
+        && check.test.is_empty()
+    {
+        check.http.clone_from(&before.http);
     }
 }
 
@@ -63,6 +82,25 @@ mod tests {
         ServiceSpec {
             task: Some(TaskSpec { container, ..Default::default() }),
             ..Default::default()
+        }
+    }
+
+    #[test]
+    fn older_client_keeps_an_http_check_unless_it_sets_a_command() {
+        let checked = |test: &[&str], http: &str| {
+            let mut service = spec(false, "");
+            let container = service.task.as_mut().unwrap().container.as_mut().unwrap();
+            let check = container.healthcheck.get_or_insert_default();
+            check.test = test.iter().map(|word| (*word).to_owned()).collect();
+            check.http = http.to_owned();
+            service
+        };
+        for (protocol, test, expected) in
+            [(10, &[][..], "80/up"), (10, &["NONE"][..], ""), (11, &[][..], "")]
+        {
+            let mut sent = checked(test, "");
+            restore_unknown_fields(protocol, &checked(&[], "80/up"), &mut sent);
+            assert_eq!(sent, checked(test, expected));
         }
     }
 

@@ -71,6 +71,8 @@ pub fn create_service(
 ) -> Result<ServiceId, DeployError> {
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
+    super::upgrade_gate::check(store, &spec)?;
+    validate::features(store, &spec)?;
     validate::image_update_policy(None, &spec)?;
     if let Some(other) = store.service_by_name(&spec.name) {
         let name = spec.name;
@@ -116,14 +118,16 @@ pub fn update_service(
     validate::service(&spec, context.now)?;
     let stack = service.stack.and_then(|id| store.stack(id)).map(Arc::as_ref);
     validate::image_update_policy(stack, &spec)?;
+    validate::features(store, &spec)?;
     validate::immutable_fields(service, &spec)?;
+    super::upgrade_gate::check(store, &spec)?;
 
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
 
     let mut new = revision::with_spec(store, service, spec, "updated", context);
     if new.service.spec.mode != service.spec.mode {
-        reopen_job(&mut new.service);
+        revision::reopen_run(&mut new.service, context);
     }
     if new.service.spec_version == service.spec_version {
         new.service = revision::resumed(&new.service, context);
@@ -276,16 +280,10 @@ pub fn scale_service(
 
     if *service.spec != spec {
         let mut service = Service { spec: Arc::new(spec), ..service.clone() };
-        reopen_job(&mut service);
+        revision::reopen_run(&mut service, context);
         changes.update(context, service);
     }
     Ok(())
-}
-
-/// Makes the job orchestrator reevaluate whether a job has finished.
-fn reopen_job(service: &mut Service) {
-    service.job.ended_at = None;
-    service.job.message.clear();
 }
 
 /// Marks a service for removal. This also ends the delay of a removal by a deploy.

@@ -10,8 +10,10 @@ use std::time::SystemTime;
 
 use ipnet::IpNet;
 
+use shoal_proto::Feature;
 use shoal_proto::net::port::format_range;
 use shoal_proto::net::{dual_stack, interface, resolver};
+use shoal_proto::spec::http_check::HttpTarget;
 use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::spec::{selinux, volume};
 use shoal_proto::v1::{
@@ -22,7 +24,8 @@ use shoal_proto::v1::{
 use super::{DeployError, STACK_LABEL};
 use crate::network;
 use crate::rules::name::{NAME_RULE, is_name};
-use crate::store::{Service, Stack};
+use crate::rules::version;
+use crate::store::{Service, Stack, Store};
 
 /// Maximum number of replicas per service. A generous limit that guards against typos.
 const MAX_REPLICAS: u64 = 100_000;
@@ -56,6 +59,16 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
     }
     declared_services(spec, now)?;
     ports_of_services(spec)
+}
+
+/// Checks that all managers can store the service's settings.
+pub(super) fn features(store: &Store, spec: &ServiceSpec) -> Result<(), SpecError> {
+    if spec.job_timeout.is_some() {
+        let object = format!("service {}", spec.name);
+        version::require(store, Feature::JobLimits)
+            .map_err(|error| invalid(&object, format!("timeout: {error}")))?;
+    }
+    Ok(())
 }
 
 fn network_spec(spec: &NetworkSpec) -> Result<(), SpecError> {
@@ -179,6 +192,8 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
             let rule = format!("container name {:?}: {NAME_RULE}", container.name);
             return Err(invalid(&object, rule));
         }
+        HttpTarget::of(container.healthcheck.as_ref())
+            .map_err(|error| invalid(&object, format!("x-shoal-http: {error}")))?;
         dns_settings(&object, container)?;
         selinux::check(container).map_err(|error| invalid(&object, error.to_string()))?;
         namespaces(&object, container)?;

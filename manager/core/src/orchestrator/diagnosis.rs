@@ -50,6 +50,12 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
     let mut found = Diagnosis { has_failed_run, ..Diagnosis::default() };
     for mut tasks in slots::by_slot(store, service).into_values() {
         let Some(last) = slots::last(service, &tasks) else { continue };
+        // A retry inherits the failure count, also from a task with another spec.
+        let last_failure = tasks
+            .iter()
+            .copied()
+            .rfind(|task| matches!(task.state(), TaskState::Failed | TaskState::Rejected));
+
         // Keep the recent exits of the current spec and job run.
         tasks.retain(|task| {
             task.state().is_terminal()
@@ -80,19 +86,21 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
             && !has_finished
             && !store.is_lost(last)
         {
-            found.add_slot(service, last, &tasks, now);
+            found.add_slot(service, last, &tasks, last_failure.map(Arc::as_ref), now);
         }
     }
     found
 }
 
 impl<'a> Diagnosis<'a> {
-    /// Examines a slot, given its latest task and the tasks that terminated recently.
+    /// Examines a slot, given its latest task, the tasks that terminated recently, and its last
+    /// failed task of any spec or age.
     fn add_slot(
         &mut self,
         service: &Service,
         last: &'a Task,
         terminated: &[&'a Arc<Task>],
+        last_failure: Option<&'a Task>,
         now: SystemTime,
     ) {
         let policy = last.spec.restart.unwrap_or_default();
@@ -124,7 +132,8 @@ impl<'a> Diagnosis<'a> {
         if !is_periodic
             && exits.count().max(last.failures as usize) >= MAX_CONSECUTIVE_EXITS as usize
         {
-            self.crash_loop.get_or_insert(previous);
+            let cause = last_failure.filter(|_| terminated.is_empty());
+            self.crash_loop.get_or_insert(cause.unwrap_or(previous));
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Reconciles jobs. Each run continues until enough tasks have succeeded.
 
+pub(super) mod start_order;
+pub(super) mod time_limit;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -15,7 +18,7 @@ use super::{
     supersede_storage, unreachable_reason,
 };
 use crate::clock_random::{Context, earliest};
-use crate::rules::colocation;
+use crate::rules::{colocation, revision};
 use crate::store::{Changes, Service, ServiceMode, Slot, Store, Task};
 
 pub(super) fn reconcile(
@@ -38,13 +41,27 @@ pub(super) fn reconcile(
 
     let fence_expiry =
         retire_tasks(store, service, &mut slots, &wanted, leader_state, context, changes);
-    let wake_at = earliest(wake_at, fence_expiry);
+    let older_deadline = time_limit::stop_older_runs(store, service, &slots, context, changes);
+    let wake_at = earliest(earliest(wake_at, fence_expiry), older_deadline);
     if service.job.iteration == 0 {
         return wake_at;
     }
 
+    let deadline = time_limit::deadline(store, service);
+    if deadline.is_some_and(|deadline| deadline <= context.now) {
+        let mut timed_out = service.clone();
+        timed_out.job.timed_out = true;
+        // The next pass stops the tasks.
+        changes.update(context, timed_out);
+        return None;
+    }
+
+    let awaited = start_order::waiting_reason(store, service, context.now);
+    let recheck_at = awaited.as_ref().map(|_| context.now + start_order::CHECK_INTERVAL);
+    let wake_at = earliest(earliest(wake_at, deadline), recheck_at);
+
     let unmet = dependency::unmet(store, service);
-    let unmet = unmet.or_else(|| super::run_state::unmet_indirectly(store, service));
+    let unmet = unmet.or_else(|| super::run_state::unmet_indirectly(store, service)).or(awaited);
     let mut run = Run {
         store,
         service,
@@ -299,7 +316,9 @@ impl Run<'_> {
             return true;
         }
 
-        if self.store.is_on_drained_node(task) {
+        if self.service.job.timed_out {
+            stop(task, TaskState::Shutdown, time_limit::reason, context, changes);
+        } else if self.store.is_on_drained_node(task) {
             let reason = || "node is drained".to_owned();
             stop(task, TaskState::Shutdown, reason, context, changes);
         } else {
@@ -353,6 +372,11 @@ impl Run<'_> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) {
+        if self.service.job.timed_out {
+            self.errors.push(time_limit::reason());
+            return;
+        }
+
         let mut failures = 0;
         let mut not_before = preemption_backoff(tasks, context.now);
         let mut of_run =
@@ -422,7 +446,11 @@ impl Run<'_> {
         }
 
         let mut service = self.service.clone();
-        service.job.ended_at = is_over.then(|| context.stamp());
+        if is_over {
+            service.job.ended_at = Some(context.stamp());
+        } else {
+            revision::reopen_run(&mut service, context);
+        }
         service.job.message = match (is_over, self.errors.first()) {
             (true, Some(first)) => {
                 format!("{} of {slots} tasks failed; {first}", self.errors.len())

@@ -78,6 +78,10 @@ fn observe(
         run.error = truncate(error, MAX_ERROR_LEN).replace(char::is_control, " ");
     }
 
+    if run.error.is_empty() && job::time_limit::has_expired(store, service, &run, context.now) {
+        run.error = job::time_limit::reason();
+    }
+
     let has_succeeded = if number == service.job.iteration && is_active(service) {
         run.completions = job::completions(store, service).1;
         run.ended_at = service.job.ended_at;

@@ -203,6 +203,18 @@ pub fn begin_run(service: &mut Service, context: &Context<'_>) {
     service.job.skipped = false;
     service.job.started_at = Some(context.stamp());
     service.job.ended_at = None;
+    service.job.timed_out = false;
+    service.job.missed_run = false;
+    service.job.message.clear();
+}
+
+/// Makes the orchestrator reevaluate whether a job's latest run has finished. A run that had ended
+/// gets its time limit again.
+pub(crate) fn reopen_run(service: &mut Service, context: &Context<'_>) {
+    let had_ended = service.job.ended_at.take().is_some();
+    if had_ended && service.spec.job_timeout.is_some() {
+        service.job.started_at = Some(context.stamp());
+    }
     service.job.message.clear();
 }
 

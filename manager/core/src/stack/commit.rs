@@ -187,8 +187,7 @@ fn begin_rollout(
         Action::ImageUpdate { images, options } => {
             requested.options = Some(options);
             requested.images = images.to_vec();
-            rollout::begin_image_update(summary, requested, context, changes);
-            Ok(())
+            rollout::begin_image_update(store, summary, requested, context, changes)
         }
         Action::AutomaticRollback { failed, .. } | Action::ImageRollback { failed } => {
             rollout::begin_undo(store, summary, failed, context, changes)

@@ -1,11 +1,14 @@
 //! Records the start of a stack's rollout. [`crate::operation::stack_rollout`] follows it.
 
+mod prior_failures;
+
 use shoal_proto::v1::{Author, RolloutService, StackRollout, StackRolloutState};
 
 use super::history::applied;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
 use crate::store::{Changes, Conflict, Stack, Store};
+use prior_failures::Comparison;
 
 /// Records the start of the rollout of the deploy or rollback in `changes`. `requested` has the
 /// user, the options, and the previous and restored revisions.
@@ -35,6 +38,9 @@ pub(crate) fn begin(
         ..requested
     };
 
+    let comparison = Comparison { before: store, after: &next, summary, now: context.now };
+    rollout.already_failing = comparison.already_failing(stack, &rollout);
+
     // The image of an interrupted update is untested, so a rollback must not return to it.
     if let Some(update) = stack.rollout.as_ref().filter(|last| !last.images.is_empty())
         && update.state() == StackRolloutState::InProgress
@@ -51,6 +57,7 @@ pub(crate) fn begin(
         rollout = joined(last, rollout);
     }
 
+    rollout.services.retain(|service| !rollout.already_failing.contains(&service.name));
     rollout.converted_volumes.clone_from(&summary.converted_volumes);
     stack.rollout = Some(rollout);
     Ok(())
@@ -66,6 +73,7 @@ fn joined(last: StackRollout, repeated: StackRollout) -> StackRollout {
         number: last.number,
         previous_revision: last.previous_revision,
         changed: repeated.changed || last.changed,
+        already_failing: last.already_failing,
         ..repeated
     }
 }
@@ -107,27 +115,48 @@ pub(crate) fn begin_after_restore(
         last.set_state(StackRolloutState::Failed);
     }
     let requested = StackRollout { author: author.cloned(), ..StackRollout::default() };
-    begin(store, summary, requested, context, changes)
+    begin(store, summary, requested, context, changes)?;
+
+    // Other data is a change to every service.
+    let next = applied(store, changes)?;
+    let Some(stack) = changes.stack_mut() else { return Ok(()) };
+    let services = awaited_services(&next, stack, summary);
+    if let Some(rollout) = &mut stack.rollout {
+        rollout.services = services;
+        rollout.already_failing.clear();
+    }
+    Ok(())
 }
 
-/// Records the start of an image update, which awaits only the services that it changes.
+/// Records the start of an image update. It awaits the services that it changes, and those that
+/// work and must keep working.
 pub(super) fn begin_image_update(
+    store: &Store,
     summary: &DeploySummary,
     requested: StackRollout,
     context: &Context<'_>,
     changes: &mut Changes,
-) {
-    let services = updated_services(summary, changes);
-    let Some(stack) = changes.stack_mut() else { return };
-    stack.rollout = Some(StackRollout {
+) -> Result<(), Conflict> {
+    let next = applied(store, changes)?;
+    let Some(stack) = changes.stack_mut() else { return Ok(()) };
+
+    let mut rollout = StackRollout {
         number: stack.rollout.as_ref().map_or(0, |last| last.number) + 1,
         state: StackRolloutState::InProgress.into(),
         revision: stack.revision,
         changed: true,
-        services,
+        services: awaited_services(&next, stack, summary),
         started_at: Some(context.stamp()),
         ..requested
+    };
+
+    let comparison = Comparison { before: store, after: &next, summary, now: context.now };
+    rollout.already_failing = comparison.already_failing(stack, &rollout);
+    rollout.services.retain(|service| {
+        summary.updated.contains(&service.name) || comparison.was_working(&service.name)
     });
+    stack.rollout = Some(rollout);
+    Ok(())
 }
 
 /// Turns the `failed` rollout into that of its automatic rollback.
@@ -139,11 +168,18 @@ pub(super) fn begin_undo(
     changes: &mut Changes,
 ) -> Result<(), Conflict> {
     let next = applied(store, changes)?;
-    let updated = updated_services(summary, changes);
     let Some(stack) = changes.stack_mut() else { return Ok(()) };
 
     let is_image_update = !failed.images.is_empty();
-    let services = if is_image_update { updated } else { awaited_services(&next, stack, summary) };
+    // The rollback must repair what the rollout has broken, so it keeps the rollout's exceptions.
+    let mut services = awaited_services(&next, stack, summary);
+    services.retain(|service| {
+        if is_image_update {
+            failed.services.iter().any(|awaited| awaited.id == service.id)
+        } else {
+            !failed.already_failing.contains(&service.name)
+        }
+    });
     stack.rollout = Some(StackRollout {
         state: StackRolloutState::RollingBack.into(),
         services,
@@ -152,18 +188,4 @@ pub(super) fn begin_undo(
         ..failed.clone()
     });
     Ok(())
-}
-
-/// Returns the updated services that are not stopped, as `changes` writes them.
-fn updated_services(summary: &DeploySummary, changes: &mut Changes) -> Vec<RolloutService> {
-    let services = summary.updated.iter().filter_map(|name| {
-        let service = changes.service_mut(name).filter(|service| !service.is_stopped())?;
-        Some(RolloutService {
-            id: service.id.to_string(),
-            name: name.clone(),
-            spec_version: service.spec_version,
-            job_iteration: service.job.iteration,
-        })
-    });
-    services.collect()
 }

@@ -168,6 +168,8 @@ fn task_counts(
         Some(Mode::Global(_) | Mode::GlobalJob(_)) | None => {}
     }
 
+    page.field("Timeout", duration(spec.job_timeout.as_ref()));
+
     let Some(job) = service.job.as_ref().filter(|job| job.iteration > 0) else { return };
     page.field("Run", job.iteration);
     page.field("Began", time::ago(job.started_at.as_ref()));
@@ -324,6 +326,7 @@ fn container_fields(page: &mut DetailView, container: &ContainerSpec) {
     if let Some(check) = &container.healthcheck {
         page.section("Health Check", |page| {
             page.field("Command", check.test.join(" "));
+            page.field("HTTP", &check.http);
             page.field("Interval", duration(check.interval.as_ref()));
             page.field("Timeout", duration(check.timeout.as_ref()));
             page.field("Start Period", duration(check.start_period.as_ref()));

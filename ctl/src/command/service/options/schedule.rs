@@ -1,4 +1,4 @@
-//! Service flags for scheduled jobs.
+//! Service flags for the schedules and time limits of jobs.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
-use shoal_proto::v1::{ConcurrencyPolicy, Schedule};
+use shoal_proto::v1::{ConcurrencyPolicy, ServiceSpec};
 
 /// Job schedule flags.
 #[derive(Debug, Args)]
@@ -24,6 +24,10 @@ pub(super) struct ScheduleArgs {
     /// Skip a run that is late by more than this [default: catch up with one run]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     starting_deadline: Option<Duration>,
+    /// Stop and fail a job's run that takes longer than this, including retries; 0s removes the
+    /// limit [default: none]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    job_timeout: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -38,7 +42,12 @@ impl ScheduleArgs {
         self.schedule.as_ref().is_some_and(|cron| !cron.is_empty())
     }
 
-    pub(super) fn apply(&self, schedule: &mut Option<Schedule>) -> anyhow::Result<()> {
+    pub(super) fn apply(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
+        if let Some(timeout) = self.job_timeout {
+            spec.job_timeout = (!timeout.is_zero()).then(|| proto_duration(timeout));
+        }
+
+        let schedule = &mut spec.schedule;
         match self.schedule.as_deref() {
             Some("") => *schedule = None,
             Some(cron) => cron.clone_into(&mut schedule.get_or_insert_default().cron),

@@ -106,6 +106,11 @@ pub(super) fn explain(source: &GitSource) -> String {
         }
         GitSourceState::Building => format!("building commit {commit}"),
         GitSourceState::Deploying => format!("deploying commit {commit}"),
+        GitSourceState::Synced if !sync.already_failing.is_empty() => format!(
+            "commit {commit} is deployed as revision {}; already failing before it: {}",
+            sync.revision,
+            sync.already_failing.join(", ")
+        ),
         GitSourceState::Synced => {
             format!("commit {commit} is deployed as revision {}", sync.revision)
         }

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use shoal_proto::v1::AlertCondition::{
-    CrashLoop, DeployFailed, JobFailed, OomKill, RouteFailing, ServiceDown, ServiceUnhealthy,
-    ServiceUnschedulable,
+    CrashLoop, DeployFailed, JobFailed, JobSkipped, OomKill, RouteFailing, ServiceDown,
+    ServiceUnhealthy, ServiceUnschedulable,
 };
-use shoal_proto::v1::{AlertSubject, TaskState, UpdateState};
+use shoal_proto::v1::{
+    AlertSubject, ConcurrencyPolicy, JobRunState, Schedule, TaskState, UpdateState,
+};
 
 use super::{Scan, subject};
 use crate::alert::cause::Cause;
@@ -48,6 +50,7 @@ impl Scan<'_> {
 
         if service.is_job() {
             self.job(service, &found);
+            self.schedule(service);
         } else if tasks.running > 0 && crate::rules::cutover::of(self.store, service).is_some() {
             self.closed(service);
         } else if tasks.running > 0 {
@@ -197,11 +200,60 @@ impl Scan<'_> {
     fn job(&mut self, service: &Service, found: &Diagnosis<'_>) {
         if found.has_failed_run {
             let subject = self.service_subject(service);
-            let cause = Cause::withheld(&service.job.message);
+            let cause = match service.job.timed_out {
+                true => Cause::quoted("it exceeded its time limit"),
+                false => Cause::withheld(&service.job.message),
+            };
             let step = next_step::failed_job(self.store, service);
             self.report_failure(JobFailed, subject, "failed its last run", &cause, &step);
         } else if service.job.ended_at.is_none() {
-            self.keep(JobFailed, service.id);
+            match service.spec.schedule.as_ref().map(Schedule::concurrency) {
+                Some(ConcurrencyPolicy::Allow) => self.overlapped_run(service),
+                _ => self.keep(JobFailed, service.id),
+            }
+        }
+    }
+
+    /// Judges a job whose runs may overlap by its newest run that has ended. If all runs hang, the
+    /// latest run never reaches its time limit.
+    fn overlapped_run(&mut self, service: &Service) {
+        let store = self.store;
+        let ended = store.service_runs(service.id).rfind(|record| record.run.ended_at.is_some());
+        if let Some(record) = ended.filter(|record| record.run.state() == JobRunState::Failed) {
+            let subject = self.service_subject(service);
+            let cause = Cause::withheld(&record.run.error);
+            let step = format!("See its runs with `ctl service runs {}`.", service.spec.name);
+            self.report_failure(JobFailed, subject, "failed its last run", &cause, &step);
+        }
+    }
+
+    /// Reports skipped runs until a later run has ended without causing another skip.
+    fn schedule(&mut self, service: &Service) {
+        if service.spec.schedule.as_ref().is_none_or(|schedule| schedule.suspended) {
+            return;
+        }
+
+        let job = &service.job;
+        let is_in_progress = job.iteration > 0 && job.ended_at.is_none();
+        if !job.missed_run {
+            if is_in_progress {
+                self.keep(JobSkipped, service.id);
+            }
+            return;
+        }
+
+        let name = &service.spec.name;
+        let subject = self.service_subject(service);
+        if is_in_progress {
+            let text = format!("skips scheduled runs, because run {} has not ended", job.iteration);
+            let step = format!(
+                "See what it does with `ctl service ps {name}`. Replace the run with `ctl service \
+                 restart {name}`, and limit runs with `deploy.x-shoal-timeout`."
+            );
+            self.report(JobSkipped, subject, &text, &step);
+        } else {
+            let step = format!("Start a run now with `ctl service restart {name}`.");
+            self.report(JobSkipped, subject, "has skipped a scheduled run", &step);
         }
     }
 

@@ -210,3 +210,23 @@ fn unfinished_update_prevents_a_restart() {
     let refusal = RunStateError::UnfinishedUpdate("app_web".to_owned());
     assert_eq!(set(&mut leader, ALL, Restarting), Err(refusal));
 }
+
+#[test]
+fn scheduled_run_starts_after_the_services_of_its_stack() {
+    let mut spec = stack_spec("app", &["db", "report"]);
+    let cron = declared(&mut spec, "report");
+    (cron.mode, cron.update) = (job(), None);
+    cron.schedule = Some(Schedule { cron: "@hourly".to_owned(), ..Schedule::default() });
+    let mut leader = deployed(&spec);
+    run(&mut leader, ALL, Stopped);
+
+    // The run was in progress when the stack stopped.
+    let mut report = (**leader.cluster.store.service_by_name("app_report").unwrap()).clone();
+    report.job.iteration = 1;
+    leader.put(report);
+
+    let mut started = run(&mut leader, ALL, Started);
+    leader.cluster.now += Duration::from_secs(1);
+    started.extend(steps(&mut leader));
+    assert_eq!(started, ["+db", "+report"]);
+}

@@ -14,7 +14,7 @@ use crate::rules::cron_schedule::Schedule;
 
 /// Maximum restart delay, stop grace period and monitor period of a task.
 const MAX_TASK_WAIT: Duration = Duration::from_secs(86_400);
-/// Maximum update delay and progress deadline.
+/// Maximum update delay, progress deadline and time limit of a job.
 const MAX_UPDATE_WAIT: Duration = Duration::from_secs(366 * 86_400);
 
 pub(super) fn check(
@@ -55,6 +55,17 @@ pub(super) fn check(
         if wait.is_some_and(|wait| std_duration(wait) > MAX_TASK_WAIT) {
             let rule = format!("{name} of more than 24 h is not allowed");
             return Err(invalid(object, rule));
+        }
+    }
+
+    if let Some(timeout) = &spec.job_timeout {
+        if !is_job {
+            let rule =
+                "timeout: only jobs can have a time limit; use mode replicated-job or global-job";
+            return Err(invalid(object, rule));
+        }
+        if timeout.seconds < 0 || timeout.nanos < 0 || std_duration(timeout) > MAX_UPDATE_WAIT {
+            return Err(invalid(object, "timeout: must be between 0 and 366 days"));
         }
     }
 

@@ -266,6 +266,9 @@ pub(crate) fn record_rollout(
                 > submitted_at.as_ref().map(system_time)
     });
 
+    if let Some(sync) = &mut source.status.sync {
+        sync.already_failing.clone_from(&rollout.already_failing);
+    }
     if rollout.state() == StackRolloutState::Succeeded {
         source.status.deployed = enter(&mut source, Synced, context).commit.clone();
     } else if is_interrupted {

@@ -8,7 +8,7 @@ use shoal_proto::v1::{ClusterRecovery, FormerNode, RecoveryMode, RecoveryStep, T
 use super::{save, volumes};
 use crate::clock_random::Context;
 use crate::node::{self, joined_as};
-use crate::store::{Changes, Node, Object, Store, Task};
+use crate::store::{Changes, Node, Object, Service, Store, Task};
 
 /// Maximum number of tasks that one commit stops or deletes.
 const MAX_TASKS: usize = 100;
@@ -42,6 +42,7 @@ pub(super) fn finish(
     changes: &mut Changes,
 ) {
     recovery.set_step(RecoveryStep::Unspecified);
+    mark_jobs_started(store, context, changes);
     if !recovery.is_paused() {
         store.alerts().for_each(|alert| changes.delete(&Object::Alert(Arc::clone(alert))));
         for notifier in store.notifiers() {
@@ -52,6 +53,23 @@ pub(super) fn finish(
         }
     }
     save(store, recovery, context, changes);
+}
+
+/// Treats the jobs as just started, so that scheduled runs wait for the services of their stacks,
+/// and the outage does not count toward a time limit.
+fn mark_jobs_started(store: &Store, context: &Context<'_>, changes: &mut Changes) {
+    for job in store.services().filter(|service| !service.removing && !service.is_stopped()) {
+        if job.spec.schedule.is_none() && job.spec.job_timeout.is_none() {
+            continue;
+        }
+        if changes.service_mut(&job.spec.name).is_none() {
+            changes.update(context, Service::clone(job));
+        }
+        if let Some(job) = changes.service_mut(&job.spec.name) {
+            job.run.changed_at = Some(context.stamp());
+            job.job.missed_run = false;
+        }
+    }
 }
 
 /// Stops and then deletes this instance's tasks, so that no later task inherits their containers or

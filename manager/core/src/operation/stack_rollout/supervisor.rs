@@ -179,7 +179,9 @@ fn follow_updates(
             .rfind(|revision| revision.spec_version == awaited.spec_version);
         let container = deployed.and_then(|revision| revision.spec.task().container.as_ref());
         let has_other_image = container.is_none_or(|container| container.image != service.image());
-        if has_other_image {
+        let is_bystander = !old.images.is_empty()
+            && old.images.iter().all(|change| change.service_id != awaited.id);
+        if has_other_image && !is_bystander {
             rollout.set_state(StackRolloutState::Failed);
             rollout.reasons.push(format!(
                 "service {} was modified by another request during the rollout",

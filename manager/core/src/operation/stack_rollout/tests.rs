@@ -4,6 +4,7 @@
 mod access_rules;
 mod image_updates;
 mod interruptions;
+mod prior_failures;
 mod protections;
 
 use std::sync::Arc;

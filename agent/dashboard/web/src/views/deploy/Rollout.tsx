@@ -44,6 +44,10 @@ const FAILURES: Partial<Record<StackRolloutState, string>> = {
 /** The latest deploy or rollback from this tab, until its result has been seen. */
 const latest = signal<DeployStackResponse>();
 
+function alreadyFailing(service: string) {
+  return `${service} is unchanged and was already failing, so it does not affect the result`;
+}
+
 function dismiss() {
   latest.value = undefined;
 }
@@ -110,7 +114,7 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
   return (
     <Card title={`Rollout of revision ${deployed.stack?.revision}`} actions={actions} padded>
       <Loaded query={progress}>
-        {({ services, reasons }) => (
+        {({ services, reasons, rollout }) => (
           <>
             {services.map(({ name, up, desired, activity }) => (
               <Meter
@@ -127,6 +131,7 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
               tone="warning"
               messages={[...deployed.warnings, ...services.flatMap(({ warnings }) => warnings)]}
             />
+            <Notices tone="warning" messages={rollout?.alreadyFailing.map(alreadyFailing) ?? []} />
             <Notices tone="neutral" messages={deployed.notes} />
           </>
         )}

@@ -119,6 +119,13 @@ function StateNotice({ source }: { source: GitSource }) {
       </Notice>
     );
   }
+  if (state === GitSourceState.SYNCED && sync?.alreadyFailing.length) {
+    return (
+      <Notice tone="warning" title="Some services were already failing before this commit">
+        {sync.alreadyFailing.join(", ")}
+      </Notice>
+    );
+  }
   const explanations: Partial<Record<GitSourceState, [title: string, detail?: string]>> = {
     [GitSourceState.FAILED]: [
       `The commit failed${sync?.rolledBack ? " and was rolled back" : ""}`,

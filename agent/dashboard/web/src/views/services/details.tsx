@@ -24,6 +24,9 @@ export function ServiceSummaryCard({ service }: { service: LiveService }) {
       <Property name="Image">{shortImage(spec?.task?.container?.image)}</Property>
       <Property name="Mode">{MODES[spec?.mode?.mode.case ?? "replicated"]}</Property>
       <Property name="Replicas">{replicaCounts(service)}</Property>
+      {spec?.jobTimeout && (
+        <Property name="Time limit">{plural(spec.jobTimeout.seconds, "second")}</Property>
+      )}
       {spec?.schedule ? (
         <Property name="Schedule">
           <code>{spec.schedule.cron}</code>{" "}
@@ -43,7 +46,8 @@ export function ServiceSettings({ service: { spec, imagePlatforms } }: { service
   const container = task?.container;
   if (!spec || !task || !container) return null;
   const command = [...container.command, ...container.args].join(" ");
-  const check = container.healthcheck?.test.slice(1).join(" ");
+  const health = container.healthcheck;
+  const check = health?.http ? `HTTP ${health.http}` : health?.test.slice(1).join(" ");
   return (
     <Properties stacked>
       <Property name="Image">

@@ -241,3 +241,18 @@ fn deploy_that_interrupts_an_update_does_not_roll_back_to_its_image() {
     site.push("b");
     assert_eq!(site.web().image(), "app:1@a");
 }
+
+#[test]
+fn update_fails_only_for_another_service_that_it_breaks() {
+    let spec = prior_failures::with_search(following(app(1), "a", &auto()));
+    let mut site = Site::running(std::slice::from_ref(&spec));
+    site.break_search();
+    assert_eq!(site.push("b"), Succeeded);
+    assert_eq!(site.rollout().already_failing, ["app_search"]);
+
+    let mut site = Site::running(&[spec]);
+    site.poll(&resolved("b", &[]));
+    site.break_search();
+    assert_eq!(site.settle(), RollbackFailed);
+    assert_eq!(site.web().image(), "app:1@a");
+}
