@@ -61,7 +61,8 @@ pub(crate) struct Set {
     /// Time zone of the schedules (initially UTC)
     #[arg(long, value_name = "ZONE", value_parser = NonEmptyStringValueParser::new())]
     time_zone: Option<String>,
-    /// Replace the retention rules, or keep "all" (initially last=3,daily=7,weekly=4,monthly=6)
+    /// Replace the retention rules, or keep "all" (initially last=3,daily=7,weekly=4,monthly=6, and
+    /// hourly=24 if the schedule has several backups a day)
     #[arg(long, value_name = "RULE=COUNT", value_delimiter = ',')]
     keep: Vec<String>,
     /// Pause or stop a service for at most this long (initially 30s)

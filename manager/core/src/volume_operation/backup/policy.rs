@@ -13,6 +13,7 @@ use std::sync::Arc;
 use shoal_proto::v1::{self, BackupPolicy, BackupRepository};
 use shoal_proto::volume::{describe, file_name};
 
+pub(crate) use cluster::inherited_keep;
 pub use cluster::{PolicyUpdate, cluster_policy, config, use_repository};
 pub use coverage::coverage;
 pub(crate) use coverage::{anonymous_volumes, unrecorded_data};
@@ -139,7 +140,7 @@ fn inherit(policy: &mut BackupPolicy, cluster: &BackupPolicy) {
         policy.schedule.clone_from(&cluster.schedule);
     }
     if shares_repository && policy.keep.is_empty() {
-        policy.keep.clone_from(&cluster.keep);
+        policy.keep = inherited_keep(cluster, &policy.schedule);
     }
     if policy.check_schedule.is_empty() {
         policy.check_schedule.clone_from(&cluster.check_schedule);

@@ -155,7 +155,8 @@ pub(crate) fn stamp(store: &Store, job: &mut BackupJob) {
 }
 
 pub(crate) fn follows_cluster_retention(store: &Store, own: &v1::BackupPolicy) -> bool {
-    policy::cluster_policy(store).is_some_and(|cluster| cluster.keep == own.keep)
+    let Some(cluster) = policy::cluster_policy(store) else { return false };
+    own.keep == cluster.keep || own.keep == policy::inherited_keep(cluster, &own.schedule)
 }
 
 /// Advances one run, or starts the scheduled run. Must be called again after the changes have been

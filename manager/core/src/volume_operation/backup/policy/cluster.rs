@@ -1,5 +1,6 @@
 //! Reads and changes the cluster's policy. No change discards a recovery key.
 
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use shoal_proto::v1::{
@@ -15,6 +16,8 @@ use crate::store::Store;
 const DEFAULT_SCHEDULE: &str = "0 3 * * *";
 /// `last` keeps a backup by hand from deleting the scheduled backup of the same day.
 const DEFAULT_KEEP: [(&str, u32); 4] = [("last", 3), ("daily", 7), ("weekly", 4), ("monthly", 6)];
+/// Added to [`DEFAULT_KEEP`] for a schedule with several backups a day.
+const DEFAULT_HOURLY: u32 = 24;
 const MAX_CREDENTIALS_BYTES: usize = 16 << 10;
 
 /// Returns the stored policy and recovery keys, if a policy was ever set.
@@ -27,6 +30,28 @@ pub fn config(store: &Store) -> Option<&ClusterBackupConfig> {
 #[must_use]
 pub fn cluster_policy(store: &Store) -> Option<&BackupPolicy> {
     config(store)?.policy.as_ref()
+}
+
+/// Returns the retention rules of a policy that has `schedule` and omits them. The default rules
+/// follow the schedule, because they would keep only the last three of a day's backups. Rules that
+/// a user has chosen are inherited unchanged.
+pub(crate) fn inherited_keep(base: &BackupPolicy, schedule: &str) -> BTreeMap<String, u32> {
+    let is_default = base.keep.len() == DEFAULT_KEEP.len()
+        && DEFAULT_KEEP.iter().all(|(rule, count)| base.keep.get(*rule) == Some(count));
+
+    let mut keep = base.keep.clone();
+    if is_default && names_several_hours(schedule) {
+        keep.insert("hourly".to_owned(), DEFAULT_HOURLY);
+    }
+    keep
+}
+
+/// Returns whether the hour field of a cron expression is anything but a single number.
+fn names_several_hours(schedule: &str) -> bool {
+    match schedule.split_whitespace().nth(1) {
+        Some(hours) => hours.parse::<u8>().is_err(),
+        None => schedule.trim().eq_ignore_ascii_case("@hourly"),
+    }
 }
 
 /// Makes `location` the policy's location, and stores the secrets that open it.

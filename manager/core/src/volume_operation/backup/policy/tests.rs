@@ -126,6 +126,23 @@ fn names_anonymous_volumes_and_a_local_repository() {
 }
 
 #[test]
+fn only_the_default_retention_follows_the_schedule() {
+    let default = policy_of(&cluster(&[mount("data")]), "data").unwrap();
+    let chosen = BackupPolicy { keep: [("last".into(), 3)].into(), ..Default::default() };
+    let cases = [
+        ("0 * * * *", Some(24)),
+        ("30 6,18 * * 1-5", Some(24)),
+        ("@hourly", Some(24)),
+        ("0 3 * * *", None),
+        ("@weekly", None),
+    ];
+    for (schedule, hourly) in cases {
+        assert_eq!(inherited_keep(&default, schedule).get("hourly").copied(), hourly, "{schedule}");
+        assert_eq!(inherited_keep(&chosen, schedule), chosen.keep);
+    }
+}
+
+#[test]
 fn overrides_apply_key_by_key_but_retention_stays_in_its_repository() {
     let mut cluster = cluster(&[mount("data")]);
     let default = policy_of(&cluster, "data").unwrap();
@@ -136,7 +153,8 @@ fn overrides_apply_key_by_key_but_retention_stays_in_its_repository() {
         "data",
         BackupPolicy { schedule: "@hourly".into(), ..Default::default() },
     );
-    let expected = BackupPolicy { schedule: "@hourly".into(), pause: false, ..default.clone() };
+    let mut expected = BackupPolicy { schedule: "@hourly".into(), pause: false, ..default.clone() };
+    expected.keep.insert("hourly".into(), 24);
     assert_eq!(policy_of(&cluster, "data"), Ok(expected));
 
     let opt_out = BackupPolicy { disabled: true, ..Default::default() };
