@@ -32,8 +32,8 @@ use crate::transaction;
 
 /// Maximum number of concurrent attempts per kind of source and DNS provider.
 const MAX_ATTEMPTS: usize = 16;
-/// Maximum sleep while a timer is pending.
-const MAX_SLEEP: Duration = Duration::from_secs(600);
+/// Maximum sleep while a timer is pending, and thus the time to notice that the clock was set.
+const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// Delay before retrying a commit that failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

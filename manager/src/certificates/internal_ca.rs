@@ -50,6 +50,8 @@ fn params(
 
 pub(super) fn create_root(cluster: &str, now: SystemTime) -> Result<KeyPairPem, rcgen::Error> {
     let mut params = params(Vec::new(), now, ROOT_VALIDITY_DAYS)?;
+    // Users install the root, so it must stay valid if this clock is ahead and is later corrected.
+    params.not_before = (now - DAY * ROOT_VALIDITY_DAYS).into();
     params.distinguished_name.push(DnType::CommonName, format!("Shoal internal CA {cluster}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -23,6 +23,8 @@ const MIN_REJECTION_DELAY: Duration = Duration::from_secs(60);
 const MAX_REJECTION_DELAY: Duration = Duration::from_secs(4 * 3600);
 /// How long before its expiry a certificate from a secret is reported.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
+/// How far the clock of an earlier leader may have been ahead without causing a new attempt.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
 const MAX_ERROR_CHARS: usize = 1000;
 /// Maximum number of records changed at once, which bounds the size of a Raft entry.
 const MAX_BATCH_SIZE: usize = 100;
@@ -236,6 +238,9 @@ pub fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes
     // Find the due attempts, and give each remaining host a record that is in use.
     for attempt in sources.into_values() {
         match attempt.record(store) {
+            Some(old) if !old.unused && is_misdated(old, context.now) => {
+                due.push((context.now, attempt));
+            }
             Some(old) if !old.unused => match old.status.next_attempt.as_ref().map(system_time) {
                 Some(at) if at <= context.now => due.push((at, attempt)),
                 at => deadlines.extend(at),
@@ -253,6 +258,17 @@ pub fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes
     due.sort_by_key(|(at, _)| *at);
     let due = due.into_iter().map(|(_, attempt)| attempt).collect();
     Plan { due, wake_at: deadlines.into_iter().min() }
+}
+
+/// Returns whether a record depends on a clock that was ahead and has been corrected. The internal
+/// CA's certificate is then not valid yet, a retry is too far away, and a secret's certificate may
+/// wrongly count as expired. An ACME CA dates its certificates itself, so they are not ordered again.
+fn is_misdated(record: &Certificate, now: SystemTime) -> bool {
+    let is_from_future = system_time(&record.meta.updated_at) > now + MAX_CLOCK_SKEW;
+    let is_issued_by_acme = record.status.tls() == RouteTls::Acme
+        && record.pem.is_some()
+        && record.status.failures == 0;
+    is_from_future && !is_issued_by_acme
 }
 
 /// Returns how long a record without a route is kept. Removing and redeploying a stack must neither

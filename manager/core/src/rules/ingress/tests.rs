@@ -158,6 +158,38 @@ fn certificate_outlives_its_route_and_a_failed_renewal() {
 }
 
 #[test]
+fn results_from_a_clock_that_was_ahead_are_obtained_again() {
+    // Each case is the kind of certificate, whether it was issued, and the attempts that are due.
+    let cases =
+        [(RouteTls::Internal, true, 1), (RouteTls::Acme, false, 1), (RouteTls::Acme, true, 0)];
+    for (tls, is_issued, expected) in cases {
+        let cluster = &mut cluster();
+        let mut shop = stack("shop", &[("web", "x.org", "/")]);
+        declared(&mut shop, "web").routes[0].set_tls(tls);
+        deploy(cluster, shop);
+
+        let correct_time = cluster.now;
+        cluster.now += HOUR * 2400;
+        let issued = IssuedCertificate {
+            pem: KeyPairPem::default(),
+            issuer: String::new(),
+            not_after: cluster.now + HOUR * 90,
+            dns_provider: None,
+        };
+        let failure = Failure { message: "expired".to_owned(), is_rejection: true };
+        let result = if is_issued { Ok(issued) } else { Err(failure) };
+        finish(cluster, &result);
+
+        cluster.now = correct_time;
+        assert_eq!(plan(cluster).due.len(), expected, "{tls:?}");
+        if expected > 0 {
+            finish(cluster, &result);
+            assert!(plan(cluster).due.is_empty(), "one attempt is enough");
+        }
+    }
+}
+
+#[test]
 fn added_route_does_not_replace_the_certificate_of_another_stack() {
     let (cluster, guests) = (&mut cluster(), ["blog".to_owned()]);
     deploy(cluster, stack("blog", &[]));
