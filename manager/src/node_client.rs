@@ -4,7 +4,7 @@ use std::error::Error as _;
 use std::time::{Duration, Instant};
 
 use shoal_core::store::Node;
-use shoal_rpc::dial::{node_endpoint, root_cause};
+use shoal_rpc::dial::{describe_unreachable, node_endpoint};
 use shoal_rpc::limit::decode::checked_response;
 use tonic::body::Body;
 use tonic::transport::Error;
@@ -28,8 +28,8 @@ pub(crate) async fn connect(
 ) -> Result<NodeChannel, Status> {
     let (name, address) = (&node.spec.name, &node.status.address);
     let unreachable = |error: Error| {
-        let cause = root_cause(&error);
-        Status::failed_precondition(format!("node {name} cannot be reached at {address}: {cause}"))
+        let cause = describe_unreachable(address, &error);
+        Status::failed_precondition(format!("node {name} {cause}"))
     };
     let tls = credentials.current().client_config();
     let endpoint = node_endpoint(address, node.id, tls).map_err(unreachable)?;

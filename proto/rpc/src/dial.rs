@@ -61,6 +61,18 @@ pub fn node_endpoint(address: &str, node: NodeId, tls: ClientTlsConfig) -> Resul
     DIALER.endpoint(address, tls.domain_name(node_name(node)))
 }
 
+/// Explains why a connection to the node at `address` has failed. The text follows the node's name.
+/// A restore erases the address of each node until it reconnects.
+#[must_use]
+pub fn describe_unreachable(address: &str, error: &Error) -> String {
+    if address.is_empty() {
+        return "has not connected since the cluster was restored; if it does not reconnect after \
+                \"ctl cluster resume\", restart its agent with --join and a manager's address"
+            .to_owned();
+    }
+    format!("cannot be reached at {address}: {}", root_cause(error))
+}
+
 /// Returns the message of the innermost source of `error`. Tonic's own says only "transport error".
 #[must_use]
 pub fn root_cause(error: &dyn std::error::Error) -> String {

@@ -10,17 +10,19 @@ use http::header::CONTENT_LENGTH;
 use http::{Request, Response};
 use prost::Message;
 use shoal_core::rules::lookup::{self, LookupError};
+use shoal_core::standalone_container::payloads_to_send;
 use shoal_core::store::{Store, Task};
 use shoal_engine::{StandaloneContainers, StandaloneError};
 use shoal_manager::ca::Credentials;
-use shoal_proto::v1::{ErrorReason, Health, RemoveContainerRequest, TaskState};
-use shoal_proto::{NodeId, StatusExt};
+use shoal_proto::v1::{CreateContainerRequest, ErrorReason, Health, RemoveContainerRequest, TaskState};
+use shoal_proto::{Feature, NodeId, PROTOCOL_VERSION, StatusExt};
 use shoal_rpc::auth::Principal;
 use shoal_rpc::client::EXACT_CONTAINER_KEY;
-use shoal_rpc::dial::{node_endpoint, root_cause};
+use shoal_rpc::dial::{describe_unreachable, node_endpoint};
 use shoal_rpc::framing::{prepend_message, split_first_message};
 use shoal_rpc::limit::decode::checked_response;
 use shoal_rpc::method::TargetField;
+use shoal_rpc::newer_client::PROTOCOL_KEY;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -287,10 +289,10 @@ impl ContainerRouter {
         let ResolvedTask { node, task, .. } = found;
         let unreachable = |error: tonic::transport::Error| {
             Status::unavailable(format!(
-                "{}.{} is on node {node}, which cannot be reached at {address}: {}",
+                "{}.{} is on node {node}, which {}",
                 task.service_name,
                 task.slot,
-                root_cause(&error)
+                describe_unreachable(address, &error)
             ))
         };
         self.forward(address, found.node_id, request, unreachable).await
@@ -299,6 +301,32 @@ impl ContainerRouter {
     /// Returns whether `id` is this node's ID.
     pub(crate) fn is_local(&self, id: &str) -> bool {
         id.parse::<NodeId>() == Ok(self.standalone.node().id)
+    }
+
+    /// Adds the secrets and configs that `node` lacks to a `CreateContainer` request for that node.
+    pub(super) async fn add_payloads(
+        &self,
+        node: &str,
+        request: Request<Body>,
+    ) -> Result<Request<Body>, Status> {
+        let Some(store) = self.role.running().map(|manager| manager.store()) else {
+            return Ok(request);
+        };
+        let node = lookup::node(&store, node).ok();
+        let node = node.filter(|node| Feature::RunWithoutTask.is_in(node.description.protocol));
+        let Some(node) = node.map(|node| node.id) else { return Ok(request) };
+
+        let (mut head, body) = request.into_parts();
+        let (message, rest) = split_first_message(body, MAX_FIRST_MESSAGE_LEN).await?;
+        let decoded = CreateContainerRequest::decode(&message[..])
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let ids = payloads_to_send(&store, node, &decoded.config.unwrap_or_default());
+        let payloads = ids.iter().filter_map(|id| self.role.payload(id)).collect();
+
+        // Appending a message extends its lists.
+        let more = CreateContainerRequest { payloads, ..Default::default() }.encode_to_vec();
+        head.headers.remove(CONTENT_LENGTH);
+        Ok(Request::from_parts(head, prepend_message(&[message, more].concat(), rest)))
     }
 
     /// Forwards a request to the node with the given name or ID.
@@ -329,8 +357,8 @@ impl ContainerRouter {
         let name = &node.spec.name;
         let address = &node.status.address;
         let unreachable = |error: tonic::transport::Error| {
-            let cause = root_cause(&error);
-            Status::unavailable(format!("node {name} cannot be reached at {address}: {cause}"))
+            let cause = describe_unreachable(address, &error);
+            Status::unavailable(format!("node {name} {cause}"))
         };
         self.forward(address, node.id, request, unreachable).await
     }
@@ -358,6 +386,8 @@ impl ContainerRouter {
 
         let (mut head, body) = request.into_parts();
         Principal::forward(&mut head);
+        // An older node must refuse the options that it lacks, also if the client names no version.
+        head.headers.entry(PROTOCOL_KEY).or_insert(PROTOCOL_VERSION.into());
         // Keep only the path. The channel supplies the scheme and authority.
         let path = head.uri.path().to_owned();
         head.uri = path.parse().map_err(|_| Status::invalid_argument("the request has no path"))?;
