@@ -13,7 +13,6 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, anyhow, bail};
 use prost::Message as _;
 use shoal_core::dispatch::resume::Received;
-use shoal_core::node::{REJOIN_HINT, RESET_HINT};
 use shoal_core::rules::version;
 use shoal_engine::{Node, Tasks};
 use shoal_manager::ca::{Credentials, NodeCertificate};
@@ -23,7 +22,7 @@ use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
     AgentMessage, Assignments, AssignmentsAck, Heartbeat, Hello, ManagerMessage, NodeDescription,
-    NodeMembership, NodeRole, StatusUpdate, agent_message,
+    NodeMembership, StatusUpdate, agent_message,
 };
 use shoal_spawn::sync::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -58,6 +57,9 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a new session waits for the disk before it reports the volumes that it knows.
 const RESCAN_TIMEOUT: Duration = Duration::from_secs(2);
+
+const READMISSION_HINT: &str = "this node's certificate has expired or is not valid yet; if its \
+     clock is correct, run \"ctl node reclaim NODE\" on a manager";
 
 /// The reason that a session closed without an error.
 enum SessionEnd {
@@ -96,9 +98,10 @@ pub(crate) async fn run(
             Ok(SessionEnd::Closed) => tracing::info!("manager closed the session"),
             Err(error) => {
                 let error = format!("{error:#}");
-                let expired = is_expired(credentials).then(expired_hint);
+                let is_locked_out = credentials.current().needs_readmission(SystemTime::now());
+                let hint = is_locked_out.then_some(READMISSION_HINT);
                 if backoff.should_log(&error) {
-                    tracing::warn!(error, hint = expired, "no session with a manager");
+                    tracing::warn!(error, hint, "no session with a manager");
                 }
             }
         }
@@ -137,19 +140,6 @@ impl Backoff {
         }
         self.logged.insert(error.to_owned())
     }
-}
-
-/// Returns whether this node is a worker with an expired certificate. Managers can renew their own.
-fn is_expired(credentials: &Credentials) -> bool {
-    let certificate = credentials.current();
-    certificate.identity().role == NodeRole::Worker && certificate.expires_at() <= SystemTime::now()
-}
-
-fn expired_hint() -> String {
-    format!(
-        "this node's certificate has expired; if its clock is correct, remove it with \"ctl node \
-         rm\", {RESET_HINT}; {REJOIN_HINT}"
-    )
 }
 
 /// The assignments from all sessions so far.

@@ -9,6 +9,7 @@ mod cluster;
 mod credentials;
 mod inspect;
 mod node;
+mod readmission;
 mod token;
 
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ use shoal_rpc::identity::{NodeIdentity, node_name};
 pub use cluster::ClusterCa;
 pub use credentials::Credentials;
 pub use node::{NodeCertificate, NodeKey, manager_client};
+pub(crate) use readmission::{is_signed_by, session_certificate};
 pub use shoal_proto::v1::RootCa;
 pub(crate) use token::is_same_secret;
 pub use token::{JoinToken, TokenError, ca_digests};

@@ -31,8 +31,9 @@ use shoal_proto::v1::{
     FindBlobResponse, FindLeaderRequest, FindLeaderResponse, Hello, ManagerMessage,
     PublishLogsRequest, PublishLogsResponse, Redirect, RemoveLocalNetworkRequest,
     RemoveLocalNetworkResponse, ReportRemovedImagesRequest, ReportRemovedImagesResponse,
-    ReportVolumeStepRequest, ReportVolumeStepResponse, SetContainerNetworksRequest,
-    SetContainerNetworksResponse, agent_message, dispatcher_server, manager_message,
+    ReportVolumeStepRequest, ReportVolumeStepResponse, SessionCertificate,
+    SetContainerNetworksRequest, SetContainerNetworksResponse, agent_message, dispatcher_server,
+    manager_message,
 };
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::calling_node;
@@ -41,6 +42,7 @@ use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::ca::session_certificate;
 use crate::join::{check_protocol, missing};
 use crate::logs::LogBroker;
 use crate::peers::Peers;
@@ -146,6 +148,8 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         request: Request<Streaming<AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let identity = calling_node(&request)?;
+        let chain = request.peer_certs().unwrap_or_default();
+        let certificate = chain.first().and_then(|leaf| session_certificate(leaf));
         let mut inbound = request.into_inner();
         let mut hello = read_hello(&mut inbound).await?;
         if !self.shared.raft.is_leader() {
@@ -169,7 +173,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let generation = self.shared.liveness.lock().begin(identity.node, self.now());
         self.shared.reports.update(|reports| reports.begin_session(identity.node));
         let address = hello.advertise_address.clone();
-        self.register_with_heartbeats(identity.node, generation, hello).await?;
+        self.register_with_heartbeats(identity.node, generation, hello, certificate).await?;
         self.shared.liveness.lock().mark_accepted(identity.node, generation);
 
         tracing::info!(node.id = %identity.node, "session");
@@ -229,12 +233,13 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             .admit(node, WRITE_COST + log_write_cost(request.get_ref().encoded_len()))
             .await?;
 
-        let SetContainerNetworksRequest { container_id, names, networks, running } =
+        let SetContainerNetworksRequest { container_id, names, networks, running, service_id } =
             request.into_inner();
         let id = container_id
             .parse()
             .map_err(|error: shoal_proto::IdError| Status::invalid_argument(error.to_string()))?;
-        let wanted = AttachmentRequest { node, id, names, networks, running };
+        let service = service_id.parse().ok();
+        let wanted = AttachmentRequest { node, id, names, networks, running, service };
 
         let store = self.shared.raft.store();
         let (attachments, _) =
@@ -305,7 +310,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
     ) -> Result<Response<CheckImagesResponse>, Status> {
         let node = calling_node(&request)?.node;
         self.shared.calls.admit(node, SCAN_COST).await?;
-        self.needed_images(node, request.get_ref()).map(Response::new)
+        self.needed_images(node, request.get_ref()).await.map(Response::new)
     }
 
     async fn report_removed_images(
@@ -378,7 +383,7 @@ fn attach_status(error: AttachError) -> Status {
         | AttachError::Names => Status::invalid_argument(message),
         AttachError::TooMany | AttachError::TooManyNames => Status::resource_exhausted(message),
         AttachError::WrongNode { .. } => Status::permission_denied(message),
-        AttachError::NotAttachable { .. } | AttachError::Address { .. } => {
+        AttachError::NotAttachable { .. } | AttachError::ForeignService { .. } | AttachError::Address { .. } => {
             Status::failed_precondition(message)
         }
     }
@@ -413,8 +418,9 @@ impl Dispatcher {
         node: NodeId,
         generation: SessionGeneration,
         hello: Hello,
+        certificate: Option<SessionCertificate>,
     ) -> Result<(), Status> {
-        let mut registered = std::pin::pin!(self.register(node, hello));
+        let mut registered = std::pin::pin!(self.register(node, hello, certificate));
         loop {
             if let Ok(result) = tokio::time::timeout(HEARTBEAT_INTERVAL, &mut registered).await {
                 return result;
@@ -423,8 +429,13 @@ impl Dispatcher {
         }
     }
 
-    /// Stores the node's reported description and marks it ready.
-    async fn register(&self, id: NodeId, hello: Hello) -> Result<(), Status> {
+    /// Stores the node's reported description and its certificate, and marks it ready.
+    async fn register(
+        &self,
+        id: NodeId,
+        hello: Hello,
+        certificate: Option<SessionCertificate>,
+    ) -> Result<(), Status> {
         let mut description = hello.description.unwrap_or_default();
         // Workloads decide the size of the volume list, and must not be able to lock the node out.
         // Keep the last list, as when a later report is too large.
@@ -450,7 +461,8 @@ impl Dispatcher {
 
         self.change(|store, context, changes| {
             let Some(old) = store.node(id) else { return Err(missing(store, id)) };
-            let new = node::registered(store, old, &registration, context.now);
+            let mut new = node::registered(store, old, &registration, context.now);
+            new.status.certificate.clone_from(&certificate);
             node::record_changes(old, new, context, changes);
             Ok(())
         })

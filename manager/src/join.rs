@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_core::dispatch::status_validation;
 use shoal_core::node::{
-    REJOIN_HINT, RESET_HINT, check_manager_limit, raft_id, serialize_role_change,
+    REJOIN_HINT, RESET_HINT, check_manager_limit, raft_id, readmitted_key, serialize_role_change,
 };
 use shoal_core::rules::settings::Settings;
 use shoal_core::store::{Node, Store};
@@ -16,7 +16,7 @@ use shoal_proto::v1::node_ca_client::NodeCaClient;
 use shoal_proto::v1::node_ca_server;
 use shoal_proto::v1::{
     Author, ClusterState, GetRootRequest, GetRootResponse, IssueCertificateRequest,
-    IssueCertificateResponse, NodeRole, NodeSpec,
+    IssueCertificateResponse, NodeRole, NodeSpec, ReadmissionProof,
 };
 use shoal_rpc::auth::calling_node;
 use shoal_rpc::identity::NodeIdentity;
@@ -24,7 +24,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::bootstrap::{joined, secret};
-use crate::ca::{CLOCK_SKEW, ClusterCa, JoinToken, is_same_secret};
+use crate::ca::{CLOCK_SKEW, ClusterCa, JoinToken, is_same_secret, is_signed_by};
 use crate::linearizable_read::{self, no_leader};
 use crate::peers::Peers;
 use crate::raft::Raft;
@@ -63,7 +63,7 @@ impl NodeCa {
     }
 
     /// Rate-limits the caller and returns its node ID if it is renewing. Returns `None` for a host
-    /// that joins with a token.
+    /// that joins with a token or asks to be readmitted.
     async fn throttle_caller(
         &self,
         identity: Result<NodeIdentity, Status>,
@@ -150,6 +150,36 @@ impl NodeCa {
             Ok(node)
         })
         .await
+    }
+
+    /// Returns the worker that has signed `csr_pem`, if an admin has readmitted it. The caller is
+    /// not authenticated, so all refusals are alike.
+    async fn readmitted_node(
+        &self,
+        proof: &ReadmissionProof,
+        csr_pem: &str,
+    ) -> Result<(Node, Store), Status> {
+        let refusal = || {
+            Status::permission_denied(format!(
+                "this node's certificate is not valid, and no admin has readmitted the node with \
+                 this key; run \"ctl node reclaim NODE\" on a manager. If the node was removed or \
+                 that fails, {RESET_HINT}; {REJOIN_HINT}"
+            ))
+        };
+        let id: NodeId = proof.node_id.parse().map_err(|_| refusal())?;
+        let node_in = |store: &Store| {
+            let node = store.node(id)?;
+            let key = readmitted_key(node, SystemTime::now())?;
+            is_signed_by(key, csr_pem, proof).then_some(Node::clone(node))
+        };
+
+        // Check the proof locally first, so that unauthenticated clients cause no Raft work.
+        node_in(&self.raft.store()).ok_or_else(refusal)?;
+        let store = linearizable_read::barrier(&self.raft).await?;
+        let node = node_in(&store).ok_or_else(refusal)?;
+
+        tracing::info!(node.id = %node.id, "readmitting a node whose certificate is not valid");
+        Ok((node, store))
     }
 
     /// Forwards a join request to the leader, because joining writes to the store.
@@ -267,24 +297,25 @@ impl node_ca_server::NodeCa for NodeCa {
         &self,
         request: Request<IssueCertificateRequest>,
     ) -> Result<Response<IssueCertificateResponse>, Status> {
-        let renews = request.get_ref().token.is_empty();
+        let renews = request.get_ref().token.is_empty() && request.get_ref().readmission.is_none();
         let address = request.remote_addr().map(|address| address.ip());
         let caller = self.throttle_caller(calling_node(&request), address, renews).await?;
         let forwarded = request.metadata().contains_key(FORWARDED_KEY);
         let request = request.into_inner();
         check_clock(&request)?;
 
-        let (node, store) = match caller {
-            Some(caller) => {
+        let (node, store) = match (caller, &request.readmission) {
+            (Some(caller), _) => {
                 let store = linearizable_read::barrier(&self.raft).await?;
                 let node = store.node(caller).ok_or_else(|| missing(&store, caller))?;
                 ((**node).clone(), store)
             }
-            None if self.raft.is_leader() => self.add_node(&request).await?,
+            (None, Some(proof)) => self.readmitted_node(proof, &request.csr_pem).await?,
+            (None, None) if self.raft.is_leader() => self.add_node(&request).await?,
             // Prevent a forwarding loop between two managers that each consider the other the
             // leader.
-            None if forwarded => return Err(no_leader(&self.raft)),
-            None => return self.forward_to_leader(request).await,
+            (None, None) if forwarded => return Err(no_leader(&self.raft)),
+            (None, None) => return self.forward_to_leader(request).await,
         };
 
         let state = &store.cluster().ok_or_else(not_bootstrapped)?.state;

@@ -54,7 +54,7 @@ pub(crate) enum Command {
     },
     /// Update a node's availability, role or labels
     Update(Update),
-    /// Give a rejoined or restored host the volumes, name and labels of its former node
+    /// Readmit a worker with an expired certificate, or give a rejoined host its former node's volumes
     Reclaim(reclaim::Reclaim),
     /// Move all tasks off a node and wait until they run elsewhere; lists what cannot move first
     Drain(drain::Drain),

@@ -5,6 +5,7 @@ mod impact;
 mod logs;
 mod mirrors;
 mod overlay_address;
+mod readmission;
 mod reclaim;
 mod status;
 
@@ -27,6 +28,7 @@ pub use description::{ObservedError, check_description, check_name};
 pub use impact::{DataAtRisk, check_demotion, check_drain, check_removal, node_impact};
 pub use logs::has_log_owner;
 pub use overlay_address::allocate_overlay_addresses;
+pub use readmission::readmitted_key;
 pub(crate) use reclaim::joined_as;
 pub use reclaim::{ReclaimError, reclaim};
 pub use status::{

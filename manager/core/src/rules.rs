@@ -14,6 +14,7 @@ pub mod host_features;
 pub mod host_firewall;
 pub(crate) mod image_policy;
 pub mod ingress;
+pub mod lockout;
 pub mod lookup;
 pub(crate) mod name;
 pub(crate) mod network_change;

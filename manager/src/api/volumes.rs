@@ -1,7 +1,11 @@
 //! Control API handlers for volume records.
 
+use std::time::SystemTime;
+
 use shoal_core::node::{self, ReclaimError};
+use shoal_core::rules::lockout::lockout;
 use shoal_core::rules::lookup;
+use shoal_core::store::{Store, Volume};
 use shoal_core::volume::{self, VolumeError};
 use shoal_core::{mirror, view};
 use shoal_proto::StatusExt;
@@ -24,6 +28,15 @@ fn to_status(error: VolumeError) -> Status {
     }
 }
 
+/// Converts the result of an adoption or a reset. A record remembers the stale copies of removed
+/// nodes in case their hosts rejoin, but the user can do nothing about those copies.
+fn recovered(store: &Store, volume: &Volume) -> ClusterVolume {
+    let is_member = |id: &str| id.parse().ok().and_then(|id| store.node(id)).is_some();
+    let mut record = volume.without_secret();
+    record.stale_copies.retain(|copy| is_member(&copy.node_id));
+    record
+}
+
 impl Api {
     pub(super) async fn handle_adopt_volume(
         &self,
@@ -44,9 +57,9 @@ impl Api {
             if adopted.is_ok() && !request.accept_loss {
                 volume::check_adoption(store, &request.volume, node).map_err(to_status)?;
             }
-            adopted.map_err(to_status)
+            Ok(recovered(store, &adopted.map_err(to_status)?))
         });
-        Ok(adopted.await?.0.without_secret())
+        Ok(adopted.await?.0)
     }
 
     pub(super) async fn handle_verify_volume(
@@ -65,9 +78,10 @@ impl Api {
 
     pub(super) async fn handle_reset_volume(&self, name: &str) -> Result<ClusterVolume, Status> {
         let reset = self.change(|store, context, changes| {
-            volume::reset(store, name, context, changes).map_err(to_status)
+            let record = volume::reset(store, name, context, changes).map_err(to_status)?;
+            Ok(recovered(store, &record))
         });
-        Ok(reset.await?.0.without_secret())
+        Ok(reset.await?.0)
     }
 
     pub(super) async fn handle_remove_volume(&self, name: &str) -> Result<ClusterVolume, Status> {
@@ -82,7 +96,10 @@ impl Api {
     ) -> Result<ReclaimNodeResponse, Status> {
         self.await_report(|store| {
             let node = lookup::node(store, &request.node).ok();
-            node.is_none_or(|node| node.status.state() == NodeState::Ready)
+            node.is_none_or(|node| {
+                node.status.state() == NodeState::Ready
+                    || lockout(node, SystemTime::now()).is_some()
+            })
         })
         .await;
         let reclaimed = self.change(|store, context, changes| {

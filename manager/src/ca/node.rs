@@ -12,6 +12,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use shoal_files::atomic;
+use shoal_proto::v1::NodeRole;
 use shoal_rpc::identity::NodeIdentity;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
@@ -171,6 +172,13 @@ impl NodeCertificate {
         let life = self.expires_at.duration_since(self.issued_at).unwrap_or_default();
         // Certificates are backdated by their lifetime, and at least by `CLOCK_SKEW`.
         self.issued_at - life.max(CLOCK_SKEW) <= now && now < self.expires_at
+    }
+
+    /// Returns whether this is a worker's certificate that is not valid at `now`. Managers can
+    /// issue their own.
+    #[must_use]
+    pub fn needs_readmission(&self, now: SystemTime) -> bool {
+        self.identity.role == NodeRole::Worker && !self.is_valid(now)
     }
 
     /// Returns the time until renewal; see [`Self::renew_at`] for `jitter`. Returns zero if the

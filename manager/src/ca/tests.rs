@@ -61,6 +61,22 @@ fn expired(ca: &ClusterCa) -> NodeCertificate {
     ca.issue(NODE, NodeRole::Manager, DAY, SystemTime::now() - 10 * DAY).unwrap()
 }
 
+#[test]
+fn readmission_proof_needs_the_recorded_key_and_covers_the_new_key() {
+    let scratch = Scratch::new();
+    let ca = ClusterCa::open_or_create(&scratch.0.join("ca"), CLUSTER, SystemTime::now()).unwrap();
+    let (earlier, last) = (expired(&ca), expired(&ca));
+    let recorded = session_certificate(&der(&last.cert_pem).contents).unwrap().public_key;
+    let (new_key, other_key) = (NodeKey::generate().unwrap(), NodeKey::generate().unwrap());
+
+    let proof = last.readmission_proof(&new_key).unwrap();
+    assert!(is_signed_by(&recorded, new_key.request_pem(), &proof));
+    assert!(!is_signed_by(&recorded, other_key.request_pem(), &proof));
+
+    let stolen = earlier.readmission_proof(&new_key).unwrap();
+    assert!(!is_signed_by(&recorded, new_key.request_pem(), &stolen));
+}
+
 fn der(pem: &str) -> Pem {
     parse_x509_pem(pem.as_bytes()).unwrap().1
 }

@@ -165,6 +165,7 @@ impl Cluster {
             now: None,
             protocol: PROTOCOL_VERSION,
             address: "127.0.0.1:1".to_owned(),
+            readmission: None,
         };
         (key, request)
     }

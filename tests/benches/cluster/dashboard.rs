@@ -74,6 +74,7 @@ async fn join(endpoint: &Endpoint, root: &str, token: &str, hello: &v1::Hello) -
         now: Some(timestamp(SystemTime::now())),
         protocol: PROTOCOL_VERSION,
         address: hello.advertise_address.clone(),
+        readmission: None,
     };
     let connect = |tls| endpoint.clone().tls_config(tls).unwrap().connect_lazy();
     let mut ca = NodeCaClient::new(connect(manager_client(root)));

@@ -338,3 +338,44 @@ fn run_like_honors_constraints_and_keeps_proxy_credentials_local() {
     assert_eq!(like("there"), "at-the-worker\n");
     assert_eq!(like("here"), "http://ann:pass@proxy\n");
 }
+
+#[test]
+fn worker_with_an_expired_certificate_returns_only_when_an_admin_readmits_it() {
+    let _permit = serial_guard();
+    let dirs = std::fs::read_dir("/usr/lib").unwrap().flatten();
+    let mut candidates = dirs.map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
+    let library = candidates.find(|path| path.exists()).unwrap_or_default();
+    if skip() || shoal_prereq::lacks("faketime", library.exists()) {
+        return;
+    }
+    let mut cluster = TestCluster::start(1, 1);
+    let node_ids = cluster.managers[0].must(&["node", "ls", "-q"]);
+
+    let later = [
+        ("LD_PRELOAD", library.to_str().unwrap()),
+        ("FAKETIME", "+100d"),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ("NO_FAKE_STAT", "1"),
+    ];
+    for agent in cluster.workers.iter_mut().chain(&mut cluster.managers) {
+        agent.kill("-KILL");
+        agent.set_environment(&later);
+    }
+    cluster.managers[0].restart();
+    cluster.workers[0].restart_worker();
+    let (manager, worker) = (&cluster.managers[0], &cluster.workers[0]);
+
+    until(
+        "the key alone is refused",
+        || worker.log(),
+        |log| log.contains("no admin has readmitted"),
+    );
+    until(
+        "the alert names the cause",
+        || manager.ctl(&["alerts"]).stdout,
+        |alerts| alerts.contains("certificate has expired") && alerts.contains("node reclaim w1"),
+    );
+
+    assert_eq!(manager.must(&["node", "reclaim", "w1"]).trim(), "w1 is ready");
+    assert_eq!(manager.must(&["node", "ls", "-q"]), node_ids);
+}

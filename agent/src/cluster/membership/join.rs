@@ -109,7 +109,7 @@ async fn join_via(
     // From here on, the manager must have a certificate from the verified root CA.
     let channel = connect(address, manager_client(&root)).await?;
     let token_text = token.to_string();
-    let applicant = Applicant { token: &token_text, name, address: own_address };
+    let applicant = Applicant { token: &token_text, name, address: own_address, locked_out: None };
     let issued = request(channel, applicant, None).await?;
     check_pinned_root(token, &issued.certificate)?;
     Ok(issued)
@@ -127,11 +127,13 @@ struct Applicant<'a> {
     name: &'a str,
     /// The node's advertised address.
     address: &'a str,
+    /// The certificate of a worker that asks to be readmitted. Its key signs the request.
+    locked_out: Option<&'a NodeCertificate>,
 }
 
 impl Applicant<'_> {
     /// A renewal has no details, because the current certificate identifies the node.
-    const RENEWAL: Self = Self { token: "", name: "", address: "" };
+    const RENEWAL: Self = Self { token: "", name: "", address: "", locked_out: None };
 }
 
 /// Requests a certificate. If `cluster` is set, the certificate must belong to that cluster.
@@ -141,6 +143,7 @@ async fn request(
     cluster: Option<&str>,
 ) -> anyhow::Result<IssuedCertificate> {
     let key = NodeKey::generate()?;
+    let proof = applicant.locked_out.map(|certificate| certificate.readmission_proof(&key));
     let request = IssueCertificateRequest {
         token: applicant.token.to_owned(),
         csr_pem: key.request_pem().to_owned(),
@@ -148,6 +151,7 @@ async fn request(
         now: Some(timestamp(SystemTime::now())),
         protocol: PROTOCOL_VERSION,
         address: applicant.address.to_owned(),
+        readmission: proof.transpose()?,
     };
     let response =
         NodeCaClient::new(channel).issue_certificate(request).await.map_err(status_error)?;
@@ -164,13 +168,27 @@ async fn request(
     Ok(IssuedCertificate { certificate, raft_id, epoch: response.epoch })
 }
 
-/// Requests a new certificate, authenticating with the current one.
+/// Requests a new certificate, authenticating with the current one. If that is not valid, a worker
+/// asks to be readmitted, which needs an admin's permission.
 pub(super) async fn renew(
     address: &str,
     certificate: &NodeCertificate,
 ) -> anyhow::Result<IssuedCertificate> {
-    let channel = connect(address, certificate.client_config()).await?;
-    request(channel, Applicant::RENEWAL, Some(&certificate.identity().cluster)).await
+    let cluster = Some(certificate.identity().cluster.as_str());
+
+    // Only the manager's clock decides whether the certificate is valid, so always try it first.
+    let renewed = match connect(address, certificate.client_config()).await {
+        Ok(channel) => request(channel, Applicant::RENEWAL, cluster).await,
+        Err(error) => Err(error),
+    };
+    let is_answered = renewed.as_ref().err().is_none_or(|error| error.is::<RemovedError>());
+    if is_answered || !certificate.needs_readmission(SystemTime::now()) {
+        return renewed;
+    }
+
+    let channel = connect(address, manager_client(certificate.roots_pem())).await?;
+    let applicant = Applicant { locked_out: Some(certificate), ..Applicant::RENEWAL };
+    request(channel, applicant, cluster).await
 }
 
 /// Converts a gRPC status to an error without the status code prefix.

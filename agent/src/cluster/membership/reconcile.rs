@@ -21,6 +21,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum interval between urgent renewals, such as for a role change.
 const URGENT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which a worker whose certificate is not valid asks whether it was readmitted.
+const READMISSION_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum random delay after a root CA change, which all nodes learn of at once.
 const MAX_ROTATION_JITTER: Duration = Duration::from_secs(2);
 
@@ -48,6 +50,7 @@ impl MembershipReconciler<'_> {
     pub(crate) async fn run(mut self) {
         let mut membership = self.managers.membership();
         let mut not_before = Instant::now();
+        let mut logged_at: Option<Instant> = None;
         loop {
             let reason = self.until_due(&mut membership, not_before).await;
             let began = Instant::now();
@@ -59,7 +62,12 @@ impl MembershipReconciler<'_> {
                     self.handle_removal(&error).await;
                     tokio::time::sleep_until(began + RENEWAL_INTERVAL).await;
                 }
+                // A node that is locked out retries often, possibly for days.
+                Err(_)
+                    if self.needs_readmission()
+                        && logged_at.is_some_and(|at| at.elapsed() < RENEWAL_INTERVAL) => {}
                 Err(error) => {
+                    logged_at = Some(began);
                     let error = format!("{error:#}");
                     tracing::warn!(
                         error,
@@ -76,6 +84,9 @@ impl MembershipReconciler<'_> {
                 // The local manager can issue a certificate as soon as it has loaded its store.
                 RenewalReason::Age if self.role.raft_id().is_some() && !self.is_valid() => {
                     not_before = began + URGENT_RETRY_INTERVAL;
+                }
+                RenewalReason::Age if self.needs_readmission() => {
+                    not_before = began + READMISSION_INTERVAL;
                 }
                 RenewalReason::Age => not_before = began + RENEWAL_INTERVAL,
                 RenewalReason::Roots | RenewalReason::Role | RenewalReason::Dismissal(_) => {
@@ -118,6 +129,10 @@ impl MembershipReconciler<'_> {
     /// Returns whether this node's certificate is currently valid.
     fn is_valid(&self) -> bool {
         self.credentials.current().is_valid(SystemTime::now())
+    }
+
+    fn needs_readmission(&self) -> bool {
+        self.credentials.current().needs_readmission(SystemTime::now())
     }
 
     /// Returns a reason to renew if the managers report another role, Raft ID or set of root CAs.

@@ -9,8 +9,11 @@ use std::sync::Arc;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{NodeSpec, NodeState, ReclaimNodeResponse, VolumeState};
 
+use super::readmission::readmit;
 use super::{NodeError, remove_entry};
 use crate::clock_random::Context;
+use crate::rules::lockout::lockout;
+use crate::rules::version::UpgradeRequired;
 use crate::store::{Changes, Node, Object, Store, Volume};
 
 /// Error returned when a node cannot take the place of a former node.
@@ -41,6 +44,15 @@ pub enum ReclaimError {
         /// The former node.
         former: String,
     },
+    /// Some manager cannot store a readmission.
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeRequired),
+    /// The node belongs to the cluster of which this is an isolated copy.
+    #[error(
+        "node {0} belongs to the original cluster, which this restored copy does not contact; if \
+         the original is lost, run \"ctl cluster resume\" first"
+    )]
+    Isolated(String),
     /// The former node cannot be removed.
     #[error(transparent)]
     Node(#[from] NodeError),
@@ -48,6 +60,8 @@ pub enum ReclaimError {
 
 /// Makes `node` the successor of the node with the name or ID `former`, and removes that node. An
 /// empty `former` stands for the name with which the host joined.
+///
+/// A worker that is [locked out](lockout) is its own former node, and is readmitted instead.
 ///
 /// # Errors
 ///
@@ -60,6 +74,9 @@ pub fn reclaim(
     changes: &mut Changes,
 ) -> Result<ReclaimNodeResponse, ReclaimError> {
     let node = successor(store, node);
+    if former.is_empty() && lockout(node, context.now).is_some() {
+        return readmit(store, node, context, changes);
+    }
     if node.status.state() != NodeState::Ready || node.description.volumes_outdated {
         return Err(ReclaimError::Down(node.spec.name.clone()));
     }
