@@ -274,7 +274,7 @@ fn state_detail(task: &Task) -> &str {
     }
 
     match state {
-        TaskState::Running => task.volume_warning.as_str(),
+        TaskState::Running if !status.awaits_ports() => task.volume_warning.as_str(),
         TaskState::New if task.not_before.is_some() => status.message.as_str(),
         TaskState::Pending | TaskState::Preparing => status.message.as_str(),
         // Without an activity, the message only restates the state.

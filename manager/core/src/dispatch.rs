@@ -6,6 +6,7 @@
 pub mod assignment;
 pub mod catalog;
 pub mod liveness;
+mod port_gate;
 pub mod rate_limit;
 pub mod resume;
 pub mod session;

@@ -77,6 +77,18 @@ impl crate::v1::TaskStatus {
             && !is_server
     }
 
+    /// Returns whether the container runs, but has yet to open its routed ports.
+    #[must_use]
+    pub fn awaits_ports(&self) -> bool {
+        self.activity() == crate::v1::TaskActivity::AwaitingPorts
+    }
+
+    /// Returns the first routed port that is closed although the task is expected to open it.
+    #[must_use]
+    pub fn missing_port(&self) -> Option<&crate::v1::RoutedPort> {
+        self.routed_ports.iter().find(|port| port.expected && !port.open)
+    }
+
     /// Returns whether an operator has stopped the container and not started it again.
     #[must_use]
     pub fn is_stopped_manually(&self) -> bool {
@@ -87,6 +99,22 @@ impl crate::v1::TaskStatus {
     #[must_use]
     pub fn is_suspended(&self) -> bool {
         self.is_stopped_manually() || self.manual_state() == crate::v1::ManualState::Paused
+    }
+}
+
+impl crate::v1::RoutedPort {
+    /// Describes where the task listens instead of on this closed port, such as "the task listens
+    /// only on localhost".
+    #[must_use]
+    pub fn describe_listeners(&self) -> String {
+        let others = Vec::from_iter(self.other_ports.iter().map(u32::to_string)).join(", ");
+        if self.loopback_only {
+            "the task listens only on localhost".to_owned()
+        } else if others.is_empty() {
+            "the task listens on no port".to_owned()
+        } else {
+            format!("the task listens on {others}")
+        }
     }
 }
 

@@ -32,6 +32,7 @@ services:
     stop_grace_period: 0s
     ports: ["8080:80"]
     x-shoal-ingress: [{host: shop.test, port: 80, tls: none}]
+    healthcheck: {disable: true}
     volumes: ["data:/data", "./key:/copy:ro", "./seed:/seed"]
     secrets: [key, shop_api]
     deploy: {placement: {constraints: [node.hostname == m1]}, update_config: {monitor: 0s}}

@@ -11,7 +11,7 @@ const SSO: &str = "services:
 const WIKI: &str = "services:
   web:
     image: busybox
-    command: sleep 600
+    command: httpd -f
     init: true
     x-shoal-ingress: [{host: wiki.lan, port: 80, forward_auth: {url: 'http://auth.sso:4180'}}]
 ";

@@ -34,6 +34,7 @@ const SHARED: &str = "  home:
     command: sh -c 'httpd -p 127.0.0.1:81; exec httpd -f -p 80 -h /etc'
     stop_grace_period: 0s
     network_mode: service:vpn
+    healthcheck: {disable: true}
     x-shoal-ingress: [{host: joined.test, port: 80, tls: none}, {host: lo.test, port: 81, tls: none}]
 ";
 

@@ -2,26 +2,30 @@
 
 use shoal_tests::{Agent, skip};
 
-use super::{try_deploy, until_listed};
+use super::until_listed;
 
 #[test]
-fn deploy_warns_until_the_route_has_the_right_port() {
+fn deploy_fails_until_the_route_has_the_right_port() {
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
-    let deploy = |port: u16| {
+    let deploy = |port: u16, code: i32, timeout: &str| {
         let service = "image: busybox, command: httpd -f -p 80, stop_grace_period: 0s";
         let file = format!("services: {{web: {{{service}, x-shoal-ingress: 'api.test:{port}'}}}}");
-        let output = try_deploy(&agent, "app", &file);
-        assert_eq!(output.code, 0, "{output:?}");
-        output.stderr
+        let file = agent.file("app.yml", &file);
+        agent
+            .expect_exit(code, &["stack", "deploy", "-f", &file, "--timeout", timeout, "app"])
+            .stderr
     };
-    let warnings = deploy(3000);
-    assert!(warnings.contains("port 3000 refuses connections"), "{warnings}");
+    deploy(3000, 1, "1s");
     assert!(until_listed(&agent, "the task listens on 80").contains("connection refused"));
-    let warnings = deploy(80);
+    let warnings = deploy(80, 0, "2m");
     assert!(!warnings.contains("refuses"), "{warnings}");
     until_listed(&agent, "ready");
+
+    // A task that already runs is not held back by a new route.
+    let warnings = deploy(3000, 0, "2m");
+    assert!(warnings.contains("port 3000 refuses connections"), "{warnings}");
 }

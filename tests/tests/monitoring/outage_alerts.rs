@@ -31,8 +31,10 @@ fn outages_raise_alerts_within_two_minutes() {
     self_signed(&agent, "tls", "DNS:tls.test");
     let _ = agent.file("app.py", include_str!("outage_alerts.py"));
     let servers = MODES.map(|mode| {
+        // A deploy would wait for the server that listens only on localhost.
+        let check = if mode == "local" { "healthcheck: {disable: true}, " } else { "" };
         format!(
-            "  {mode}: {{image: python, command: python3 /app {mode}, configs: [app, cert, key], \
+            "  {mode}: {{{check}image: python, command: python3 /app {mode}, configs: [app, cert, key], \
              init: true, x-shoal-ingress: {{host: {mode}.test, port: 8000, tls: none}}}}\n"
         )
     });

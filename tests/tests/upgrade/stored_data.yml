@@ -10,6 +10,7 @@ services:
     configs: [settings]
     ports: ["8080:80"]
     x-shoal-ingress: {host: stored.lan, port: 80, tls: none}
+    healthcheck: {disable: true}
     deploy:
       restart_policy: {condition: any, delay: 0s}
       update_config: {monitor: 1ms}

@@ -2,19 +2,23 @@
 //!
 //! The check reads the task's TCP table, so a working server sees no extra connections, except
 //! for one test handshake on a port that has or probably needs TLS.
+//!
+//! While a task waits for its ports, the socket counters of its network namespace are polled, and a
+//! change triggers the check. Reading the table itself makes the kernel walk all of the host's
+//! connections, which is too slow to repeat at that rate.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use shoal_proto::v1::{HttpRoute, RoutedPort, Task};
+use shoal_proto::v1::{HttpRoute, PortGate, RoutedPort, Task, TaskStatus};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::node::{Assigned, Node, RoutedTask};
 use crate::span;
@@ -22,7 +26,14 @@ use crate::span;
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// First interval between the checks of a closed port, which a starting server is about to open.
 const INITIAL_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval for polling the socket counters of a task that waits for its ports.
+const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// Maximum interval between the checks of a waiting task. The counters miss a port that firewall
+/// rules forward, and a listener that replaces another socket.
+const MAX_WAITING_INTERVAL: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+/// Connect timeout for a waiting task, whose next check must not be delayed by dropped packets.
+const WAITING_CONNECT_TIMEOUT: Duration = Duration::from_millis(20);
 /// Maximum number of sockets that are read from each table.
 const MAX_LISTENERS: usize = 4096;
 /// Maximum number of open ports that are suggested in place of a closed port.
@@ -60,6 +71,8 @@ pub(super) struct PortWatcher {
     routed: Option<RoutedTask>,
     interval: Duration,
     next_check: Instant,
+    /// The task's [`socket_counts`] before the last check.
+    counts: SocketCounts,
 }
 
 impl PortWatcher {
@@ -69,40 +82,105 @@ impl PortWatcher {
             routed: None,
             interval: INITIAL_INTERVAL,
             next_check: Instant::now(),
+            counts: SocketCounts::default(),
         }
     }
 
-    /// Returns the state of the ports once it differs from `known`. It is cancel-safe.
-    pub(super) async fn changed(
-        &mut self,
-        task: &Task,
-        pid: u32,
-        known: &[RoutedPort],
-    ) -> Vec<RoutedPort> {
+    /// Returns the routed ports of a container that has just started, as closed. Those that it must
+    /// wait for are marked as expected.
+    pub(super) fn initial_ports(&self, task: &Task, known: &[RoutedPort]) -> Vec<RoutedPort> {
+        let assigned = self.assigned.borrow();
+        let ports = assigned.get(&task.id).map(target_ports).unwrap_or_default();
+        let closed = |port: u16| RoutedPort {
+            port: port.into(),
+            expected: is_expected(port.into(), known, task.port_gate.as_ref()),
+            ..RoutedPort::default()
+        };
+        ports.into_iter().map(closed).collect()
+    }
+
+    /// Returns the state of the ports once it differs from `status`. It is cancel-safe.
+    pub(super) async fn changed(&mut self, task: &Task, status: &TaskStatus) -> Vec<RoutedPort> {
+        let pid = status.pid;
+        let is_waiting = status.awaits_ports();
         loop {
             let routed = self.assigned.borrow_and_update().get(&task.id).cloned();
             if routed != self.routed {
                 self.routed = routed;
-                self.interval = INITIAL_INTERVAL;
-                self.next_check = Instant::now();
+                self.check_soon();
+            }
+            if is_waiting && self.routed.is_none() {
+                return Vec::new();
             }
             tokio::select! {
                 Ok(()) = self.assigned.changed() => continue,
                 () = sleep_until(self.next_check), if self.routed.is_some() => {}
+                () = until_counts_differ(pid, self.counts), if is_waiting => {}
                 else => std::future::pending::<()>().await,
             }
 
             let Some(routed) = &self.routed else { continue };
-            let found = Box::pin(check(routed, pid, known)).await;
+            let counts = if is_waiting { socket_counts(pid) } else { self.counts };
+            let found = Box::pin(check(routed, status, task.port_gate.as_ref())).await;
+            self.counts = counts;
+
+            let longest = if is_waiting { MAX_WAITING_INTERVAL } else { CHECK_INTERVAL };
             self.interval = match found.iter().flatten().all(|port| port.open) {
-                true => CHECK_INTERVAL,
-                false => CHECK_INTERVAL.min(self.interval * 5 / 4),
+                true => longest,
+                false => longest.min(self.interval * 5 / 4),
             };
             self.next_check = Instant::now() + self.interval;
 
-            if let Some(found) = found.filter(|found| found != known) {
+            if let Some(found) = found.filter(|found| *found != status.routed_ports) {
+                if is_waiting {
+                    // If the wait is over, the TLS checks are due.
+                    self.next_check = Instant::now();
+                }
                 return found;
             }
+        }
+    }
+
+    fn check_soon(&mut self) {
+        self.interval = INITIAL_INTERVAL;
+        self.next_check = Instant::now();
+    }
+}
+
+fn target_ports(task: &RoutedTask) -> BTreeSet<u16> {
+    task.service.routes.iter().filter_map(HttpRoute::target_port).collect()
+}
+
+/// Returns whether a task is expected to open a port. What it has reported about the port stands.
+/// `gate` decides about any other port, and is `None` if the task does not wait.
+fn is_expected(port: u32, known: &[RoutedPort], gate: Option<&PortGate>) -> bool {
+    match known.iter().find(|routed| routed.port == port) {
+        Some(routed) => routed.expected || routed.open,
+        None => gate.is_some_and(|gate| !gate.unused_ports.contains(&port)),
+    }
+}
+
+/// The numbers of listening and connected TCP sockets in a network namespace, for IPv4 and IPv6.
+type SocketCounts = [Option<u32>; 2];
+
+/// Returns the socket counts of a process. The kernel keeps them, so reading them does not block.
+fn socket_counts(pid: u32) -> SocketCounts {
+    ["sockstat", "sockstat6"].map(|name| {
+        parse_socket_count(&fs::read_to_string(format!("/proc/{pid}/net/{name}")).ok()?)
+    })
+}
+
+/// Returns the number in the line "TCP: inuse 3" or "TCP6: inuse 3".
+fn parse_socket_count(sockstat: &str) -> Option<u32> {
+    let line = sockstat.lines().find(|line| line.starts_with("TCP"))?;
+    line.split_ascii_whitespace().nth(2)?.parse().ok()
+}
+
+async fn until_counts_differ(pid: u32, known: SocketCounts) {
+    loop {
+        sleep(COUNTER_POLL_INTERVAL).await;
+        if socket_counts(pid) != known {
+            return;
         }
     }
 }
@@ -118,23 +196,36 @@ pub(super) async fn any_open(task: &Task, pid: u32) -> Option<RoutedPort> {
 }
 
 /// Returns the state of the routed ports, or `None` if the process has exited.
-async fn check(task: &RoutedTask, pid: u32, known: &[RoutedPort]) -> Option<Vec<RoutedPort>> {
+async fn check(
+    task: &RoutedTask,
+    status: &TaskStatus,
+    gate: Option<&PortGate>,
+) -> Option<Vec<RoutedPort>> {
+    let pid = status.pid;
+    let known = &status.routed_ports;
+    let is_waiting = status.awaits_ports();
+    let gate = gate.filter(|_| is_waiting);
+    let connect_timeout = if is_waiting { WAITING_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+
     let sockets = span::spawn_blocking(move || listeners(pid)).await.ok()?.ok()?;
     let is_public = |socket: &&SocketAddr| !socket.ip().is_loopback();
     let public: BTreeSet<u16> = sockets.iter().filter(is_public).map(SocketAddr::port).collect();
 
     let mut found = Vec::new();
-    let ports: BTreeSet<u16> =
-        task.service.routes.iter().filter_map(HttpRoute::target_port).collect();
-    for port in ports {
+    for port in target_ports(task) {
         // A container can also forward the port with its own firewall rules.
-        let open = public.contains(&port) || connect(task, port).await.is_some();
-        let tls_checks = if open { check_tls(task, port, known).await } else { BTreeMap::new() };
+        let open = public.contains(&port) || connect(task, port, connect_timeout).await.is_some();
+        // A handshake must not delay the end of the wait.
+        let tls_checks = match open && !is_waiting {
+            true => check_tls(task, port, known).await,
+            false => BTreeMap::new(),
+        };
         // The other ports of a host are not the task's.
         let others = public.iter().filter(|_| !open && !task.is_on_host).take(MAX_OTHER_PORTS);
         found.push(RoutedPort {
             port: port.into(),
             open,
+            expected: open || is_expected(port.into(), known, gate),
             tls_checks,
             loopback_only: !open && sockets.iter().any(|socket| socket.port() == port),
             other_ports: others.map(|port| u32::from(*port)).collect(),
@@ -143,8 +234,8 @@ async fn check(task: &RoutedTask, pid: u32, known: &[RoutedPort]) -> Option<Vec<
     Some(found)
 }
 
-async fn connect(task: &RoutedTask, port: u16) -> Option<TcpStream> {
-    timeout(CONNECT_TIMEOUT, TcpStream::connect((task.address?, port))).await.ok()?.ok()
+async fn connect(task: &RoutedTask, port: u16, limit: Duration) -> Option<TcpStream> {
+    timeout(limit, TcpStream::connect((task.address?, port))).await.ok()?.ok()
 }
 
 /// Tests the TLS settings of the routes to `port`, except those that are `known` to work.
@@ -197,6 +288,24 @@ fn parse(line: &str) -> Option<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn task_waits_for_ports_unless_they_are_unused() {
+        let gate = PortGate { unused_ports: vec![81] };
+        let known = [
+            RoutedPort { port: 82, ..RoutedPort::default() },
+            RoutedPort { port: 83, expected: true, ..RoutedPort::default() },
+        ];
+        let expected = |gate| [80, 81, 82, 83].map(|port| is_expected(port, &known, gate));
+        assert_eq!(expected(Some(&gate)), [true, false, false, true]);
+        assert_eq!(expected(None), [false, false, false, true]);
+    }
+
+    #[test]
+    fn parses_socket_counts_of_both_families() {
+        assert_eq!(parse_socket_count("sockets: used 9\nTCP: inuse 3 orphan 0 tw 1\n"), Some(3));
+        assert_eq!(parse_socket_count("TCP6: inuse 2\nUDP6: inuse 7\n"), Some(2));
+    }
 
     #[test]
     fn parses_listeners_of_both_families() {

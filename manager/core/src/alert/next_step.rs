@@ -100,6 +100,12 @@ pub(super) fn not_running(store: &Store, service: &Service, task: &Task) -> Stri
     node.and_then(|node| unavailable_node(node)).unwrap_or_else(|| match task.status.activity() {
         TaskActivity::PullingImage => "Check the node's connection to the registry.".to_owned(),
         TaskActivity::AwaitingHealthCheck => unhealthy(task),
+        TaskActivity::AwaitingPorts => match task.status.missing_port() {
+            Some(port) => {
+                crate::rules::ingress::health::refused(&task.service_name, port).next_step
+            }
+            None => read_logs(&task.service_name),
+        },
         _ => format!("See what it waits for with `ctl service ps {}`.", task.service_name),
     })
 }

@@ -133,7 +133,8 @@ fn is_replacement(store: &Store, task: &Task, now: SystemTime) -> bool {
 fn is_manual_restart(task: &Task, now: SystemTime) -> bool {
     // Only a container that was started again is running before its first health check.
     let is_manual = task.status.manual_state() != ManualState::Unspecified
-        || task.status.health() == Health::Starting;
+        || task.status.health() == Health::Starting
+        || task.status.awaits_ports();
     task.state() == TaskState::Running
         && is_manual
         && task.status.since.as_ref().is_some_and(|at| is_recent(at, now))

@@ -12,7 +12,7 @@ use shoal_proto::{NodeId, PayloadId, ServiceId, TaskId, VolumeId};
 use crate::access::{limit_loader_images, task_image_limits};
 use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
 use crate::dispatch::resume::{Comparison, Digest};
-use crate::dispatch::standby;
+use crate::dispatch::{port_gate, standby};
 use crate::orchestrator::host_shutdown::dependency_names;
 use crate::store::{Key, Payload, Store, Task, Volume};
 
@@ -32,6 +32,8 @@ struct LocalAssignments {
     tasks: BTreeMap<TaskId, Arc<Task>>,
     /// The limits of the tasks whose images a deployer chose.
     image_limits: BTreeMap<TaskId, Vec<v1::ImageLimit>>,
+    /// The gates of the tasks that HTTP routes forward to.
+    port_gates: BTreeMap<TaskId, v1::PortGate>,
     /// The names of the dependencies of the services that have non-terminal tasks.
     dependencies: BTreeMap<ServiceId, Vec<String>>,
     /// Secrets and configs of non-terminal tasks.
@@ -74,11 +76,14 @@ impl Assignments {
         limit_loader_images(store, &mut volume_steps);
         let limits = tasks.values().map(|task| (task.id, task_image_limits(store, task)));
         let image_limits = limits.filter(|(_, limits)| !limits.is_empty()).collect();
+        let gate_of = |task: &Arc<Task>| Some((task.id, port_gate::for_task(store, task)?));
+        let port_gates = tasks.values().filter_map(gate_of).collect();
 
         let local = Arc::new(LocalAssignments {
             tasks,
             dependencies,
             image_limits,
+            port_gates,
             payloads,
             volumes,
             volume_steps,
@@ -249,6 +254,7 @@ impl LocalAssignments {
                 changes.push(Change::Task(v1::Task {
                     dependencies,
                     image_limits,
+                    port_gate: self.port_gates.get(id).cloned(),
                     ..(&**task).into()
                 }));
             }

@@ -114,6 +114,10 @@ pub(super) fn is_met(store: &Store, dependency: &Dependency) -> bool {
         (DependencyCondition::Healthy, TaskState::Complete) => {
             task.status.health() == Health::Healthy || !dependency.required
         }
+        // Only the health check decides, as in Compose.
+        (DependencyCondition::Healthy, _) if task.status.awaits_ports() => {
+            task.status.health() == Health::Healthy
+        }
         (DependencyCondition::Healthy, TaskState::Running) => task.is_healthy(),
         (_, TaskState::Running | TaskState::Complete) => true,
         // A starting task has a PID once its container runs.

@@ -116,7 +116,8 @@ pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> De
     // A task that was rejected or failed before becoming healthy is never stable, however long that
     // took. A task that succeeded before its first health check did run.
     let failed_while_starting = failed && last.status.health() == Health::Starting;
-    let never_ran = last.state() == TaskState::Rejected || failed_while_starting;
+    let never_listened = last.status.run_seconds == 0 && last.status.missing_port().is_some();
+    let never_ran = last.state() == TaskState::Rejected || failed_while_starting || never_listened;
     let stable = !never_ran && lived >= window.unwrap_or(DEFAULT_WINDOW);
     let failures = if stable { 1 } else { last.failures.saturating_add(1) };
     if policy.max_attempts > 0 && failures > policy.max_attempts {

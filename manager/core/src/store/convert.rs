@@ -285,6 +285,7 @@ impl Task {
             untrusted_tag: task.untrusted_tag,
             image_limits: Vec::new(),
             dependencies: Vec::new(),
+            port_gate: None,
             waiting_for: task.waiting_for.clone(),
             generic_resources: task.generic_resources.clone(),
             stop_reason: task.stop_reason.clone(),

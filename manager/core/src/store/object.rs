@@ -537,11 +537,13 @@ impl Task {
         self.status.state()
     }
 
-    /// Returns whether the task is running and passes its health check, if it has one.
+    /// Returns whether the task is running, has opened the ports that it waits for, and passes its
+    /// health check, if it has one.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         self.state() == TaskState::Running
             && matches!(self.status.health(), Health::None | Health::Healthy)
+            && !self.status.awaits_ports()
             && self.status.manual_state() == ManualState::Unspecified
     }
 

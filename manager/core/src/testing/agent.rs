@@ -35,6 +35,7 @@ impl Agent {
                 Change::Task(mut task) => {
                     task.status = None;
                     task.dependencies.clear();
+                    task.port_gate = None;
                     self.tasks.insert(task.id.clone(), task);
                 }
                 Change::Network(network) => drop(self.networks.insert(network.id.clone(), network)),

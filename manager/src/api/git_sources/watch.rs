@@ -1,9 +1,11 @@
 //! Streams a source's state and the log of its latest sync.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::time::Duration;
 
 use shoal_core::operation::git_source;
+use shoal_core::store::Store;
 use shoal_proto::v1::GitSourceState::{Building, Deploying, Pending};
 use shoal_proto::v1::{WatchGitSyncRequest, WatchGitSyncResponse};
 use tokio_stream::Stream;
@@ -25,6 +27,8 @@ struct Cursor {
     log_offset: usize,
     /// Whether the client knows that the sync waits for another rollout.
     is_waiting: bool,
+    /// The services whose wait for a port the client knows about.
+    services_awaiting_ports: BTreeSet<String>,
     is_over: bool,
 }
 
@@ -46,6 +50,7 @@ impl Cursor {
         self.attempt = source.attempt();
         if is_new {
             self.log_offset = 0;
+            self.services_awaiting_ports.clear();
         }
         let mut log = match api.git()?.log(source) {
             _ if request.follow && !source.has_current_sync() => String::new(),
@@ -61,12 +66,33 @@ impl Cursor {
         if is_waiting && !was_waiting {
             log.push_str("Waiting for the stack's current rollout to end\n");
         }
+        if source.state() == Deploying {
+            log.push_str(&self.describe_awaited_ports(&store, &request.stack));
+        }
 
         let is_active = matches!(source.state(), Pending | Building | Deploying);
         self.is_over = !request.follow || !is_active || store.is_paused();
         let is_changed = self.version != source.meta.version || !log.is_empty();
         self.version = source.meta.version;
         Ok(is_changed.then(|| WatchGitSyncResponse { source: Some((&**source).into()), log }))
+    }
+
+    /// Returns a line for each service of the stack that has begun to wait for a routed port.
+    fn describe_awaited_ports(&mut self, store: &Store, stack: &str) -> String {
+        let Some(stack) = store.stack_by_name(stack) else { return String::new() };
+        let mut lines = Vec::new();
+        for service in store.stack_services(stack.id).filter(|service| !service.routes().is_empty())
+        {
+            let name = &service.spec.name;
+            let mut tasks = store.service_tasks(service.id);
+            if let Some(task) = tasks.find(|task| task.is_live() && task.status.awaits_ports())
+                && let Some(port) = task.status.missing_port()
+                && self.services_awaiting_ports.insert(name.clone())
+            {
+                lines.push(format!("{name} needs port {} to open before it is ready\n", port.port));
+            }
+        }
+        lines.concat()
     }
 }
 

@@ -19,6 +19,7 @@ import {
   type Service,
   type Stack,
   type Task,
+  TaskActivity,
   TaskState,
   UpdateState,
   type VolumeOperation,
@@ -118,6 +119,7 @@ export function taskStatus(task: Task): Status {
       ? status("bad", "Crash loop")
       : status("warning", "Restarted");
   }
+  if (task.status?.activity === TaskActivity.AWAITING_PORTS) return status("busy", "Starting");
   if (state === TaskState.RUNNING) return status("good", "Running");
   if (task.waitingFor) return status("warning", "Waiting");
   return state <= TaskState.PENDING ? status("warning", "Pending") : status("busy", "Starting");
@@ -131,6 +133,7 @@ export function taskReason(task: Task): string {
   if (isLost(task)) return "its node is down";
   if (task.status.manualState === ManualState.STOPPED) return task.status.message;
   if (task.status.health === Health.UNHEALTHY) return task.status.message;
+  if (task.status.activity === TaskActivity.AWAITING_PORTS) return task.status.message;
   if (isRecovering(task)) return `restarted after ${plural(task.failures, "failure")}`;
   return task.volumeWarning || task.status.mountWarning;
 }

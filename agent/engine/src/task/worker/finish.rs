@@ -76,6 +76,8 @@ impl Worker {
         }
         self.status.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         self.status.pid = 0;
+        // The routed ports remain. They show that the task was a server, and what to expect of its
+        // successor.
         self.status.ports.clear();
     }
 
@@ -93,11 +95,9 @@ impl Worker {
         };
 
         if matches!(outcome, Ok(StopReason::Interrupted(_))) {
-            // The routed ports remain, to show that the task was a server.
             self.status.set_host_shutdown(HostShutdownStep::Stop);
         } else {
             self.status.set_host_shutdown(HostShutdownStep::Unspecified);
-            self.status.routed_ports.clear();
         }
         outcome
     }

@@ -202,7 +202,11 @@ impl Worker {
         self.status.set_health(Health::None);
         self.status.set_host_shutdown(HostShutdownStep::Unspecified);
         self.status.health_command.clear();
-        self.status.routed_ports.clear();
+        // The next start waits for the ports that were open.
+        for port in &mut self.status.routed_ports {
+            port.open = false;
+            port.tls_checks.clear();
+        }
         let message =
             if self.status.is_stopped_manually() { "stopped manually" } else { "restarting" };
         self.report(TaskState::Running, message);

@@ -37,7 +37,8 @@ impl Worker {
 
                 // The shim knows which hooks have run, and does not repeat them.
                 let was_interrupted = self.status.state() == TaskState::Starting
-                    && self.status.activity() != TaskActivity::AwaitingHealthCheck;
+                    && self.status.activity() != TaskActivity::AwaitingHealthCheck
+                    && !self.status.awaits_ports();
                 if was_interrupted && let Some(end) = self.post_start().await? {
                     return Ok(end);
                 }

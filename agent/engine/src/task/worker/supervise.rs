@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use shoal_proto::v1::{
-    Health, HostShutdownStep, ManualState, TaskActivity, TaskState, UnhealthyAction,
+    Health, HostShutdownStep, ManualState, RoutedPort, TaskActivity, TaskState, UnhealthyAction,
 };
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -22,7 +22,8 @@ impl Worker {
         started_at: SystemTime,
     ) -> Result<StopReason, TaskError> {
         let check = self.resolve_health_check().await;
-        self.report_start(started_at, check.is_some());
+        let mut ports = PortWatcher::new(&self.node);
+        self.report_start(started_at, check.is_some(), &ports);
 
         let node = self.node.clone();
         let id = self.task.id.clone();
@@ -30,7 +31,6 @@ impl Worker {
 
         let (verdicts, mut inbox) = mpsc::channel(1);
         let command = check.as_ref().map(health::Check::command).unwrap_or_default();
-        let mut ports = PortWatcher::new(&node);
         let checks = check
             .map(|check| health::run(self.node.clone(), id.clone(), check, verdicts))
             .map(|run| AbortOnDropHandle::new(shoal_spawn::task(run.in_current_span())));
@@ -38,8 +38,8 @@ impl Worker {
         tokio::pin!(exit);
 
         let end = loop {
-            let pid = self.status.pid;
-            let is_running = self.status.state() == TaskState::Running;
+            let watches_ports =
+                self.status.state() == TaskState::Running || self.status.awaits_ports();
             tokio::select! {
                 exit = &mut exit => break StopReason::Exited(exit.ok().flatten()),
                 () = Self::until_shutdown(&mut desired) => break StopReason::Shutdown,
@@ -51,9 +51,8 @@ impl Worker {
                 step = host_shutdown::next_step(&node, &id, self.status.host_shutdown()) => {
                     self.report_host_shutdown(step).await;
                 }
-                found = ports.changed(&self.task, pid, &self.status.routed_ports), if is_running => {
-                    self.status.routed_ports = found;
-                    self.publish();
+                found = ports.changed(&self.task, &self.status), if watches_ports => {
+                    self.update_ports(found, started_at);
                 }
                 Some(verdict) = inbox.recv() => {
                     self.status.health_command = match verdict {
@@ -96,8 +95,13 @@ impl Worker {
         health::Check::resolve(&self.spec(), of_image)
     }
 
-    /// Reports the task as running, or as waiting for its first health check.
-    fn report_start(&mut self, started_at: SystemTime, has_health_check: bool) {
+    /// Reports the task as running, or as waiting for its ports or its first health check.
+    fn report_start(
+        &mut self,
+        started_at: SystemTime,
+        has_health_check: bool,
+        ports: &PortWatcher,
+    ) {
         let is_restart = self.status.manual_state() == ManualState::Restarting;
         if is_restart {
             self.status.set_manual_state(ManualState::Unspecified);
@@ -106,20 +110,70 @@ impl Worker {
         if self.status.state() == TaskState::Running && !is_restart {
             // A previous agent already reported it as running, so keep that timestamp.
             self.publish();
-        } else if has_health_check {
+            return;
+        }
+
+        if has_health_check {
             self.status.set_health(Health::Starting);
+        }
+        let has_port_gate = self.has_port_gate(has_health_check);
+        if has_port_gate {
+            self.status.routed_ports = ports.initial_ports(&self.task, &self.status.routed_ports);
+        }
+
+        if let Some(port) = self.status.missing_port().filter(|_| has_port_gate) {
+            let message = describe_wait(port);
             self.report_since(
                 started_at,
                 TaskState::Starting,
-                TaskActivity::AwaitingHealthCheck,
-                "waiting for its first health check",
+                TaskActivity::AwaitingPorts,
+                message,
             );
+        } else if has_health_check {
+            self.report_health_wait(started_at);
         } else {
             self.report_since(started_at, TaskState::Running, TaskActivity::None, "running");
         }
 
         if is_restart {
             self.complete_start();
+        }
+    }
+
+    /// Returns whether the task's routed ports decide when it is ready. A health check command
+    /// replaces them. An HTTP check does not, because it also passes on a loopback address.
+    fn has_port_gate(&self, has_health_check: bool) -> bool {
+        let check = self.spec().healthcheck.unwrap_or_default();
+        let is_disabled = check.test.first().is_some_and(|kind| kind == "NONE");
+        let runs_command = has_health_check && check.http.is_empty();
+        self.task.port_gate.is_some() && !is_disabled && !runs_command
+    }
+
+    fn report_health_wait(&mut self, started_at: SystemTime) {
+        self.report_since(
+            started_at,
+            TaskState::Starting,
+            TaskActivity::AwaitingHealthCheck,
+            "waiting for its first health check",
+        );
+    }
+
+    /// Reports the state of the routed ports, and ends the wait for them once they are open.
+    fn update_ports(&mut self, ports: Vec<RoutedPort>, started_at: SystemTime) {
+        self.status.routed_ports = ports;
+        if !self.status.awaits_ports() {
+            self.publish();
+            return;
+        }
+
+        match (self.status.missing_port().map(describe_wait), self.status.health()) {
+            (Some(message), _) => {
+                self.status.message = message;
+                self.publish();
+            }
+            (None, Health::Starting) => self.report_health_wait(started_at),
+            (None, Health::Unhealthy) => self.report(TaskState::Running, "unhealthy"),
+            (None, Health::None | Health::Healthy) => self.report(TaskState::Running, "running"),
         }
     }
 
@@ -152,7 +206,7 @@ impl Worker {
 
         let (health, message) = match (verdict, action) {
             (health::HealthUpdate::Starting(output), _) => {
-                if !is_running {
+                if !is_running && !self.status.awaits_ports() {
                     self.status.message = format!("health check: {output}");
                     self.publish();
                 }
@@ -161,7 +215,7 @@ impl Worker {
             (health::HealthUpdate::Unhealthy(output), UnhealthyAction::Restart) => {
                 // Leave the health of a task that never became healthy unchanged, so that the
                 // managers can tell that it never came up.
-                if is_running {
+                if self.status.health() != Health::Starting {
                     self.status.set_health(Health::Unhealthy);
                 }
                 return Some(StopReason::Unhealthy(output));
@@ -180,7 +234,9 @@ impl Worker {
         self.status.set_health(health);
         self.was_never_healthy = !is_running && health == Health::Unhealthy;
 
-        if is_running {
+        if self.status.awaits_ports() {
+            self.publish();
+        } else if is_running {
             self.status.message = message;
             self.publish();
         } else {
@@ -198,4 +254,8 @@ impl Worker {
         self.status.set_host_shutdown(step);
         self.publish();
     }
+}
+
+fn describe_wait(port: &RoutedPort) -> String {
+    format!("waiting for port {} to open; {}", port.port, port.describe_listeners())
 }

@@ -105,7 +105,7 @@ impl<'a> Reports<'a> {
         Self { store, routes }
     }
 
-    /// Returns why a route that has healthy tasks fails, if it does.
+    /// Returns why a route fails, if its tasks are healthy or wait for their ports.
     pub(crate) fn failure(&self, service: &Service, route: &HttpRoute) -> Option<Failure> {
         if let Some(failure) = forward_auth::outage(self.store, self, service, route) {
             return Some(failure);
@@ -114,7 +114,9 @@ impl<'a> Reports<'a> {
         let port = route.target_port()?;
         let mut closed = ready_tasks(self.store, service)
             .map(|task| port_of(task, route).filter(|port| !port.open));
-        let first_closed = closed.next()?;
+        let Some(first_closed) = closed.next() else {
+            return awaited_port(self.store, service);
+        };
         // The proxy tries the other tasks if one refuses a connection, so all must refuse.
         if let Some(port) = first_closed
             && closed.all(|port| port.is_some())
@@ -202,19 +204,23 @@ impl<'a> Reports<'a> {
     }
 }
 
-fn refused(service: &str, port: &RoutedPort) -> Failure {
-    let others = Vec::from_iter(port.other_ports.iter().map(u32::to_string)).join(", ");
-    let (listens, next_step) = if port.loopback_only {
-        ("only on localhost".to_owned(), "Make the application listen on 0.0.0.0.".to_owned())
-    } else if others.is_empty() {
-        let step = format!(
-            "Read `ctl service logs {service}`. If the application is still starting, add a health \
-             check so that deploys wait for it."
-        );
-        ("on no port".to_owned(), step)
+/// Explains a routed port that a task of `service` has not opened.
+pub(crate) fn refused(service: &str, port: &RoutedPort) -> Failure {
+    let next_step = if port.loopback_only {
+        "Make the application listen on 0.0.0.0.".to_owned()
+    } else if port.other_ports.is_empty() {
+        format!("Read `ctl service logs {service}`.")
     } else {
-        (format!("on {others}"), "Correct the route's port in `x-shoal-ingress`.".to_owned())
+        "Correct the route's port in `x-shoal-ingress`.".to_owned()
     };
-    let reason = format!("port {} refuses connections; the task listens {listens}", port.port);
+    let reason = format!("port {} refuses connections; {}", port.port, port.describe_listeners());
     Failure { kind: RouteFailure::ConnectionRefused, reason, next_step, is_recent: true }
+}
+
+/// Explains why a service without ready tasks has none, if a task waits for a routed port.
+fn awaited_port(store: &Store, service: &Service) -> Option<Failure> {
+    let mut tasks = store.service_tasks(service.id);
+    let waiting =
+        tasks.find(|task| task.is_live() && task.status.awaits_ports() && !store.is_lost(task))?;
+    Some(refused(&service.spec.name, waiting.status.missing_port()?))
 }

@@ -159,7 +159,11 @@ impl Check<'_> {
         let is_other =
             matches!(status.failure(), Unspecified | Blocked | NoEdgeNode | AuthUnavailable);
         let reported = (!is_other).then(|| (status.error.clone(), status.next_step.clone()));
-        self.outage(route, status).or(reported)
+        match status.failure() {
+            // A closed port also explains why no task is ready.
+            RouteFailure::ConnectionRefused if status.ready_tasks == 0 => reported,
+            _ => self.outage(route, status).or(reported),
+        }
     }
 
     pub(super) fn judge_tasks(&self, seen: &Observations, report: &mut Report) {

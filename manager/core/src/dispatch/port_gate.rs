@@ -1,0 +1,140 @@
+//! Decides which routed ports a task waits for before it counts as running.
+//!
+//! A task waits for every port of its service's routes, except for the ports without which an
+//! earlier task has run. A route whose port never opens thus blocks neither updates nor restarts.
+
+use std::sync::Arc;
+
+use shoal_proto::Feature;
+use shoal_proto::v1::{PortGate, TaskState};
+
+use crate::store::{Service, Store, Task, cluster_protocol};
+
+/// Maximum number of a service's tasks that are examined, besides the task's predecessors.
+const MAX_EXAMINED_TASKS: usize = 64;
+
+/// Returns the gate for the task's assignment, or `None` if the task must not wait.
+pub(super) fn for_task(store: &Store, task: &Task) -> Option<PortGate> {
+    let service = store.service(task.service)?;
+    let is_routed = service.routes().iter().any(|route| route.target_port().is_some());
+    let is_active = Feature::PortGate.is_in(cluster_protocol(store));
+    if !is_routed || !is_active || service.is_job() || task.state().is_terminal() {
+        return None;
+    }
+    // From its start on, the task's own status shows which ports it waits for.
+    if task.state() >= TaskState::Running {
+        return Some(PortGate::default());
+    }
+
+    let predecessors = task.predecessors.iter().filter_map(|earlier| store.task(earlier.task));
+    let siblings = store.service_tasks(service.id).take(MAX_EXAMINED_TASKS);
+    let others: Vec<&Arc<Task>> =
+        predecessors.chain(siblings).filter(|other| other.id != task.id).collect();
+    let has_same_spec = |other: &Task| other.spec_version == task.spec_version;
+
+    // After a rollback, the tasks of the restored spec know better than the newest tasks.
+    let reporting = others.iter().filter(|other| !other.status.routed_ports.is_empty());
+    if let Some(model) = reporting.max_by_key(|other| (has_same_spec(other), other.order())) {
+        return Some(PortGate { unused_ports: unused_ports(store, service, model) });
+    }
+
+    // Release 0.2 forgets the ports of a task that has ended. Its service must be able to return.
+    let has_run_before = others.iter().any(|other| has_same_spec(other) && has_run(other));
+    (!has_run_before).then(PortGate::default)
+}
+
+/// Returns the routed ports that `model` has neither opened nor waited for.
+fn unused_ports(store: &Store, service: &Service, model: &Task) -> Vec<u32> {
+    // A running task also reports a port that is routed only for the spec that replaces it.
+    let mut revisions = store.revisions(service.id).rev();
+    let revision = revisions.find(|revision| revision.spec_version == model.spec_version);
+    let routes = revision.map_or(&service.spec.routes, |revision| &revision.spec.routes);
+
+    let unused = model.status.routed_ports.iter().filter(|port| !port.open && !port.expected);
+    let mut ports: Vec<u32> = unused.map(|port| port.port).collect();
+    ports.retain(|port| routes.iter().any(|route| route.port == *port));
+    ports
+}
+
+/// Returns whether a task has ended after it was running.
+fn has_run(task: &Task) -> bool {
+    task.status.run_seconds > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::PROTOCOL_VERSION;
+    use shoal_proto::v1::{ClusterState, HttpRoute, RoutedPort};
+
+    use super::*;
+    use crate::store::{self, Meta, Revision, RevisionId};
+    use crate::testing::{Cluster, service, task};
+
+    fn with_routes(ports: &[u32], spec_version: u64) -> Service {
+        let route = |port: &u32| HttpRoute {
+            host: format!("p{port}.test"),
+            port: *port,
+            ..HttpRoute::default()
+        };
+        let mut web = Service { spec_version, ..service(1, "web", 1) };
+        Arc::make_mut(&mut web.spec).routes = ports.iter().map(route).collect();
+        web
+    }
+
+    /// Returns a cluster in which spec 1 routes the ports 80 and 81, and spec 2 adds port 82.
+    fn updating_cluster(protocol: u32) -> (Cluster, Service) {
+        let mut cluster = Cluster::default();
+        let state = ClusterState { protocol, ..ClusterState::default() };
+        cluster.put(store::Cluster { meta: Meta::default(), state });
+
+        let web = with_routes(&[80, 81, 82], 2);
+        cluster.put(web.clone());
+        for version in [&with_routes(&[80, 81], 1), &web] {
+            cluster.put(Revision {
+                id: RevisionId { service: web.id, number: version.spec_version },
+                meta: Meta::default(),
+                spec: Arc::clone(&version.spec),
+                spec_version: version.spec_version,
+                origin: String::new(),
+                failed: false,
+                has_new_ports: false,
+            });
+        }
+        (cluster, web)
+    }
+
+    #[test]
+    fn task_waits_only_for_ports_that_are_new_or_were_open() {
+        let closed = |port| RoutedPort { port, ..RoutedPort::default() };
+        let open = |port| RoutedPort { open: true, ..closed(port) };
+        let expected = |port| RoutedPort { expected: true, ..closed(port) };
+
+        for (case, earlier_tasks, unused) in [
+            ("first deploy", vec![], Some(vec![])),
+            ("never open", vec![(1, vec![open(80), closed(81)])], Some(vec![81])),
+            ("closed again", vec![(1, vec![expected(80), open(81)])], Some(vec![])),
+            ("new port", vec![(1, vec![open(80), closed(82)])], Some(vec![])),
+            ("route added to a running task", vec![(2, vec![closed(82)])], Some(vec![82])),
+            ("rollback", vec![(2, vec![closed(81)]), (3, vec![open(81)])], Some(vec![81])),
+            ("restart after release 0.2", vec![(2, vec![])], None),
+            ("update after release 0.2", vec![(1, vec![])], Some(vec![])),
+        ] {
+            let (mut cluster, web) = updating_cluster(PROTOCOL_VERSION);
+            for (number, (spec_version, ports)) in (1..).zip(earlier_tasks) {
+                let mut earlier = Task { spec_version, ..task(number, &web, 1) };
+                earlier.status.routed_ports = ports;
+                earlier.status.run_seconds = 60;
+                cluster.put(earlier);
+            }
+
+            let gate = for_task(&cluster.store, &Task { spec_version: 2, ..task(9, &web, 1) });
+            assert_eq!(gate.map(|gate| gate.unused_ports), unused, "{case}");
+        }
+    }
+
+    #[test]
+    fn no_task_waits_until_all_managers_are_upgraded() {
+        let (cluster, web) = updating_cluster(10);
+        assert_eq!(for_task(&cluster.store, &task(1, &web, 1)), None);
+    }
+}

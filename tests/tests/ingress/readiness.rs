@@ -1,0 +1,115 @@
+//! A routed task without a health check is ready once its routed ports are open.
+
+use shoal_tests::{Agent, GitFixture, Output, serial_guard, skip, until};
+
+const SERVE: &str = "exec httpd -f -p 80 -h /tmp";
+const WAITING: &str = "waiting for port 80 to open; the task listens on no port";
+
+/// Returns a site that writes `page` and then runs `script`. `ports` are the ports of its routes.
+fn site(page: &str, script: &str, ports: &[u16], deadline: &str) -> String {
+    let routes =
+        ports.iter().map(|port| format!("{{host: p{port}.test, port: {port}, tls: none}}"));
+    let routes = Vec::from_iter(routes).join(", ");
+    format!(
+        "services:
+  web:
+    image: busybox
+    init: true
+    command: sh -c 'echo {page} >/tmp/index.html; {script}'
+    x-shoal-ingress: [{routes}]
+    deploy:
+      replicas: 2
+      update_config:
+        order: start-first
+        failure_action: rollback
+        parallelism: 0
+        monitor: 1ms
+        x-shoal-progress-deadline: {deadline}
+"
+    )
+}
+
+fn request(agent: &Agent) -> String {
+    let args = ["-fsS", "-m", "20", "--noproxy", "*", "-H", "Host: p80.test", "http://127.0.0.1/"];
+    let output = Output::of(agent.host.command("curl").args(args));
+    (output.stdout + &output.stderr).trim().to_owned()
+}
+
+fn until_served(agent: &Agent, page: &str) {
+    until(page, || request(agent), |served| served == page);
+}
+
+/// Waits until both new tasks say that they wait for port 80.
+fn until_waiting(agent: &Agent) {
+    let tasks = || agent.must(&["service", "ps", "--no-trunc", "rb_web"]);
+    until("the tasks wait", tasks, |tasks| tasks.matches(WAITING).count() == 2);
+}
+
+#[test]
+fn update_waits_for_ports_that_were_open_and_rolls_back_without_them() {
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::start();
+    agent.import_busybox();
+    let deploy = |agent: &Agent, code: i32, text: &str, flag: &str| {
+        let file = agent.file("rb.yml", text);
+        agent.expect_exit(code, &["stack", "deploy", "-f", &file, flag, "rb"]).stderr
+    };
+    deploy(&agent, 0, &site("first", SERVE, &[80], "1m"), "--timeout=2m");
+    until_served(&agent, "first");
+    let working = agent.running("rb");
+
+    let broken = site("broken", "sleep 9999", &[80], "3s");
+    let error = deploy(&agent, 1, &broken, "--rollback-on-failure");
+    assert!(error.contains("waiting for port 80 to open"), "{error}");
+    assert_eq!(request(&agent), "first");
+    assert_eq!(agent.running("rb"), working);
+
+    // A route is added to the running tasks. Its port never opens, which must not block an update.
+    deploy(&agent, 0, &site("first", SERVE, &[80, 81], "1m"), "--timeout=2m");
+    assert_eq!(request(&agent), "first");
+    let slow = format!("until test -e /dev/shm/go; do sleep 0.1; done; {SERVE}");
+    deploy(&agent, 0, &site("slow", &slow, &[80, 81], "5m"), "--detach");
+    until_waiting(&agent);
+
+    agent.restart();
+    until_waiting(&agent);
+    until_served(&agent, "first");
+    for container in agent.must(&["ps", "-q"]).lines() {
+        // The old tasks stop as soon as the new tasks are ready.
+        let _ = agent.ctl(&["exec", container, "touch", "/dev/shm/go"]);
+    }
+    until_served(&agent, "slow");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn pushed_commit_that_exits_without_listening_is_rolled_back() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let GitFixture { agent, server, .. } = &GitFixture::start();
+    let repository = server.repository("rb");
+    let push = |page: &str, script: &str| {
+        repository.commit(page, &[("compose.yml", &site(page, script, &[80], "1m"))]);
+    };
+    push("first", SERVE);
+    let source = format!("{}#main", repository.url);
+    let options = ["--poll-interval", "0", "--monitor", "1s", "--grant", "domain=p80.test"];
+    agent.must(&[&["stack", "deploy", "rb", "--git", &source][..], &options[..]].concat());
+    until_served(agent, "first");
+
+    push("broken", "sleep 8; exit 1");
+    agent.must(&["stack", "sync", "--detach", "rb"]);
+    let log = || agent.ctl(&["stack", "source", "logs", "rb"]).stdout;
+    until("the log names the port", log, |log| log.contains("rb_web needs port 80"));
+
+    let stacks = || {
+        assert_eq!(request(agent), "first");
+        agent.must(&["stack", "ls"])
+    };
+    until("the sync fails", stacks, |stacks| stacks.contains("failed"));
+    assert_eq!(request(agent), "first");
+}
