@@ -54,7 +54,7 @@ fi
     micromamba create -q -y -p "$PWD/target/test-images/ntfy" --override-channels -c conda-forge ntfy=2
 install -Dm644 -t target/test-images/oidc-provider tests/tests/ingress/single_sign_on/{.npmrc,package*.json}
 npm_install target/test-images/oidc-provider
-examples/images/pack.sh target/test-images etcd router
+examples/images/pack.sh target/test-images django etcd router
 mkdir -p target/hosts
 as_root scripts/hosts.sh bootstrap
 

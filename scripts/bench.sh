@@ -13,6 +13,7 @@ parts="\
 cluster/rollout Rollouts on three nodes
 cluster/leader Failover
 host/containers Containers on one node
+host/health Containers on one node
 host/images Images
 cluster/pulls Images
 host/builds Builds
@@ -31,6 +32,7 @@ cluster/ingress HTTP ingress
 cluster/hostile HTTP ingress
 cluster/address HTTP ingress
 cluster/retry HTTP ingress
+host/readiness HTTP ingress
 cluster/git Deploys from Git
 cluster/move Volume moves
 cluster/mirror Mirrored volumes

@@ -50,8 +50,13 @@ WRAPPED = [
     (
         r"client::conn::http2\b",
         "shoal_rpc::dial, or call sanitize_response and exempt the file",
-        # The ingress forwards responses without parsing their status.
-        ("proto/rpc/src/client/connection.rs", "agent/docker-api/src/buildkit/session/registry.rs", "agent/ingress/"),
+        # The ingress and health checks do not parse the gRPC status of responses.
+        (
+            "proto/rpc/src/client/connection.rs",
+            "agent/docker-api/src/buildkit/session/registry.rs",
+            "agent/engine/src/container/health/http.rs",
+            "agent/ingress/",
+        ),
     ),
     (
         r"(std|tokio)::sync::\w*Mutex",

@@ -26,7 +26,7 @@ services:
     depends_on:
       migrate: {condition: service_completed_successfully}
     healthcheck:
-      test: wget -qO- http://127.0.0.1:8000/health
+      x-shoal-http: 8000/health
       interval: 2s
       start_period: 30s
 

@@ -17,6 +17,9 @@ all_names=(haproxy mariadb mosquitto nginx node-exporter postgres prometheus pyt
 recipe() {
     owner=0 directories=()
     case $1 in
+        django)
+            packages=(gunicorn python3 python3-django python3-gunicorn tzdata)
+            files=(usr/bin/{gunicorn,python3*} usr/lib/python3* usr/share/zoneinfo) ;;
         etcd)
             packages=(etcd-server etcd-client) directories=(var/lib/etcd)
             files=(usr/bin/etcd usr/bin/etcdctl) ;;

@@ -8,6 +8,7 @@ pub mod command;
 pub mod docker_socket;
 mod host_access;
 pub mod host_path;
+pub mod http_check;
 pub mod image_name;
 pub mod label;
 pub mod log;

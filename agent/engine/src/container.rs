@@ -18,6 +18,7 @@ mod host_sockets;
 pub(crate) mod image_mounts;
 mod limits;
 mod log;
+pub(crate) mod loopback;
 mod mirror_fence;
 pub(crate) mod mirrored_volumes;
 mod mount_sources;
@@ -45,6 +46,7 @@ pub use runtime_request::short_id;
 pub(crate) use runtime_request::{
     CreateParams, Sandbox, check, command, hostname, links, update_etc_files, uts_name,
 };
+pub(crate) use selinux::level_option;
 pub(crate) use start::{StartError, attach, blocking, may_run, start, state};
 pub(crate) use stop::{
     grace, kill, max_stop_duration, send_signal, stop, stop_signal, wait_killed,

@@ -34,15 +34,20 @@ pub(crate) const TLS_BUFFER_BYTES: usize = 2 * SEND_BUFFER_BYTES;
 
 /// Why a TLS handshake with a task failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum TlsFailure {
+pub enum TlsFailure {
+    /// The response is not TLS.
     #[error("the task does not speak TLS")]
     Plain,
+    /// The certificate chain is not trusted.
     #[error("no trusted CA has signed the task's certificate")]
     Untrusted,
+    /// The certificate does not cover the server name.
     #[error("the task's certificate is for another name")]
     NameMismatch,
+    /// The certificate is outside its validity period.
     #[error("the task's certificate has expired or is not valid yet")]
     Expired,
+    /// Any other failure.
     #[error("the TLS handshake with the task failed")]
     Handshake,
 }
@@ -120,7 +125,11 @@ impl TlsClient {
     }
 
     /// Runs the handshake, and offers `protocols` with ALPN.
-    pub(crate) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the handshake fails.
+    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
         protocols: &[&str],

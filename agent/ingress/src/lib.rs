@@ -12,7 +12,7 @@ mod process;
 pub mod proxy;
 mod supervisor;
 
-pub use backend_tls::{TlsClient, probe_tls};
+pub use backend_tls::{TlsClient, TlsFailure, probe_tls};
 pub use config::{IngressConfig, RoutedService};
 pub use process::run_if_proxy;
 pub use shoal_proxy_process::kill_all;

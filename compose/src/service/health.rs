@@ -1,5 +1,6 @@
 //! Converts the `healthcheck:` section of a service.
 
+use shoal_proto::spec::http_check::{HttpCheckError, HttpTarget};
 use shoal_proto::v1::HealthCheck;
 
 use crate::diagnostic::Log;
@@ -17,10 +18,18 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<HealthChe
         start_period: section.duration("start_period"),
         start_interval: section.duration("start_interval"),
         retries: section.parsed("retries", log, parse_int::<u32>).unwrap_or(0),
+        http: section.parsed("x-shoal-http", log, parse_http).unwrap_or_default(),
     };
     if section.flag("disable") == Some(true) {
         check.test = vec!["NONE".to_owned()];
     }
+    if check.test.first().is_some_and(|kind| kind == "NONE") {
+        check.http.clear();
+    }
+    if let Err(error) = HttpTarget::of(Some(&check)) {
+        log.error(section.location(), format!("{}: {error}", section.key_path("x-shoal-http")));
+    }
+
     let words: Vec<&str> = check.test.iter().map(String::as_str).collect();
     let path = section.key_path("test");
     match (test, &words[..]) {
@@ -44,4 +53,8 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<HealthChe
     }
     section.finish(log);
     Some(check)
+}
+
+fn parse_http(text: &str) -> Result<String, HttpCheckError> {
+    HttpTarget::parse(text).map(|_| text.to_owned())
 }

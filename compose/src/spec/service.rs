@@ -251,6 +251,7 @@ const HEALTHCHECK: &[Attribute] = &[
     print_if_set("start_period", Kind::Duration),
     attr("test", Kind::Short(short_syntax::health_test, &Kind::Command)),
     print_if_set("timeout", Kind::Duration),
+    attr("x-shoal-http", Kind::Text),
 ];
 
 const LOGGING: &[Attribute] = &[attr("driver", Kind::Text), attr("options", OPTIONS)];

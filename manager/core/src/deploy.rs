@@ -27,6 +27,7 @@ mod sharing;
 mod source_location;
 mod stack;
 mod traefik;
+mod upgrade_gate;
 mod validate;
 pub(crate) mod variables;
 mod volume;

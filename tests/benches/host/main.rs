@@ -1,5 +1,6 @@
 //! Single-host benchmarks, compared with Docker if it is installed: `containers`, `images` (see
-//! that module for subsets), `syslog`, `metrics`, `docker-api`, `docker-build` and `builds`.
+//! that module for subsets), `syslog`, `metrics`, `health`, `readiness`, `docker-api`,
+//! `docker-build` and `builds`.
 //!
 //! Runs are interleaved, and medians and ratios are reported. A missed target does not fail the
 //! run. Run with `make bench`.
@@ -10,10 +11,12 @@ mod build;
 mod docker;
 mod docker_api;
 mod docker_build;
+mod health;
 mod image;
 mod images;
 mod metrics;
 mod podman;
+mod readiness;
 mod shoal;
 mod syslog;
 
@@ -34,7 +37,8 @@ fn main() {
     let runs = std::env::var("SHOAL_BENCH_RUNS").ok().and_then(|text| text.parse().ok());
     let runs = runs.unwrap_or(RUNS);
     let shoal = Shoal::start();
-    let is_compared = !std::env::args().skip(1).eq(["metrics"]);
+    let is_compared =
+        !std::env::args().skip(1).eq(["metrics"]) && !std::env::args().skip(1).eq(["readiness"]);
     let docker = is_compared.then(Docker::start).flatten();
     match &docker {
         Some(docker) => println!("comparing with docker {}", docker.version()),
@@ -57,6 +61,12 @@ fn main() {
     }
     if is_selected("metrics") {
         metrics::measure(&mut report);
+    }
+    if is_selected("health") {
+        health::measure(&mut report, &shoal, docker.as_ref());
+    }
+    if is_selected("readiness") {
+        readiness::measure(&mut report);
     }
     if is_selected("syslog") {
         syslog::measure(&mut report, &shoal, docker.as_ref());

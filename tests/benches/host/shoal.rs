@@ -31,6 +31,12 @@ impl Shoal {
         self.agent.must(args)
     }
 
+    /// Deploys the compose file `text` as the stack that [`Self::remove`] removes.
+    pub(crate) fn deploy_file(&self, text: &str) {
+        let file = self.agent.file("custom.yml", text);
+        self.agent.must(&["stack", "deploy", "-f", &file, "bench", "--timeout", "300s"]);
+    }
+
     pub(crate) fn deploy(&self) {
         self.agent.must(&["stack", "deploy", "-f", &self.file, "bench", "--detach"]);
         self.wait_for(1);

@@ -1,16 +1,20 @@
-//! Docker-compatible health checks. A command runs in the container at an interval, and consecutive
-//! failures mark it unhealthy. Failures during the start period are not counted.
+//! Docker-compatible health checks. A command or an HTTP request tests the container at an interval,
+//! and consecutive failures mark it unhealthy. Failures during the start period are not counted.
+
+mod http;
 
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use shoal_image::HealthCheck;
 use shoal_proto::api::time::{std_duration, timestamp};
+use shoal_proto::spec::http_check::HttpTarget;
 use shoal_proto::v1::{ContainerSpec, HealthResult};
 use shoal_runtime::ExecRequest;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use self::http::HttpProbe;
 use crate::node::Node;
 use crate::span;
 
@@ -25,6 +29,8 @@ const CUTOVER_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval that an image may set. Part of each check runs in the agent, outside the
 /// container's resource limits.
 const MIN_IMAGE_INTERVAL: Duration = Duration::from_millis(250);
+/// Minimum delay between HTTP checks, which run entirely in the agent.
+const MIN_HTTP_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum interval between reports of failing checks.
 const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval for polling whether the container is paused.
@@ -34,10 +40,34 @@ const MAX_OUTPUT: usize = 4096;
 /// Maximum length of the command in a task's status.
 const MAX_COMMAND_CHARS: usize = 500;
 
-/// A resolved health check command and its timing.
+/// How a check tests the container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Probe {
+    /// Runs a command with these arguments in the container.
+    Command(Vec<String>),
+    Http(HttpProbe),
+}
+
+impl Probe {
+    /// Parses Docker's notation of a command. Returns `None` if it is empty or disables the check.
+    fn of_test(test: &[String]) -> Option<Self> {
+        match test {
+            [kind, args @ ..] if kind == "CMD" && !args.is_empty() => {
+                Some(Self::Command(args.to_vec()))
+            }
+            // As in Docker, further words become the shell's $0, $1 and so on.
+            [kind, line @ ..] if kind == "CMD-SHELL" && !line.is_empty() => {
+                Some(Self::Command([&["/bin/sh".to_owned(), "-c".to_owned()][..], line].concat()))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A resolved health check and its timing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
-    args: Vec<String>,
+    probe: Probe,
     interval: Duration,
     timeout: Duration,
     start_period: Duration,
@@ -62,13 +92,10 @@ impl Check {
         let check = spec.healthcheck.clone().unwrap_or_default();
         let image = image.cloned().unwrap_or_default();
         let test = if check.test.is_empty() { &image.test } else { &check.test };
-        let args = match &test[..] {
-            [kind, args @ ..] if kind == "CMD" && !args.is_empty() => args.to_vec(),
-            // As in Docker, further words become the shell's $0, $1 and so on.
-            [kind, line @ ..] if kind == "CMD-SHELL" && !line.is_empty() => {
-                [&["/bin/sh".to_owned(), "-c".to_owned()][..], line].concat()
-            }
-            _ => return None,
+        // A spec with an invalid target is rejected before it has a container.
+        let probe = match HttpTarget::of(Some(&check)).ok().flatten() {
+            Some(target) => Probe::Http(HttpProbe::new(target, &[])),
+            None => Probe::of_test(test)?,
         };
 
         // The spec has precedence over the image. Zero means unset.
@@ -83,7 +110,7 @@ impl Check {
         let retries = [check.retries, image.retries].into_iter().find(|retries| *retries > 0);
 
         Some(Self {
-            args,
+            probe,
             interval: first_set(&check.interval, clamped(image.interval), DEFAULT_INTERVAL),
             timeout: first_set(&check.timeout, image.timeout, DEFAULT_TIMEOUT),
             start_period: first_set(&check.start_period, image.start_period, Duration::ZERO),
@@ -98,7 +125,10 @@ impl Check {
 
     /// Returns the start of the command as the user wrote it, for display.
     pub(crate) fn command(&self) -> String {
-        let line = self.args.join(" ");
+        let line = match &self.probe {
+            Probe::Command(args) => args.join(" "),
+            Probe::Http(request) => request.describe(),
+        };
         line.strip_prefix("/bin/sh -c ").unwrap_or(&line).chars().take(MAX_COMMAND_CHARS).collect()
     }
 
@@ -149,7 +179,12 @@ impl LastReport {
 
 /// Runs health checks until the receiver is dropped. The first check runs immediately, so that a
 /// fast service gets traffic early.
-pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sender<HealthUpdate>) {
+pub(crate) async fn run(
+    node: Node,
+    id: String,
+    mut check: Check,
+    updates: mpsc::Sender<HealthUpdate>,
+) {
     node.health_results.remove(&id);
     let started = Instant::now();
     let mut was_healthy = false;
@@ -158,6 +193,11 @@ pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sen
     let mut last_report = LastReport::default();
 
     loop {
+        // A healthy task keeps its request, because it may reject the host of a newer route.
+        if !was_healthy && let Probe::Http(request) = &mut check.probe {
+            request.follow_routes(&node, &id);
+        }
+
         match probe(&node, &id, &check).await {
             Ok(()) => {
                 failures = 0;
@@ -195,6 +235,9 @@ pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sen
         if !check.counts_failure(elapsed, was_healthy) && is_in_closed_stack(&node, &id) {
             delay = delay.min(CUTOVER_INTERVAL);
         }
+        if matches!(check.probe, Probe::Http(_)) {
+            delay = delay.max(MIN_HTTP_INTERVAL);
+        }
         tokio::time::sleep(delay.max(min_delay)).await;
         early_delay = early_delay.saturating_mul(2);
     }
@@ -214,7 +257,7 @@ pub(crate) async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), St
     let (started_at, outcome) = loop {
         until_unpaused(node, id).await;
         let started_at = Some(timestamp(SystemTime::now()));
-        let mut running = pin!(exec_check(node, id, check));
+        let mut running = pin!(run_once(node, id, check));
         tokio::select! {
             outcome = &mut running => break (started_at, outcome),
             // Discard the result if the container was paused during the check, for example by a
@@ -232,6 +275,7 @@ pub(crate) async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), St
 
     match outcome? {
         (0, _) => Ok(()),
+        (_, output) if matches!(check.probe, Probe::Http(_)) => Err(output),
         (code, output) => Err(failure(code, &output)),
     }
 }
@@ -248,11 +292,30 @@ async fn until_unpaused(node: &Node, id: &str) {
     }
 }
 
+/// Runs the check's probe and returns its exit code and output.
+async fn run_once(node: &Node, id: &str, check: &Check) -> Result<(i32, String), String> {
+    let timeout = check.timeout;
+    match &check.probe {
+        Probe::Command(args) => exec_check(node, id, args, timeout).await,
+        Probe::Http(request) => {
+            match tokio::time::timeout(timeout, Box::pin(request.send(node, id))).await {
+                Ok(result) => result.map_err(|error| format!("{error:#}")),
+                Err(_) => Err(format!("timed out after {timeout:?}")),
+            }
+        }
+    }
+}
+
 /// Runs the check command and returns its exit code and output.
-async fn exec_check(node: &Node, id: &str, check: &Check) -> Result<(i32, String), String> {
+async fn exec_check(
+    node: &Node,
+    id: &str,
+    args: &[String],
+    timeout: Duration,
+) -> Result<(i32, String), String> {
     let request = ExecRequest {
-        args: check.args.clone(),
-        timeout_ms: check.timeout.as_millis().try_into().unwrap_or(u64::MAX),
+        args: args.to_vec(),
+        timeout_ms: timeout.as_millis().try_into().unwrap_or(u64::MAX),
         max_output: MAX_OUTPUT,
         ..ExecRequest::default()
     };
@@ -273,7 +336,7 @@ async fn exec_check(node: &Node, id: &str, check: &Check) -> Result<(i32, String
     };
 
     match result {
-        Ok(Ok(result)) if result.timed_out => Err(format!("timed out after {:?}", check.timeout)),
+        Ok(Ok(result)) if result.timed_out => Err(format!("timed out after {timeout:?}")),
         Ok(Ok(result)) => Ok((result.exit_code, node.payloads.redact(id, &result.output))),
         Ok(Err(error)) => Err(error.to_string()),
         Err(error) => Err(error.to_string()),
@@ -309,7 +372,7 @@ mod tests {
             [(30, 0, [30, 60, 90]), (1, 0, [1, 2, 3]), (10, 25, [25, 35, 45])]
         {
             let check = Check {
-                args: Vec::new(),
+                probe: Probe::Command(Vec::new()),
                 interval: Duration::from_secs(interval),
                 timeout: DEFAULT_TIMEOUT,
                 start_period: Duration::from_secs(start_period),
@@ -341,8 +404,11 @@ mod tests {
             let words = test.split(',').map(str::to_owned).collect();
             let healthcheck = shoal_proto::v1::HealthCheck { test: words, ..Default::default() };
             let spec = ContainerSpec { healthcheck: Some(healthcheck), ..Default::default() };
-            let check = Check::resolve(&spec, None);
-            assert_eq!(check.map_or_else(String::new, |check| check.args.join(",")), expected);
+            let args = match Check::resolve(&spec, None).map(|check| check.probe) {
+                Some(Probe::Command(args)) => args.join(","),
+                _ => String::new(),
+            };
+            assert_eq!(args, expected);
         }
     }
 

@@ -10,6 +10,7 @@ use oci_spec::runtime::{HookBuilder, Hooks, HooksBuilder, Mount as OciMount, Spe
 use shoal_files::truncate_text::excerpt;
 use shoal_network::Network;
 use shoal_proto::net::resolver;
+use shoal_proto::spec::http_check::HttpTarget;
 use shoal_proto::spec::signal;
 use shoal_proto::v1::{ContainerSpec, ImageLimit, Mount};
 use shoal_runtime::security::capability;
@@ -136,6 +137,7 @@ pub(crate) fn check(
     if !spec.stop_signal.is_empty() && signal::parse(&spec.stop_signal).is_none() {
         bail!("invalid signal {:?}", spec.stop_signal);
     }
+    HttpTarget::of(spec.healthcheck.as_ref()).map_err(|error| anyhow!("x-shoal-http: {error}"))?;
     log::driver(node, spec)?;
     node.userns.range(spec).map(drop)
 }

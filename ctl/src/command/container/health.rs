@@ -14,7 +14,7 @@ const OFF: &str = "NONE";
 /// Health check flags.
 #[derive(Debug, Args)]
 pub(in crate::command) struct Health {
-    /// Command to run to check health
+    /// Command to run to check health, in place of any x-shoal-http check
     #[arg(long, value_name = "COMMAND")]
     health_cmd: Option<String>,
     /// Time between checks [default: 30s]
@@ -65,6 +65,7 @@ impl Health {
             check.test.clear();
         }
         if let Some(line) = &self.health_cmd {
+            check.http.clear();
             check.test = match line.as_str() {
                 "" => Vec::new(),
                 line => vec!["CMD-SHELL".to_owned(), line.to_owned()],
@@ -101,6 +102,15 @@ mod tests {
             health_retries: None,
             no_healthcheck: false,
         }
+    }
+
+    #[test]
+    fn only_a_command_replaces_an_http_check() {
+        let mut check = Some(HealthCheck { http: "80/up".to_owned(), ..HealthCheck::default() });
+        Health { health_retries: Some(2), ..health() }.apply(&mut check);
+        assert_eq!(check.as_ref().unwrap().http, "80/up");
+        Health { health_cmd: Some("true".to_owned()), ..health() }.apply(&mut check);
+        assert_eq!(check.unwrap().http, "");
     }
 
     #[test]

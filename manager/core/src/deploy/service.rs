@@ -71,7 +71,6 @@ pub fn create_service(
 ) -> Result<ServiceId, DeployError> {
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
-    super::upgrade_gate::check(store, &spec)?;
     validate::features(store, &spec)?;
     validate::image_update_policy(None, &spec)?;
     if let Some(other) = store.service_by_name(&spec.name) {
@@ -120,7 +119,6 @@ pub fn update_service(
     validate::image_update_policy(stack, &spec)?;
     validate::features(store, &spec)?;
     validate::immutable_fields(service, &spec)?;
-    super::upgrade_gate::check(store, &spec)?;
 
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;

@@ -103,9 +103,6 @@ fn validate_and_round_sizes(
     for service in spec.services.iter().flat_map(|declared| &declared.spec) {
         validate::features(store, service)?;
     }
-    for service in spec.services.iter().flat_map(|declared| &declared.spec) {
-        super::upgrade_gate::check(store, service)?;
-    }
     backup::check_stack(store, spec, now)
         .map_err(|(name, error)| DeployError::Backup { name, error })?;
     mirror::check_declarations(store, spec)

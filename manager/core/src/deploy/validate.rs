@@ -61,14 +61,14 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
     ports_of_services(spec)
 }
 
-/// Checks that all managers can store the service's settings.
+/// Checks that all managers can store the service's settings, and that all nodes can apply them.
 pub(super) fn features(store: &Store, spec: &ServiceSpec) -> Result<(), SpecError> {
     if spec.job_timeout.is_some() {
         let object = format!("service {}", spec.name);
         version::require(store, Feature::JobLimits)
             .map_err(|error| invalid(&object, format!("timeout: {error}")))?;
     }
-    Ok(())
+    super::upgrade_gate::check(store, spec)
 }
 
 fn network_spec(spec: &NetworkSpec) -> Result<(), SpecError> {

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{ClusterVersions, NodeRole};
+use shoal_proto::v1::{ClusterVersions, NodeRole, TaskSpec};
 use shoal_proto::{Feature, OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION};
 
 use crate::clock_random::Context;
@@ -74,6 +74,27 @@ pub(crate) fn require_on_node(node: &Node, feature: Feature) -> Result<(), Upgra
         true => Ok(()),
         false => Err(UpgradeRequired::Node(node.spec.name.clone())),
     }
+}
+
+/// Checks that all managers and the agents on all nodes support `feature`.
+pub(crate) fn require_on_all_nodes(store: &Store, feature: Feature) -> Result<(), UpgradeRequired> {
+    require(store, feature)?;
+    store.nodes().try_for_each(|node| require_on_node(node, feature))
+}
+
+/// Returns the features that an agent needs to run `task`, each with the compose key that uses it.
+pub(crate) fn task_features(task: &TaskSpec) -> Vec<(Feature, &'static str)> {
+    let mut features = Vec::new();
+    let health_check = task.container().healthcheck.as_ref();
+    if health_check.is_some_and(|check| !check.http.is_empty()) {
+        features.push((Feature::HttpHealthChecks, "x-shoal-http"));
+    }
+    features
+}
+
+/// Returns whether the agent on `node` has all of the [`task_features`] in `features`.
+pub(crate) fn supports(node: &Node, features: &[(Feature, &str)]) -> bool {
+    features.iter().all(|(feature, _)| feature.is_in(node.description.protocol))
 }
 
 /// Checks that a node with the protocol version `found` may join or connect with `role`.

@@ -17,6 +17,7 @@ pub(super) enum Rejection {
     NotActive(&'static str),
     Unschedulable(NodeCondition),
     Encryption,
+    OldAgent,
     HostFeature(HostFeature),
     Platform,
     Image(String),
@@ -68,6 +69,7 @@ impl Rejection {
             Self::Platform => format!("{} on an unsupported platform", verb("is", "are")),
             Self::Image(platforms) => format!("cannot run an image for {platforms}"),
             Self::Encryption => "cannot encrypt network traffic".to_owned(),
+            Self::OldAgent => format!("{} an upgrade of Shoal", verb("needs", "need")),
             Self::HostFeature(feature) => {
                 format!("{} {}", verb("lacks", "lack"), feature.description())
             }
@@ -155,6 +157,7 @@ fn node(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     schedulable(&load.node, group.last_resorts.contains(&load.node.id))
         .or_else(|| rules(group, load))
         .or_else(|| encryption(group, load))
+        .or_else(|| agent_version(group, load))
         .or_else(|| host_features(group, load))
 }
 
@@ -192,6 +195,11 @@ fn host_features(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     required
         .find(|feature| crate::rules::host_features::lacks(&load.node, *feature))
         .map(Rejection::HostFeature)
+}
+
+fn agent_version(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    let is_supported = crate::rules::version::supports(&load.node, &group.agent_features);
+    (!is_supported).then_some(Rejection::OldAgent)
 }
 
 fn encryption(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {

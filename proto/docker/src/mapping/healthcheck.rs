@@ -8,6 +8,10 @@ use super::{duration, list, nanoseconds, unless_empty};
 use crate::request::{RequestError, Result};
 use crate::{Value, object};
 
+/// The first word of a `Test` that stands for an HTTP check, which Docker lacks. The second word is
+/// the target. Clients send it back unchanged, so the check survives their updates.
+const HTTP_TEST: &str = "HTTP";
+
 /// Durations are in nanoseconds, and 0 selects the default.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -22,8 +26,18 @@ pub(super) struct Healthcheck {
 
 /// Converts the health check of a service. The managers validate it.
 pub(super) fn read(check: Option<Healthcheck>) -> Result<Option<HealthCheck>> {
-    Ok(check.map(|check| HealthCheck {
-        test: check.test,
+    let Some(check) = check else { return Ok(None) };
+    let (test, http) = match &check.test[..] {
+        [kind, target] if kind == HTTP_TEST && !target.is_empty() => (Vec::new(), target.clone()),
+        [kind, ..] if kind == HTTP_TEST => {
+            return Err(RequestError::invalid("an HTTP Healthcheck needs one PORT/PATH"));
+        }
+        test => (test.to_vec(), String::new()),
+    };
+
+    Ok(Some(HealthCheck {
+        test,
+        http,
         interval: duration(check.interval),
         timeout: duration(check.timeout),
         start_period: duration(check.start_period),
@@ -43,11 +57,19 @@ pub(super) fn read_checked(check: Option<Healthcheck>) -> Result<Option<HealthCh
     read(check)
 }
 
+fn test_of(check: &HealthCheck) -> Vec<String> {
+    match check.http.as_str() {
+        "" => check.test.clone(),
+        target => vec![HTTP_TEST.to_owned(), target.to_owned()],
+    }
+}
+
 /// Shows the health check of a service.
 pub(super) fn show(check: Option<HealthCheck>) -> Value {
     let check = check.unwrap_or_default();
+    let test = test_of(&check);
     unless_empty(object! {
-        "Test": list(&check.test),
+        "Test": list(&test),
         "Interval": nanoseconds(check.interval.as_ref()),
         "Timeout": nanoseconds(check.timeout.as_ref()),
         "StartPeriod": Value::from(nanoseconds(check.start_period.as_ref())).or_omitted(),
@@ -58,7 +80,7 @@ pub(super) fn show(check: Option<HealthCheck>) -> Value {
 
 /// Returns the container's health check, with unset fields taken from the image.
 pub(crate) fn show_with_image(own: Option<&HealthCheck>, image: &Json) -> Value {
-    let test = own.map(|check| check.test.clone()).unwrap_or_default();
+    let test = own.map(test_of).unwrap_or_default();
     let of_image = image["Test"].as_array().into_iter().flatten();
     let of_image = of_image.filter_map(|word| word.as_str().map(str::to_owned));
     let test: Vec<String> = if test.is_empty() { of_image.collect() } else { test };
@@ -80,5 +102,17 @@ pub(crate) fn show_with_image(own: Option<&HealthCheck>, image: &Json) -> Value 
         "StartPeriod": time(own.start_period.as_ref(), "StartPeriod"),
         "StartInterval": time(own.start_interval.as_ref(), "StartInterval"),
         "Retries": or_images(own.retries.into(), "Retries"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn http_check_survives_a_round_trip() {
+        let check = HealthCheck { http: "8000/up".to_owned(), ..HealthCheck::default() };
+        let sent = Healthcheck { test: test_of(&check), ..Healthcheck::default() };
+        assert_eq!(read(Some(sent)).unwrap(), Some(check));
     }
 }

@@ -2,20 +2,17 @@
 
 use std::fs::File;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::os::fd::AsFd;
 use std::time::Duration;
 
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use shoal_proto::v1::forward_port_request::Part;
 use shoal_proto::v1::{ForwardPortRequest, ForwardPortResponse};
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tokio_util::io::ReaderStream;
 
 use super::ContainerOps;
+use crate::container::loopback::connect;
 use crate::ops::{OpError, OpStream};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,23 +65,5 @@ impl ContainerOps {
             let _upload = &upload;
             chunk.map(|data| ForwardPortResponse { data: data.into() }).map_err(&failed)
         })))
-    }
-}
-
-/// Connects to `port` on the IPv4 or else the IPv6 loopback address of the namespace `netns`.
-async fn connect(netns: File, port: u16) -> io::Result<TcpStream> {
-    // A socket stays in the namespace that it was created in, so a temporary thread is enough.
-    let open = move || -> io::Result<_> {
-        move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
-        Ok((TcpSocket::new_v4()?, TcpSocket::new_v6()))
-    };
-    let (done, opened) = tokio::sync::oneshot::channel();
-    std::thread::Builder::new().name("netns".to_owned()).spawn(move || drop(done.send(open())))?;
-    let (ipv4, ipv6) = opened.await.map_err(io::Error::other)??;
-    match (ipv4.connect((IpAddr::from(Ipv4Addr::LOCALHOST), port).into()).await, ipv6) {
-        (Err(error), Ok(ipv6)) => {
-            ipv6.connect((IpAddr::from(Ipv6Addr::LOCALHOST), port).into()).await.or(Err(error))
-        }
-        (result, _) => result,
     }
 }

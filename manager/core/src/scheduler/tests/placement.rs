@@ -91,6 +91,23 @@ fn respects_max_replicas_per_node() {
     assert_eq!(waiting.status.error, "no suitable node (2 have their 2 replicas already)");
 }
 
+#[test]
+fn keeps_http_health_checks_off_old_agents() {
+    let mut cluster = Cluster::default();
+    for (number, protocol) in [(1, 10), (2, 11)] {
+        let mut host = node(number);
+        host.description.protocol = protocol;
+        cluster.put(host);
+    }
+
+    let web = service(1, "web", 2);
+    schedule_tasks(&mut cluster, &web, 2, |task| {
+        let container = Arc::make_mut(&mut task.spec).container.get_or_insert_default();
+        container.healthcheck.get_or_insert_default().http = "80/up".to_owned();
+    });
+    assert_eq!(sorted(task_nodes(&cluster, &web)), [2, 2]);
+}
+
 fn affinity(service: &str, topology: &str, anti: bool, preferred: bool) -> Placement {
     let (service, topology) = (service.to_owned(), topology.to_owned());
     let affinities = vec![Affinity { service, topology, anti, preferred }];

@@ -200,7 +200,7 @@ mergeable! {
         cap_drop, ulimits, limits, log
     }
     ContainerLimits { nano_cpus, memory_bytes, pids }
-    HealthCheck { test, interval, timeout, start_period, start_interval, retries }
+    HealthCheck { test, http, interval, timeout, start_period, start_interval, retries }
     LogDriver { name, options }
     Mount {
         read_only, tmpfs_size_bytes, tmpfs_mode, tmpfs_options, create_host_path, propagation,

@@ -1,0 +1,27 @@
+//! Connections from the agent to a port on a container's loopback interface.
+
+use std::fs::File;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::AsFd;
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use tokio::net::{TcpSocket, TcpStream};
+
+/// Connects to `port` on the IPv4 or else the IPv6 loopback address of the namespace `netns`.
+pub(crate) async fn connect(netns: File, port: u16) -> io::Result<TcpStream> {
+    // A socket stays in the namespace that it was created in, so a temporary thread is enough.
+    let open = move || -> io::Result<_> {
+        move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
+        Ok((TcpSocket::new_v4()?, TcpSocket::new_v6()))
+    };
+    let (done, opened) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().name("netns".to_owned()).spawn(move || drop(done.send(open())))?;
+    let (ipv4, ipv6) = opened.await.map_err(io::Error::other)??;
+    match (ipv4.connect((IpAddr::from(Ipv4Addr::LOCALHOST), port).into()).await, ipv6) {
+        (Err(error), Ok(ipv6)) => {
+            ipv6.connect((IpAddr::from(Ipv6Addr::LOCALHOST), port).into()).await.or(Err(error))
+        }
+        (result, _) => result,
+    }
+}
