@@ -436,7 +436,7 @@ mod tests {
             let expected = format!("words: {:?}", &words[at..]);
             assert!(debug(line).contains(&expected), "{line}: {}", debug(line));
         }
-        assert!(Cli::parse_args(["ctl", "exec", "web"].map(OsString::from)).is_err());
+        assert!(Cli::parse_args(["ctl", "exec"].map(OsString::from)).is_err());
     }
 
     #[test]

@@ -383,9 +383,9 @@ fn attach_status(error: AttachError) -> Status {
         | AttachError::Names => Status::invalid_argument(message),
         AttachError::TooMany | AttachError::TooManyNames => Status::resource_exhausted(message),
         AttachError::WrongNode { .. } => Status::permission_denied(message),
-        AttachError::NotAttachable { .. } | AttachError::ForeignService { .. } | AttachError::Address { .. } => {
-            Status::failed_precondition(message)
-        }
+        AttachError::NotAttachable { .. }
+        | AttachError::ForeignService { .. }
+        | AttachError::Address { .. } => Status::failed_precondition(message),
     }
 }
 

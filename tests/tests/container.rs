@@ -6,6 +6,7 @@ mod files;
 mod interrupted;
 mod kernel;
 mod output;
+mod repair;
 mod restarts;
 mod selinux;
 

@@ -6,6 +6,7 @@ mod attach;
 mod build_lease;
 mod connect;
 mod create;
+mod debug;
 mod events;
 mod exit;
 mod lookup;
@@ -140,6 +141,8 @@ pub struct StandaloneContainer {
     last_exit: watch::Sender<i32>,
     /// Clients to attach at the next start.
     pending_attaches: Mutex<Vec<attach::PendingAttach>>,
+    /// The secrets and configs that a manager sent with the request to create the container.
+    sent_payloads: Mutex<Vec<Payload>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -161,6 +164,7 @@ impl StandaloneContainer {
             requests: RequestSequence::default(),
             last_exit: watch::Sender::new(0),
             pending_attaches: Mutex::default(),
+            sent_payloads: Mutex::default(),
         })
     }
 

@@ -126,6 +126,10 @@ pub struct Namespaces {
     pub cgroup: Namespace,
     /// ID mapping of the user namespace, or `None` to use the host's user namespace.
     pub user: Option<IdRange>,
+    /// Whether to join the user namespace of the container in `pid` instead of creating one. `user`
+    /// must be that container's mapping. Capabilities then also apply to that container, so set
+    /// this only for a container that is as trusted.
+    pub joins_user: bool,
 }
 
 /// A container that has been created but not started.

@@ -124,9 +124,16 @@ fn claim_layer(settings: &Settings) -> Result<UpperdirLock, SetupError> {
     })
 }
 
-/// Creates the container's user namespace if it has one. Also returns the flags of the namespaces
-/// that remain to be created with init.
-fn create_user_namespace(settings: &Settings) -> Result<(Option<UserNamespace>, u64), SetupError> {
+/// Creates the container's user namespace if it has one, unless it joins `joined`. Also returns the
+/// flags of the namespaces that remain to be created with init.
+fn create_user_namespace(
+    settings: &Settings,
+    joined: Option<fs::File>,
+) -> Result<(Option<UserNamespace>, u64), SetupError> {
+    if let Some(user) = joined {
+        return Ok((Some(UserNamespace { user, others: Vec::new() }), settings.namespaces));
+    }
+
     let Some(ids) = settings.ids else { return Ok((None, settings.namespaces)) };
     let owned = user_namespace::owned(settings.namespaces);
     Ok((Some(user_namespace::create(ids, owned)?), settings.namespaces & !owned))
@@ -171,7 +178,7 @@ impl<'a> Shim<'a> {
     /// Forks the container's init and waits until it is ready to start. Also returns its PID.
     fn create(
         settings: &'a Settings,
-        joined: SharedNamespaces,
+        mut joined: SharedNamespaces,
         agent: &UnixStream,
     ) -> Result<(Self, libc::pid_t), SetupError> {
         sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).context("cannot become a subreaper")?;
@@ -194,7 +201,7 @@ impl<'a> Shim<'a> {
         let Pipes { inner, outer } = Pipes::new(settings.streams)?;
 
         let cgroup = settings.open_cgroup()?;
-        let (user, namespaces) = create_user_namespace(settings)?;
+        let (user, namespaces) = create_user_namespace(settings, joined.user.take())?;
         let successor = joined.pids.is_some().then(Successor::new).transpose();
         let successor = successor.context("cannot map shared memory for the command's PID")?;
 

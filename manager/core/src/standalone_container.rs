@@ -1,15 +1,16 @@
-//! Attaches standalone containers to cluster networks and allocates their addresses.
+//! Attaches standalone containers to cluster networks and allocates their addresses. Also decides what
+//! a container that is modeled on a service (`run --like`) receives of that service.
 
 use std::sync::Arc;
 
-use shoal_proto::v1::NetworkAttachmentSpec;
-use shoal_proto::{ContainerId, NodeId};
+use shoal_proto::v1::{ContainerConfig, NetworkAttachmentSpec, NodeRole, TaskSpec, TaskState};
+use shoal_proto::{ContainerId, NetworkId, NodeId, ServiceId};
 
 use crate::allocator;
 use crate::clock_random::Context;
 use crate::rules::lookup::{self, LookupError};
 use crate::store::text::MAX_NAME_LEN;
-use crate::store::{Attachment, Changes, Container, Meta, Object, Store};
+use crate::store::{Attachment, Changes, Container, Meta, Object, Service, Store};
 
 /// A node's request to set the cluster networks of a standalone container.
 #[derive(Debug, Clone)]
@@ -24,6 +25,8 @@ pub struct AttachmentRequest {
     pub networks: Vec<NetworkAttachmentSpec>,
     /// Whether the container is running. Its DNS names only resolve while it runs.
     pub running: bool,
+    /// The service that the container is modeled on, if any.
+    pub service: Option<ServiceId>,
 }
 
 /// Maximum number of attached containers per node, so that one node cannot exhaust all addresses.
@@ -54,6 +57,17 @@ pub enum AttachError {
     NotAttachable {
         /// The network's name.
         name: String,
+    },
+    /// The container is modeled on a service that has nothing on the node.
+    #[error(
+        "network {name} is not attachable, and this node has no task or volume of service \
+         {service}; run the command on a manager"
+    )]
+    ForeignService {
+        /// The network's name.
+        name: String,
+        /// The service's name.
+        service: String,
     },
     /// The container's names are too many, too long or contain control characters.
     #[error(
@@ -156,11 +170,12 @@ fn attach(
         let held = current.find(|held| held.network == network.id).filter(|held| {
             !allocator::static_matches(network, wanted, held.address.addr()).contains(&false)
         });
+        let is_for_services = !network.spec.attachable && network.node().is_none();
+        if held.is_none() && is_for_services {
+            check_service_network(store, request, network.id, name)?;
+        }
         let address = match held {
             Some(held) => held.address,
-            None if !network.spec.attachable && network.node().is_none() => {
-                return Err(AttachError::NotAttachable { name: name.clone() });
-            }
             None => allocator::for_container(store, network, wanted, context, changes)
                 .map_err(|reason| AttachError::Address { reason: reason.to_string() })?,
         };
@@ -169,6 +184,66 @@ fn attach(
         networks.push(Attachment { network: network.id, address, aliases, stable: false });
     }
     Ok(networks)
+}
+
+/// Checks that a container may join a network that is not attachable, in place of a task.
+fn check_service_network(
+    store: &Store,
+    request: &AttachmentRequest,
+    network: NetworkId,
+    name: &str,
+) -> Result<(), AttachError> {
+    let network = network.to_string();
+    let is_attached = |service: &&Arc<Service>| {
+        service.spec.task().networks.iter().any(|attached| attached.network_id == network)
+    };
+    let service = request.service.and_then(|id| store.service(id)).filter(is_attached);
+
+    let name = name.to_owned();
+    match service {
+        Some(service) if is_trusted_with(store, request.node, service) => Ok(()),
+        Some(service) => {
+            Err(AttachError::ForeignService { name, service: service.spec.name.clone() })
+        }
+        None => Err(AttachError::NotAttachable { name }),
+    }
+}
+
+/// Returns whether `node` is a manager, or the cluster has placed a task or a volume of `service` on
+/// it. A compromised worker must not reach other services by naming them.
+fn is_trusted_with(store: &Store, node: NodeId, service: &Service) -> bool {
+    store.node(node).is_some_and(|node| node.spec.role() == NodeRole::Manager)
+        || store.service_tasks(service.id).any(|task| task.node == Some(node))
+        || store.service_volumes(&service.spec.name).any(|volume| volume.node == Some(node))
+}
+
+/// Returns the IDs of the secrets and configs that a manager sends to `node` for a new container:
+/// those of the service that `config` is modeled on, unless a task on the node already has them.
+#[must_use]
+pub fn payloads_to_send(store: &Store, node: NodeId, config: &ContainerConfig) -> Vec<String> {
+    let service = config.service_id.parse().ok().and_then(|id| store.service(id));
+    let Some(service) = service.filter(|service| is_trusted_with(store, node, service)) else {
+        return Vec::new();
+    };
+    let running: Vec<_> = store
+        .service_tasks(service.id)
+        .filter(|task| task.node == Some(node) && task.desired <= TaskState::Running)
+        .filter(|task| task.state() == TaskState::Running)
+        .collect();
+
+    let mut ids = Vec::new();
+    for used in &config.spec().payloads {
+        let id = &used.payload_id;
+        let is_on_node = running.iter().any(|task| uses_payload(&task.spec, id));
+        if uses_payload(service.spec.task(), id) && !is_on_node && !ids.contains(id) {
+            ids.push(id.clone());
+        }
+    }
+    ids
+}
+
+fn uses_payload(task: &TaskSpec, id: &str) -> bool {
+    task.container().payloads.iter().any(|used| used.payload_id == id)
 }
 
 /// Creates or updates the container's record, or deletes it if the container has no `networks`.
@@ -207,11 +282,11 @@ fn name_bytes(names: &[String], networks: &[Attachment]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::NetworkSpec;
+    use shoal_proto::v1::{NetworkSpec, PayloadReference};
 
     use super::*;
     use crate::network;
-    use crate::testing::{Cluster, node};
+    use crate::testing::{Cluster, attached, node, placed, service, task, task_spec_of};
 
     const NODE: NodeId = NodeId::from_bits(1);
 
@@ -241,6 +316,7 @@ mod tests {
             names: vec![format!("c{id}")],
             networks: networks.iter().map(spec).collect(),
             running: true,
+            service: None,
         }
     }
 
@@ -308,6 +384,49 @@ mod tests {
         let mut cluster = cluster();
         let foreign = AttachmentRequest { node: NodeId::from_bits(2), ..request(7, &[("a", "")]) };
         assert!(put(&mut cluster, &foreign).unwrap_err().contains("does not belong to this node"));
+    }
+
+    #[test]
+    fn only_trusted_nodes_get_networks_and_secrets_of_a_service() {
+        for (role, had_task, is_trusted) in [
+            (NodeRole::Manager, false, true),
+            (NodeRole::Worker, true, true),
+            (NodeRole::Worker, false, false),
+        ] {
+            let mut cluster = cluster();
+            let mut host = node(1);
+            host.spec.set_role(role);
+            cluster.put(host);
+
+            let mut web = service(5, "web", 0);
+            let network = lookup::network_for_node(&cluster.store, NODE, "b").unwrap();
+            task_spec_of(&mut web).networks = vec![attached(network)];
+            let unrelated = service(6, "unrelated", 0);
+            cluster.put(web.clone());
+            cluster.put(unrelated.clone());
+            if had_task {
+                cluster.put(placed(task(1, &web, 1), 1, TaskState::Failed));
+            }
+
+            let like = |service: &Service| AttachmentRequest {
+                service: Some(service.id),
+                ..request(7, &[("b", "")])
+            };
+            assert!(put(&mut cluster, &like(&unrelated)).unwrap_err().contains("not attachable"));
+            assert_eq!(put(&mut cluster, &like(&web)).is_ok(), is_trusted, "{role:?} {had_task}");
+
+            let reference = |number: u32| PayloadReference {
+                payload_id: number.to_string(),
+                ..PayloadReference::default()
+            };
+            task_spec_of(&mut web).container.get_or_insert_default().payloads = vec![reference(1)];
+            cluster.put(web.clone());
+            let mut config =
+                ContainerConfig { service_id: web.id.to_string(), ..ContainerConfig::default() };
+            config.spec.get_or_insert_default().payloads = vec![reference(1), reference(2)];
+            let expected = Vec::from_iter(is_trusted.then(|| reference(1).payload_id));
+            assert_eq!(payloads_to_send(&cluster.store, NODE, &config), expected);
+        }
     }
 
     #[test]

@@ -31,6 +31,9 @@ impl Subject {
     fn read(&mut self, method: &Method, message: &[u8]) -> Result<(), DecodeError> {
         self.name = Self::read_name(method, message)?;
         self.attributes.extend(Self::read_attribute(method, message)?);
+        if method.name == "ExecContainer" {
+            self.attributes.extend(exec_image(message)?);
+        }
         Ok(())
     }
 
@@ -83,6 +86,16 @@ impl Subject {
             _ => None,
         })
     }
+}
+
+/// Returns the image of an exec that runs in a debug container.
+fn exec_image(message: &[u8]) -> Result<Option<(&'static str, String)>, DecodeError> {
+    Ok(match v1::ExecStreamRequest::decode(message)?.part {
+        Some(exec_stream_request::Part::Header(header)) if !header.image.is_empty() => {
+            Some(("image", header.image))
+        }
+        _ => None,
+    })
 }
 
 /// Returns the binary of an exec. Its arguments may contain secrets.

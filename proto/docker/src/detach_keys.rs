@@ -39,13 +39,17 @@ pub struct Detector<'a> {
 }
 
 impl<'a> Detector<'a> {
-    /// Creates a detector for a sequence returned by [`parse`].
+    /// Creates a detector for a sequence returned by [`parse`]. An empty sequence never matches.
     pub fn new(keys: &'a [u8]) -> Self {
         Self { keys, matched: 0 }
     }
 
     /// Returns the bytes to forward and whether the detach sequence is complete.
     pub fn filter(&mut self, typed: &[u8]) -> (Vec<u8>, bool) {
+        if self.keys.is_empty() {
+            return (typed.to_vec(), false);
+        }
+
         let mut passed = Vec::with_capacity(typed.len());
         for &byte in typed {
             if byte == self.keys[self.matched] {

@@ -96,7 +96,7 @@ fn deployer_runs_its_own_stack_and_reaches_nothing_else() {
         std::fs::write(format!("{project}/{name}"), text).unwrap();
     }
     let other_build = agent.file("Dockerfile", &DOCKERFILE.replace("own", "other"));
-    agent.must(&["build", "-f", &other_build, &project]);
+    agent.must(&["build", "-t", "shop_bank-tool", "-f", &other_build, &project]);
 
     deploys_and_debugs(&ci, &project);
     cannot_leave_its_stack(&ci, &project);
@@ -104,7 +104,12 @@ fn deployer_runs_its_own_stack_and_reaches_nothing_else() {
     needs_a_grant_for_host_access(&ci);
     revocation_ends_exec(&ci);
 
-    let recorded = ["stack create", "api exec (name=shop_web", "api denied (name=shop_bank_db"];
+    let recorded = [
+        "stack create",
+        "api exec (name=shop_web",
+        "image=busybox, method=Exec",
+        "api denied (name=shop_bank_db",
+    ];
     let events = ["events", "--since", "1h", "--until", "0s", "-f", "by=token:ci"];
     until(
         "the leader has the deployer's events",
@@ -119,6 +124,7 @@ fn deploys_and_debugs(ci: &TokenUser<'_>, project: &str) {
     ci.must(&format!("stack deploy -c {project}/compose.yaml shop"));
     let files = ci.must("exec shop_web cat /own /run/secrets/shop_api /copy /seed/file");
     assert_eq!(files, "own\nkey\nkey\nseed\n");
+    assert_eq!(ci.must("exec --image busybox shop_web cat /proc/1/root/own"), "own\n");
     ci.must(&format!("cp {project}/key shop_web:/data/"));
     until("the task logs", || ci.must("service logs shop_web"), |logs| logs.contains("ready"));
     assert!(ci.must("service inspect shop_web").contains("VERSION=first"));
@@ -128,6 +134,7 @@ fn cannot_leave_its_stack(ci: &TokenUser<'_>, project: &str) {
     let foreign = "stack shop_bank";
     for (line, needed) in [
         ("exec shop_bank_db true", foreign),
+        ("exec --image busybox shop_bank_db true", foreign),
         ("cp shop_bank_db:/data -", foreign),
         ("service logs shop_bank_db", foreign),
         ("service scale shop_bank_db=0", foreign),
@@ -145,6 +152,9 @@ fn cannot_leave_its_stack(ci: &TokenUser<'_>, project: &str) {
     ] {
         ci.is_denied(line, needed);
     }
+
+    let refused = ci.run("exec --image shop_bank-tool shop_web true");
+    assert!(refused.code != 0 && refused.stderr.contains("shop_bank-tool"), "{refused:#?}");
 }
 
 fn reads_no_foreign_values(ci: &TokenUser<'_>, viewer: &TokenUser<'_>) {

@@ -43,6 +43,7 @@ pub(super) async fn create(
         pull: "never".to_owned(),
         platform: parse_platform(&query)?,
         registry_auth: None,
+        payloads: Vec::new(),
     };
     let response = api.client.containers.create_container(native_request).await;
     let created = response.map_err(|status| create_error(status, &image))?.into_inner();

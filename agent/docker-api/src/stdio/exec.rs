@@ -67,6 +67,7 @@ pub(super) async fn create(
         privileged: config.privileged,
         detach: false,
         size: config.console_size.map(console_size),
+        ..v1::ExecHeader::default()
     };
 
     let request = v1::CreateExecRequest {

@@ -53,24 +53,29 @@ pub(crate) fn limited(
     credentials.for_reader(limit.map(|limit| limit.reader.clone().unwrap_or_default()))
 }
 
-/// Returns a local image, pulling it if it is missing.
+/// Returns an image to mount; see [`resolve_or_pull`].
 pub(crate) async fn ensure(
     node: &Node,
     name: &str,
     credentials: &RegistryCredentials,
 ) -> anyhow::Result<Image> {
-    let failed = |error: &dyn std::fmt::Display| anyhow!("the mounted image {name}: {error}");
-    match resolve_local(node, name).await.map_err(|error| failed(&error))? {
-        Some(image) => {
-            let checked = node.images.authorize(&image.id, name, credentials).await;
-            checked.map(|()| image).map_err(|error| failed(&error))
-        }
-        None => {
-            let reference = Reference::from_str(name).map_err(|error| failed(&error))?;
-            let pulled = node.images.pull(&reference, &Platform::host(), credentials, |_| {}).await;
-            pulled.map_err(|error| failed(&error))
-        }
+    let image = resolve_or_pull(node, name, credentials).await;
+    image.map_err(|error| anyhow!("the mounted image {name}: {error}"))
+}
+
+/// Returns a local image that `credentials` may read, pulling it if it is missing.
+pub(crate) async fn resolve_or_pull(
+    node: &Node,
+    name: &str,
+    credentials: &RegistryCredentials,
+) -> anyhow::Result<Image> {
+    if let Some(image) = resolve_local(node, name).await? {
+        node.images.authorize(&image.id, name, credentials).await?;
+        return Ok(image);
     }
+
+    let reference = Reference::from_str(name)?;
+    Ok(node.images.pull(&reference, &Platform::host(), credentials, |_| {}).await?)
 }
 
 /// Pins the mounted images before the container starts.

@@ -49,6 +49,7 @@ pub(crate) fn namespaces<E: From<UnknownMode>>(
         uts: resolve(&spec.uts_mode, "uts", known)?,
         cgroup: resolve(&spec.cgroup_mode, "cgroup namespace", known)?,
         user: None,
+        joins_user: false,
     })
 }
 

@@ -108,6 +108,14 @@ impl Labels {
     }
 }
 
+/// Returns the security option that gives another container the level that was derived for container
+/// `id`, or `None` if `spec` is unconfined or names its level.
+pub(crate) fn level_option(id: &str, spec: &ContainerSpec) -> Option<String> {
+    let options = selinux::check(spec).ok()?;
+    let is_derived = options.confines() && options.level.is_none() && options.context.is_none();
+    is_derived.then(|| format!("label=level:{}", default_level(id, spec)))
+}
+
 /// Makes the runtime give the source of a mount this label, if there is one.
 pub(super) fn relabel(mount: &mut OciMount, label: Option<&str>) {
     if let Some(label) = label {

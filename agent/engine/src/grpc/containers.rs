@@ -184,7 +184,8 @@ impl Containers for ContainersApi {
         &self,
         request: Request<Streaming<v1::ExecStreamRequest>>,
     ) -> Reply<Self::ExecContainerStream> {
-        reply_stream(self.ops.exec_container(input(request)).await)
+        let caller = caller_of(&request);
+        reply_stream(self.ops.exec_container(input(request), caller).await)
     }
 
     async fn create_exec(

@@ -248,7 +248,10 @@ impl ContainerOps {
         let target = self.target(&request.container)?;
         let is_for_exec_process = request.exec > 0;
         if is_for_exec_process {
-            self.execs.signal(target.id(), request.exec, number)?;
+            match self.standalone.find_debug_container(target.id(), request.exec) {
+                Some(container) => self.standalone.kill(&container, number).await?,
+                None => self.execs.signal(target.id(), request.exec, number)?,
+            }
             return done(target.id());
         }
 
@@ -409,8 +412,9 @@ impl ContainerOps {
     pub(crate) async fn exec_container(
         &self,
         request: OpStream<v1::ExecStreamRequest>,
+        caller: Caller,
     ) -> Result<OpStream<v1::AttachResponse>, OpError> {
-        streams::exec(self, request).await
+        streams::exec(self, request, &caller).await
     }
 
     pub(crate) async fn top_container(

@@ -7,7 +7,7 @@ use shoal_image::{Image, Platform, Reference, Snapshot};
 use shoal_proto::TaskId;
 use shoal_proto::v1::{
     self, ContainerConfig, ContainerRecord, ContainerRestart, ContainerSpec, ContainerStateInfo,
-    CreateContainerRequest, RegistryAuth, Removal,
+    CreateContainerRequest, Payload, RegistryAuth, Removal,
 };
 
 use super::{
@@ -16,6 +16,15 @@ use super::{
 };
 use crate::host::random_bits;
 use crate::{Caller, container};
+
+/// The inputs of a new container that only the cluster provides.
+#[derive(Default)]
+pub(super) struct ClusterInputs {
+    /// See [`CreateContainerRequest::payloads`].
+    pub(super) payloads: Vec<Payload>,
+    /// See [`ContainerRecord::debug_target`].
+    pub(super) debug_target: String,
+}
 
 impl StandaloneContainers {
     /// Creates a container with its writable layer and volumes, pulling its image if necessary.
@@ -30,14 +39,27 @@ impl StandaloneContainers {
         if self.inherited_hostname(config.spec()).as_ref() == Some(&config.spec().hostname) {
             config.spec.get_or_insert_default().hostname.clear();
         }
-        let spec = config.spec.clone().unwrap_or_default();
 
         let image = tokio::select! {
             image = self.resolve_or_pull_image(&config, &request.pull, request.platform, request.registry_auth) => image?,
             // A pull can be slow, so do not create the container after the client has disconnected.
             () = caller.disconnected() => return Err(StandaloneError::Failed("create canceled: the client disconnected".to_owned())),
         };
+
+        let inputs = ClusterInputs { payloads: request.payloads, ..ClusterInputs::default() };
+        self.create_from_image(config, image, inputs).await
+    }
+
+    /// Creates a container from an image that is on this node.
+    pub(super) async fn create_from_image(
+        &self,
+        mut config: ContainerConfig,
+        image: Image,
+        inputs: ClusterInputs,
+    ) -> Result<Arc<StandaloneContainer>, StandaloneError> {
+        let spec = config.spec.clone().unwrap_or_default();
         self.validate_and_normalize(&mut config, &spec, &image)?;
+        self.check_payloads(&spec, &inputs.payloads)?;
 
         let bits = random_bits().map_err(|error| StandaloneError::Failed(error.to_string()))?;
         // Use the task ID format, since both identify containers.
@@ -47,6 +69,7 @@ impl StandaloneContainers {
         let _creating = CreationGuard::new(self, &id);
 
         let mut record = new_record(&id, config, &image);
+        record.debug_target = inputs.debug_target;
         record.networks = self.reserve_attachments(&record).await?;
         let may_have_volumes = match container::effective_mounts(&spec, &image.config) {
             Ok(mounts) => !mounts.is_empty(),
@@ -60,6 +83,7 @@ impl StandaloneContainers {
 
         let is_new = true;
         let container = StandaloneContainer::new(record, is_new);
+        *lock(&container.sent_payloads) = inputs.payloads;
         self.history().set_image_labels(&id, &image.config);
         // Only operations on this container wait while its volumes are populated.
         let busy = container.busy.lock().await;
@@ -98,7 +122,6 @@ impl StandaloneContainers {
         let stored_spec = config.spec.get_or_insert_default();
         self.pin_namespaces(stored_spec);
         self.check_namespaces(stored_spec)?;
-        self.check_payloads(spec)?;
 
         network_attachment::check(config)?;
         network::check_ports(config)?;

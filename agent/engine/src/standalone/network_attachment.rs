@@ -172,6 +172,7 @@ pub(super) fn request(record: &ContainerRecord, running: bool) -> SetContainerNe
         names: names(&record.id, &config.name, hostname),
         networks: wanted.collect(),
         running,
+        service_id: config.service_id.clone(),
     }
 }
 

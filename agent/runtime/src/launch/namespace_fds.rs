@@ -12,6 +12,7 @@ const ENTERED: u8 = b'e';
 const PIDS: u8 = b'p';
 const PROCESSES: u8 = b'P';
 const SHARED_MEMORY: u8 = b'M';
+const USER: u8 = b'U';
 const END: u8 = b'.';
 
 /// The namespaces that a container shares with other containers.
@@ -25,6 +26,8 @@ pub(crate) struct SharedNamespaces {
     pub(crate) processes: Option<File>,
     /// The mount namespace that contains the shared /dev/shm.
     pub(crate) shared_memory: Option<File>,
+    /// The user namespace that is joined instead of a new one.
+    pub(crate) user: Option<File>,
 }
 
 impl SharedNamespaces {
@@ -34,6 +37,7 @@ impl SharedNamespaces {
             (PIDS, self.pids.as_slice()),
             (PROCESSES, self.processes.as_slice()),
             (SHARED_MEMORY, self.shared_memory.as_slice()),
+            (USER, self.user.as_slice()),
         ] {
             namespaces
                 .iter()
@@ -57,6 +61,7 @@ impl SharedNamespaces {
                 (Some(PIDS), Some(namespace)) => joined.pids = Some(namespace),
                 (Some(PROCESSES), Some(namespace)) => joined.processes = Some(namespace),
                 (Some(SHARED_MEMORY), Some(namespace)) => joined.shared_memory = Some(namespace),
+                (Some(USER), Some(namespace)) => joined.user = Some(namespace),
                 (Some(END), None) => return Ok(joined),
                 _ => return Err(io::ErrorKind::UnexpectedEof.into()),
             }

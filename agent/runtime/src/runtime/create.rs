@@ -165,7 +165,7 @@ impl Runtime {
         &self,
         request: &CreateRequest,
     ) -> Result<SharedNamespaces, RuntimeError> {
-        let Namespaces { network, pid, ipc, uts, cgroup, user } = &request.namespaces;
+        let Namespaces { network, pid, ipc, uts, cgroup, user, joins_user } = &request.namespaces;
         if let Namespace::Container(other) = pid {
             check_pid_namespace_join(request.capabilities)?;
             self.wait_for_start(other)?;
@@ -186,11 +186,21 @@ impl Runtime {
             Namespace::Private | Namespace::Host => Ok(None),
         };
         let entered = [network, open(ipc, "ipc")?, open(uts, "uts")?, open(cgroup, "cgroup")?];
+        let processes = mounts(pid)?;
+
+        // Take the owner of the verified mount namespace. The other container's init may have moved
+        // to a nested user namespace.
+        let owned = processes.as_ref().filter(|_| *joins_user && user.is_some());
+        let joined_user = owned.map(sys::owner_of).transpose().map_err(|source| {
+            RuntimeError::System { what: "open the other container's user namespace", source }
+        })?;
+
         Ok(SharedNamespaces {
             entered: entered.into_iter().flatten().collect(),
             pids,
-            processes: mounts(pid)?,
+            processes,
             shared_memory: mounts(ipc)?,
+            user: joined_user,
         })
     }
 

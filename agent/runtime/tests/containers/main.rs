@@ -695,7 +695,7 @@ fn joins_requested_namespaces(fixture: &Fixture) {
             ipc: joined(),
             uts: joined(),
             cgroup: joined(),
-            user: None,
+            ..Namespaces::default()
         };
         request.spec.set_hostname(None);
     });
@@ -712,7 +712,7 @@ fn joins_requested_namespaces(fixture: &Fixture) {
             ipc: host(),
             uts: host(),
             cgroup: host(),
-            user: None,
+            ..Namespaces::default()
         };
         request.spec.set_hostname(None);
     });

@@ -14,7 +14,9 @@ use shoal_core::standalone_container::payloads_to_send;
 use shoal_core::store::{Store, Task};
 use shoal_engine::{StandaloneContainers, StandaloneError};
 use shoal_manager::ca::Credentials;
-use shoal_proto::v1::{CreateContainerRequest, ErrorReason, Health, RemoveContainerRequest, TaskState};
+use shoal_proto::v1::{
+    CreateContainerRequest, ErrorReason, Health, RemoveContainerRequest, TaskState,
+};
 use shoal_proto::{Feature, NodeId, PROTOCOL_VERSION, StatusExt};
 use shoal_rpc::auth::Principal;
 use shoal_rpc::client::EXACT_CONTAINER_KEY;

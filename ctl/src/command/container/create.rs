@@ -61,8 +61,13 @@ pub(super) async fn create(
     let needs_credentials = is_trusted && pull != "never";
     let registry_auth = if needs_credentials { credentials::for_image(&spec.image) } else { None };
 
-    let request =
-        CreateContainerRequest { config: Some(config.clone()), pull, registry_auth, platform };
+    let request = CreateContainerRequest {
+        config: Some(config.clone()),
+        pull,
+        registry_auth,
+        platform,
+        payloads: Vec::new(),
+    };
     let created = client.containers.create_container(request).await?.into_inner();
     for warning in &created.warnings {
         output::note(format!("warning: {warning}"));

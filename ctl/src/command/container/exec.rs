@@ -1,9 +1,11 @@
 //! Implements `ctl exec`, which runs a command in a running container.
 
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::v1::attach_response::Part as Started;
 use shoal_proto::v1::exec_stream_request::Part;
 use shoal_proto::v1::{ExecHeader, ExecStreamRequest};
@@ -20,13 +22,17 @@ use crate::client::Client;
 /// Capacity of the input channel, in messages.
 const CHANNEL_CAPACITY: usize = 4;
 
+/// The command that `--image` runs by default.
+const DEFAULT_SHELL: &str = "sh";
+
 /// Run a command in a running container.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Exit code: the command's exit code, 126 if it cannot be executed, or 127 if it is not \
          found.\n\
          \n\
-         Examples:\n  ctl exec -it web sh\n  ctl exec -u 1000 -e LEVEL=debug web /bin/tool"
+         Examples:\n  ctl exec -it web sh\n  ctl exec -u 1000 -e LEVEL=debug web /bin/tool\n  \
+         ctl exec --image busybox web"
 )]
 pub(crate) struct Exec {
     /// Run the command in the background
@@ -53,19 +59,35 @@ pub(crate) struct Exec {
     /// Grant all capabilities and disable seccomp
     #[arg(long)]
     privileged: bool,
+    /// Run the command, or by default a shell, in a temporary container of this image. It shares the
+    /// processes and the network, and has the container's files at $TARGET_ROOT
+    #[arg(long, value_name = "IMAGE", conflicts_with_all = ["detach", "privileged", "detach_keys"], value_parser = NonEmptyStringValueParser::new())]
+    image: Option<String>,
     /// Key sequence for detaching
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = DetachKeys::parse)]
     detach_keys: DetachKeys,
     /// Container, followed by the command and its arguments
-    #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["CONTAINER", "COMMAND"])]
+    #[arg(required = true, num_args = 1.., trailing_var_arg = true, value_names = ["CONTAINER", "COMMAND"])]
     words: Vec<String>,
 }
 
-pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(client: &mut Client, mut args: Exec) -> anyhow::Result<ExitCode> {
+    let has_command = args.words.len() > 1;
+    if !has_command {
+        anyhow::ensure!(
+            args.image.is_some(),
+            "no command to execute; name it after the container, or use --image for a shell"
+        );
+        args.words.push(DEFAULT_SHELL.to_owned());
+        args.interactive = true;
+        args.tty |= io::stdin().is_terminal() && io::stdout().is_terminal();
+    }
     if !args.detach {
         attach_stdio::check_terminal(args.interactive, args.tty)?;
     }
 
+    // A debug container ends with its client, so there is nothing to detach from.
+    let detach_keys: &[u8] = if args.image.is_some() { &[] } else { args.detach_keys.bytes() };
     let mut words = args.words.into_iter();
     let container = words.next().unwrap_or_default();
     let header = ExecHeader {
@@ -79,6 +101,8 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
         privileged: args.privileged,
         detach: args.detach,
         size: if args.tty { terminal::size() } else { None },
+        image: args.image.unwrap_or_default(),
+        reader: None,
     };
     let session = Session {
         signals_to: Some(&container),
@@ -86,7 +110,7 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
         shown: [true; 2],
         stdin: args.interactive,
         tty: args.tty,
-        detach_keys: args.detach_keys.bytes(),
+        detach_keys,
     };
 
     // Also catch signals that arrive while the command is starting.

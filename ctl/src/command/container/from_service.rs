@@ -49,8 +49,8 @@ impl ServiceTemplate {
         let task = spec.task();
         let mode = overrides.spec.as_ref().map_or("", |spec| &spec.network_mode);
         let has_network = !overrides.networks.is_empty() || !mode.is_empty();
-        let joins_task = !has_network && !all_attachable(task, &specs);
-        let target_node = TargetNode::select(client, spec, joins_task).await?;
+        let needs_service_network = !has_network && !all_attachable(task, &specs);
+        let target_node = TargetNode::select(client, spec, needs_service_network).await?;
 
         let mut template = Self::new(&service, &target_node, &specs).map_err(anyhow::Error::msg)?;
         for from in task.volumes_from.iter().filter(|from| target_node.has(&from.service)) {
@@ -69,7 +69,7 @@ impl ServiceTemplate {
     ) -> Result<Self, String> {
         let service_spec = service.spec();
         let task = service_spec.task();
-        let is_attachable = all_attachable(task, networks);
+        let joins_task = target_node.needs_task && !all_attachable(task, networks);
         let mut spec = ContainerSpec {
             // Clients that look up the service by these names must not reach this container.
             name: String::new(),
@@ -91,8 +91,7 @@ impl ServiceTemplate {
                 *mode = NamespaceMode::Container(&target_node.container(other)).to_string();
             }
         }
-        if !is_attachable {
-            // A network is not attachable, so join the first task's network namespace.
+        if joins_task {
             spec.network_mode =
                 NamespaceMode::Container(&target_node.container(&service_spec.name)).to_string();
         }
@@ -102,7 +101,7 @@ impl ServiceTemplate {
             ..ContainerNetwork::default()
         };
         let networks =
-            task_networks(task, networks).filter(|_| is_attachable).map(attachment).collect();
+            task_networks(task, networks).filter(|_| !joins_task).map(attachment).collect();
 
         expand_templates(&mut spec, &FirstTask { service, target_node })?;
         Ok(Self {
@@ -248,7 +247,7 @@ mod tests {
         words.iter().map(|&word| word.to_owned()).collect()
     }
 
-    fn like(attachable: bool) -> ServiceTemplate {
+    fn like(target_node: &TargetNode) -> ServiceTemplate {
         let mount = |source: &str, target: &str| Mount {
             source: source.to_owned(),
             target: target.to_owned(),
@@ -283,14 +282,14 @@ mod tests {
         let spec = ServiceSpec { name, task: Some(task), ..ServiceSpec::default() };
         let service = Service { spec: Some(spec), ..Service::default() };
         let name = "shop_default".to_owned();
-        let network = NetworkSpec { name, attachable, ..NetworkSpec::default() };
+        let network = NetworkSpec { name, ..NetworkSpec::default() };
         let networks = BTreeMap::from([("n1".to_owned(), network)]);
-        ServiceTemplate::new(&service, &TargetNode::default(), &networks).unwrap()
+        ServiceTemplate::new(&service, target_node, &networks).unwrap()
     }
 
     fn apply_overrides(overrides: ContainerSpec) -> (ContainerSpec, Vec<String>) {
         let mut config = ContainerConfig { spec: Some(overrides), ..ContainerConfig::default() };
-        like(true).apply(&mut config).unwrap();
+        like(&TargetNode::default()).apply(&mut config).unwrap();
         let networks = config.networks.into_iter().map(|attachment| attachment.network).collect();
         (config.spec.unwrap(), networks)
     }
@@ -311,9 +310,11 @@ mod tests {
     }
 
     #[test]
-    fn joins_first_task_on_non_attachable_network() {
+    fn joins_first_task_before_upgrade() {
+        let mut target_node = TargetNode::default();
+        target_node.needs_task = true;
         let mut config = ContainerConfig::default();
-        like(false).apply(&mut config).unwrap();
+        like(&target_node).apply(&mut config).unwrap();
         assert_eq!(config.spec.unwrap().network_mode, "container:shop_web.1");
         assert!(config.networks.is_empty());
     }

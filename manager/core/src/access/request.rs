@@ -240,13 +240,26 @@ impl Policy<'_> {
             false => id.encode_to_vec(),
         });
 
-        if method == "ExecContainer"
-            && let Some(exec_stream_request::Part::Header(header)) =
-                v1::ExecStreamRequest::decode(&message[..])?.part
-        {
-            self.check_fields(&header)?;
+        if method == "ExecContainer" {
+            self.authorize_exec(message)?;
         }
         Ok(true)
+    }
+
+    /// Checks the options of an exec, and limits its image to those that the user may read.
+    fn authorize_exec(&self, message: &mut Vec<u8>) -> Result<(), RequestError> {
+        let mut request = v1::ExecStreamRequest::decode(&message[..])?;
+        let Some(exec_stream_request::Part::Header(header)) = &mut request.part else {
+            return Ok(());
+        };
+        self.check_fields(&*header)?;
+
+        if !header.image.is_empty() {
+            self.check_image_use(&header.image)?;
+            header.reader = Some(self.image_reader());
+            *message = request.encode_to_vec();
+        }
+        Ok(())
     }
 
     /// Checks a call that concerns images or builds. Returns `false` for other methods.

@@ -48,6 +48,9 @@ impl ContainerOps {
         if exec.detach {
             return Err(OpError::Invalid("detach must be false for an exec instance".to_owned()));
         }
+        if !exec.image.is_empty() {
+            return Err(OpError::Invalid("image must be empty for an exec instance".to_owned()));
+        }
         let target = self.exec_target(exec).await?;
         target.id().clone_into(&mut exec.container);
         let random = || random_bits().map_err(|error| OpError::Failed(error.to_string()));

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt};
 
 use super::{ContainerOps, Target};
+use crate::Caller;
 use crate::container::backup_pause::stays_paused;
 use crate::container::dns_clients;
 use crate::node::Node;
@@ -27,6 +28,11 @@ use crate::standalone::{StandaloneContainer, StandaloneContainers};
 
 /// Polling interval when following a log.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Exit code of a command that was not found.
+const NOT_FOUND: i32 = 127;
+/// Shells for which a failed exec suggests another image.
+const SHELLS: [&str; 5] = ["sh", "bash", "ash", "dash", "zsh"];
 
 /// A response without a part. It only confirms that the attach or the detached exec has succeeded.
 const ACKNOWLEDGMENT: AttachResponse = AttachResponse { part: None };
@@ -346,6 +352,7 @@ pub(super) async fn spawn_exec(
 pub(super) async fn exec(
     api: &ContainerOps,
     mut parts: OpStream<ExecStreamRequest>,
+    caller: &Caller,
 ) -> Result<OpStream<AttachResponse>, OpError> {
     let first = parts.next().await.transpose()?.and_then(|first| first.part);
     let Some(ExecPart::Header(header)) = first else {
@@ -353,13 +360,16 @@ pub(super) async fn exec(
     };
     let target = api.target(&header.container)?;
     check_exec(api.node(), &target, &header).await?;
+    if !header.image.is_empty() {
+        return exec_in_image(api, target, header, parts, caller).await;
+    }
 
     let words = header.command.join(" ");
     let started = spawn_exec(api.node(), target.id(), header.clone()).await;
     let (process, reader, writer) = match started {
         Ok(started) => started,
         Err(OpError::Runtime(RuntimeError::Exec { code, message })) => {
-            return Ok(start_failure(code, message));
+            return Ok(start_failure(code, with_shell_hint(&header, code, message)));
         }
         Err(error) => return Err(error),
     };
@@ -371,14 +381,7 @@ pub(super) async fn exec(
         return Ok(Box::pin(tokio_stream::iter([Ok(ACKNOWLEDGMENT)])));
     }
 
-    let input = parts.filter_map(|part| match part.ok()?.part? {
-        ExecPart::Input(bytes) => Some(ConsoleInput::Data(bytes)),
-        ExecPart::CloseInput(_) => Some(ConsoleInput::Close),
-        ExecPart::Resize(new) => Some(size(new)),
-        ExecPart::Detach(_) => Some(ConsoleInput::Detach),
-        ExecPart::Header(_) => None,
-    });
-
+    let input = parts.filter_map(|part| exec_input(part.ok()?));
     let entry = api.execs.add(target.id(), process);
     let first = AttachResponse { part: Some(Part::Exec(entry.number)) };
     let standalone = api.standalone.clone();
@@ -388,4 +391,57 @@ pub(super) async fn exec(
         standalone.emit_target_event(&target, "exec_die", &[("exitCode", code.to_string())]);
     };
     Ok(relay(first, reader, writer, input, on_exit))
+}
+
+/// Runs the command of `header` in a debug container beside `target`.
+async fn exec_in_image(
+    api: &ContainerOps,
+    target: Target,
+    header: ExecHeader,
+    parts: OpStream<ExecStreamRequest>,
+    caller: &Caller,
+) -> Result<OpStream<AttachResponse>, OpError> {
+    let words = header.command.join(" ");
+    let attributes = [("debugImage", header.image.clone())];
+    let session = api.standalone.create_debug_session(&target, header, caller).await?;
+    let (reader, writer) = match session.start().await {
+        Ok(console) => console,
+        Err(failure) => return Ok(start_failure(failure.code, failure.message)),
+    };
+    for step in ["exec_create", "exec_start"] {
+        api.standalone.emit_target_event(&target, &format!("{step}: {words}"), &attributes);
+    }
+
+    let input = parts.filter_map(|part| exec_input(part.ok()?));
+    let first = AttachResponse { part: Some(Part::Exec(session.pid())) };
+    let standalone = api.standalone.clone();
+    let on_exit = move |code: i32| async move {
+        session.finish().await;
+        standalone.emit_target_event(&target, "exec_die", &[("exitCode", code.to_string())]);
+    };
+    Ok(relay(first, reader, writer, input, on_exit))
+}
+
+fn exec_input(request: ExecStreamRequest) -> Option<ConsoleInput> {
+    match request.part? {
+        ExecPart::Input(bytes) => Some(ConsoleInput::Data(bytes)),
+        ExecPart::CloseInput(_) => Some(ConsoleInput::Close),
+        ExecPart::Resize(new) => Some(size(new)),
+        ExecPart::Detach(_) => Some(ConsoleInput::Detach),
+        ExecPart::Header(_) => None,
+    }
+}
+
+/// Adds the remedy to the `message` of a failed exec if the container lacks the requested shell.
+fn with_shell_hint(header: &ExecHeader, code: i32, message: String) -> String {
+    let program = header.command.first().and_then(|path| path.rsplit('/').next());
+    let is_shell = program.is_some_and(|program| SHELLS.contains(&program));
+    if code != NOT_FOUND || !is_shell {
+        return message;
+    }
+
+    let container = &header.container;
+    format!(
+        "{message}; for a shell from another image, run \"ctl exec --image busybox {container}\""
+    )
 }

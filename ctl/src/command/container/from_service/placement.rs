@@ -4,9 +4,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use shoal_proto::Feature;
 use shoal_proto::v1::{
-    GetInfoRequest, ListNodesRequest, ListTasksRequest, MountType, Node, ServiceSpec, Task,
-    TaskSpec, TaskState,
+    GetInfoRequest, ListNodesRequest, ListTasksRequest, MountType, Node, NodeRole, NodeState,
+    ServiceSpec, Task, TaskSpec, TaskState,
 };
 use tonic::{Code, Status};
 
@@ -18,13 +19,16 @@ use crate::ui::output;
 #[derive(Debug, Default)]
 pub(super) struct TargetNode {
     pub(super) node: Node,
+    /// Whether the node or a manager is of release 0.2, where a container reaches a network that is
+    /// not attachable only through the network namespace of a running task.
+    pub(super) needs_task: bool,
     /// Slot of each service's first task on the node.
     slots: BTreeMap<String, u64>,
 }
 
 impl TargetNode {
-    /// Chooses the node and redirects `client` to it. Set `joins_task` if the container joins the
-    /// first task's network namespace.
+    /// Chooses the node and redirects `client` to it. Set `prefers_task_node` to choose the first
+    /// task's node whenever it is ready, and not only if the container needs that node's data.
     ///
     /// # Errors
     ///
@@ -32,7 +36,7 @@ impl TargetNode {
     pub(super) async fn select(
         client: &mut Client,
         spec: &ServiceSpec,
-        joins_task: bool,
+        prefers_task_node: bool,
     ) -> anyhow::Result<Self> {
         let task = spec.task();
         let local_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
@@ -42,9 +46,12 @@ impl TargetNode {
             tasks.push((service.to_owned(), tasks_of(client, service).await?));
         }
 
-        let required_node = match joins_task || is_node_bound(task) {
-            true => find_required_node(client, spec, &tasks).await?,
-            false => None,
+        let required_node = if is_node_bound(task) {
+            find_required_node(client, spec, &tasks).await?
+        } else if prefers_task_node {
+            find_required_node(client, spec, &tasks).await?.filter(|id| is_ready(&nodes, id))
+        } else {
+            None
         };
         let slot = |(service, tasks): &(String, Vec<Task>)| {
             Some((service.clone(), first_task(tasks, required_node.as_deref())?.slot))
@@ -52,6 +59,10 @@ impl TargetNode {
         let slots = tasks.iter().filter_map(slot).collect();
 
         let id = required_node.as_ref().unwrap_or(&local_id);
+        let needs_task = nodes
+            .iter()
+            .filter(|node| node.id == *id || node.spec().role() == NodeRole::Manager)
+            .any(|node| !Feature::RunWithoutTask.is_in(node.description().protocol));
         let node = nodes.into_iter().find(|node| node.id == *id).unwrap_or_default();
         if *id != local_id {
             let name = node.spec.as_ref().map_or("", |spec| &spec.name);
@@ -62,7 +73,7 @@ impl TargetNode {
             ));
             *client = client.for_node(id);
         }
-        Ok(Self { node, slots })
+        Ok(Self { node, needs_task, slots })
     }
 
     /// Returns whether `service` has a task on the node.
@@ -124,6 +135,10 @@ fn local_mount_sources(task: &TaskSpec) -> impl Iterator<Item = &str> {
         is_host_path || mount.is_node_local()
     });
     local.map(|mount| mount.source.as_str())
+}
+
+fn is_ready(nodes: &[Node], id: &str) -> bool {
+    nodes.iter().any(|node| node.id == id && node.status().state() == NodeState::Ready)
 }
 
 fn is_node_bound(task: &TaskSpec) -> bool {

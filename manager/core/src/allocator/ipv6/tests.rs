@@ -40,7 +40,8 @@ fn propose(cluster: &mut Cluster, id: u128, ipv4: &str, ipv6: &str) -> Result<Ve
     let networks =
         vec![NetworkAttachmentSpec { network_id, address, address6, ..Default::default() }];
     let (names, id) = (vec![format!("c{id}")], ContainerId::from_bits(id));
-    let request = AttachmentRequest { node: NODE, id, names, networks, running: true };
+    let request =
+        AttachmentRequest { node: NODE, id, names, networks, running: true, service: None };
     let mut changes = Changes::default();
     let placed =
         cluster.with(|store, context| set_networks(store, &request, context, &mut changes));

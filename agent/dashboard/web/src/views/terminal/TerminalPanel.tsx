@@ -14,9 +14,13 @@ const TerminalScreen = lazy(async () => (await import("./TerminalScreen")).Termi
 
 const DEFAULT_SHELL = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
 
+const DEBUG_IMAGE = "busybox";
+
 export interface ExecTarget {
   task: Task;
   command: string[];
+  /** Image of a debug container beside the task, or "" for the task's own container. */
+  image: string;
 }
 
 /** Runs a command in one of `tasks`. It waits for the user, so that a link cannot start a process. */
@@ -24,6 +28,8 @@ export function TerminalPanel({ tasks }: { tasks: readonly Task[] }) {
   const running = sortedBy(tasks.filter(isRunning), taskName);
   const [taskId, setTaskId] = useState("");
   const [command, setCommand] = useState("");
+  const [image, setImage] = useState("");
+  const [isCommandMissing, setCommandMissing] = useState(false);
   const [target, setTarget] = useState<ExecTarget>();
   const task = running.find(({ id }) => id === taskId) ?? running[0];
   if (!task && !target)
@@ -35,9 +41,14 @@ export function TerminalPanel({ tasks }: { tasks: readonly Task[] }) {
       </Card>
     );
 
+  const open = (image: string) => {
+    setImage(image);
+    setCommandMissing(false);
+    if (task) setTarget({ task, image, command: command.match(/\S+/g) ?? DEFAULT_SHELL });
+  };
   const connect = (event: Event) => {
     event.preventDefault();
-    if (task) setTarget({ task, command: command.match(/\S+/g) ?? DEFAULT_SHELL });
+    open(image.trim());
   };
   return (
     <Card>
@@ -56,6 +67,13 @@ export function TerminalPanel({ tasks }: { tasks: readonly Task[] }) {
           value={command}
           onInput={(event) => setCommand(event.currentTarget.value)}
         />
+        <input
+          aria-label="Debug image"
+          placeholder="Debug image (optional)"
+          autocapitalize="off"
+          value={image}
+          onInput={(event) => setImage(event.currentTarget.value)}
+        />
         <Button
           type="submit"
           variant={target ? undefined : "primary"}
@@ -64,19 +82,34 @@ export function TerminalPanel({ tasks }: { tasks: readonly Task[] }) {
         >
           {target ? "Reconnect" : "Connect"}
         </Button>
+        {isCommandMissing && !target?.image && (
+          <Button
+            type="button"
+            variant="primary"
+            disabled={!task}
+            onClick={() => open(DEBUG_IMAGE)}
+          >
+            Connect with {DEBUG_IMAGE}
+          </Button>
+        )}
       </form>
       <div class="console terminal-screen">
         {target ? (
-          <TerminalScreen key={target} {...target} />
+          <TerminalScreen
+            key={target}
+            {...target}
+            onCommandMissing={() => setCommandMissing(true)}
+          />
         ) : (
           <Empty icon={SquareTerminalIcon} title="Not connected">
-            Connect to run a shell in the task's container.
+            Connect to run a shell in the task's container. If it has no shell, enter a debug image.
           </Empty>
         )}
       </div>
       <p class="footnote">
-        {target && `Session in ${taskName(target.task)}. `}Leaving this page ends the session.
-        Shift+Tab moves the focus out of the terminal.
+        {target && `Session in ${taskName(target.task)}. `}
+        {target?.image && "The task's files are at $TARGET_ROOT. "}Leaving this page ends the
+        session. Shift+Tab moves the focus out of the terminal.
       </p>
     </Card>
   );

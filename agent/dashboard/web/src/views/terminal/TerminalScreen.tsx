@@ -10,14 +10,23 @@ import type { ExecTarget } from "./TerminalPanel";
 /** The server limits the size of a message, so a long paste is sent in parts. */
 const MAX_INPUT_BYTES = 32 * 1024;
 
+/** Exit code of a command that was not found. */
+const NOT_FOUND = 127;
+
+interface Props extends ExecTarget {
+  onCommandMissing: () => void;
+}
+
 /** Connects `terminal` to a new process in the task's container, until `abort` is signaled. */
-function exec(terminal: Terminal, { task, command }: ExecTarget, abort: AbortSignal) {
+function exec(terminal: Terminal, props: Props, abort: AbortSignal) {
+  const { task, command, image, onCommandMissing } = props;
   const size = () => ({ columns: terminal.cols, rows: terminal.rows });
   const report = (message: string) =>
     abort.aborted || terminal.write(`\r\n\x1b[0;33m[${message}]\x1b[0m\x1b[?25l\r\n`);
   const onMessage = async ({ part }: AttachResponse) => {
     if (part.case === "exited") report(`process exited with code ${part.value}`);
     if (part.case === "startFailure") report(part.value.message);
+    if (part.case === "startFailure" && part.value.exitCode === NOT_FOUND) onCommandMissing();
     if (part.case === "stdout" || part.case === "stderr")
       await new Promise<void>((resolve) => terminal.write(part.value, resolve));
   };
@@ -25,6 +34,7 @@ function exec(terminal: Terminal, { task, command }: ExecTarget, abort: AbortSig
   const header = {
     container: task.id,
     command,
+    image,
     env: ["TERM=xterm-256color"],
     tty: true,
     stdin: true,
@@ -45,7 +55,7 @@ function exec(terminal: Terminal, { task, command }: ExecTarget, abort: AbortSig
   done.catch((error) => report(errorMessage(error)));
 }
 
-export function TerminalScreen(target: ExecTarget) {
+export function TerminalScreen(props: Props) {
   const container = useRef<HTMLDivElement>(null);
 
   useAbortableEffect((abort) => {
@@ -68,7 +78,7 @@ export function TerminalScreen(target: ExecTarget) {
     fit.fit();
     observer.observe(element);
     terminal.focus();
-    exec(terminal, target, abort);
+    exec(terminal, props, abort);
     abort.addEventListener("abort", () => {
       observer.disconnect();
       terminal.dispose();
