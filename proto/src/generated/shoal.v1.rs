@@ -11687,6 +11687,10 @@ pub struct BuildSpec {
     /// request. If the main context is `listed`, `dockerfile` must be set.
     #[prost(bool, tag = "78")]
     pub on_demand: bool,
+    /// The build is part of a deploy, so its tags do not keep the image after its revisions have
+    /// expired. Release 0.2 rejects this field.
+    #[prost(bool, tag = "79")]
+    pub for_deploy: bool,
     /// Builds share cached steps, cache mounts and synced contexts only within one scope. The server
     /// sets this field and the following fields for a deployer.
     #[prost(string, tag = "27")]
