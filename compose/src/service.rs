@@ -34,7 +34,7 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 use crate::stack::ProjectIndex;
 use crate::syntax_tree::Node;
-pub(crate) use container::{extra_hosts, ulimits};
+pub(crate) use container::{environment, extra_hosts, ulimits, words, working_dir};
 pub(crate) use deploy::bytes;
 pub(crate) use image::check_policy;
 pub(crate) use placement::platform;
@@ -161,6 +161,8 @@ fn read_extensions(
 fn report_ineffective_keys(section: &mut Section<'_>, node: &Node, log: &mut Log) {
     // Profiles were applied when the project was loaded.
     section.ignore(&["profiles"]);
+    // These hooks become services of their own.
+    section.ignore(&["pre_start"]);
     section.ignore(&IGNORED_KEYS);
     for (key, rule) in UNSUPPORTED_KEYS {
         section.reject(key, rule, log);

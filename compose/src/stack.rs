@@ -5,6 +5,7 @@ mod build;
 mod driver_opts;
 mod ip_range;
 mod network;
+mod pre_start;
 mod project_bind_mounts;
 mod secrets_configs;
 mod volume;
@@ -250,7 +251,7 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
         configs: secrets_configs::names(&configs),
     };
 
-    let services = read_services(&names, log);
+    let mut services = read_services(&names, log);
     check_has_services(project, log);
     check_ports(project, &services, log);
 
@@ -265,6 +266,9 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
         log,
     );
     remove_unused_external(&mut volumes, &services);
+
+    // Hooks come after the backup policies, whose commands run in the services of the file.
+    pre_start::add_hooks(&names, &mut services, log);
     let paths = project_bind_mounts::read(project, &services, log);
     let builds = build::read(project, &services, log);
 
@@ -276,7 +280,7 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
         payloads,
         // The caller knows where the files came from and fills this in.
         source: String::new(),
-        inactive: project.inactive.keys().map(|key| names.qualified_name(&key.name)).collect(),
+        inactive: pre_start::inactive_names(&names),
         ..StackSpec::default()
     };
     ConvertedStack { spec, files, paths, builds }

@@ -15,6 +15,7 @@ pub mod log;
 pub mod namespace;
 pub mod pinning;
 pub mod platform;
+pub mod pre_start;
 pub mod route;
 pub mod selinux;
 pub mod signal;

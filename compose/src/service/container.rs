@@ -85,7 +85,7 @@ fn exposed_ports(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
     ports
 }
 
-fn working_dir(text: &str) -> Result<String, ValueError> {
+pub(crate) fn working_dir(text: &str) -> Result<String, ValueError> {
     match text.is_empty() || text.starts_with('/') {
         true => Ok(text.to_owned()),
         false => Err(ValueError::RelativePath(text.to_owned())),
@@ -108,14 +108,14 @@ fn stop_signal(text: &str) -> Result<String, ValueError> {
     }
 }
 
-pub(super) fn words(section: &mut Section<'_>, key: &str) -> Option<Vec<String>> {
+pub(crate) fn words(section: &mut Section<'_>, key: &str) -> Option<Vec<String>> {
     let node = section.take(key)?;
     Some(node.as_list().iter().filter_map(Node::as_text).map(str::to_owned).collect())
 }
 
 /// Converts `environment:` to `NAME=VALUE` strings. A bare `NAME` unsets the variable, even if the
 /// image sets it.
-pub(super) fn environment(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
+pub(crate) fn environment(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
     let path = section.key_path("environment");
     let mut variables = Vec::new();
     for (key, value) in section.pairs("environment") {

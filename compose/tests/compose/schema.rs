@@ -100,6 +100,8 @@ fn samples() -> BTreeMap<&'static str, Value> {
         ("services.*.ports.mode", json!("host")),
         ("services.*.ports.protocol", json!("udp")),
         ("services.*.post_start", hook.clone()),
+        ("services.*.pre_start", hook.clone()),
+        ("services.*.pre_start.working_dir", json!("/app")),
         ("services.*.pre_stop", hook),
         ("services.*.provider", json!({"type": "it"})),
         ("services.*.pull_policy", json!("always")),
@@ -496,10 +498,19 @@ fn render_tables(schema: &Schema, descriptions: &BTreeMap<(&str, &str), (&str, &
     text
 }
 
+/// Adds `pre_start`, which is newer than the schema in the corpus.
+fn add_pre_start(definitions: &mut Value) {
+    let mut hook = definitions["service_hook"].clone();
+    hook["properties"]["image"] = json!({"type": "string"});
+    hook["properties"]["per_replica"] = json!({"type": "boolean"});
+    definitions["service"]["properties"]["pre_start"] = json!({"type": "array", "items": hook});
+}
+
 #[test]
 fn docs_list_support_status_of_every_attribute() {
     let schema = files().remove(&format!("{ROOT}/schema/compose-spec.json")).unwrap();
-    let schema = Schema(serde_json::from_slice(&schema).unwrap());
+    let mut schema = Schema(serde_json::from_slice(&schema).unwrap());
+    add_pre_start(&mut schema.0["definitions"]);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compose.md");
     let page = fs::read_to_string(&path).unwrap();
     let (before, found) = page.split_once(BEGIN).unwrap();

@@ -14,6 +14,7 @@ mod mirror;
 mod network_attachments;
 mod network_mode;
 mod older_client;
+mod pre_start;
 mod protections;
 mod rename;
 mod request;

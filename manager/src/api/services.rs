@@ -169,7 +169,7 @@ impl Api {
         let (((id, mut warnings), reviewed), store) = self
             .change_with_warnings(None, |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
-                deploy::scale_service(service, replicas, context, changes)
+                deploy::scale_service(store, service, replicas, context, changes)
                     .map_err(deploy_status)?;
                 let warnings = deploy::check_writers(store, options, context, changes);
                 Ok((service.id, warnings.map_err(deploy_status)?))

@@ -134,7 +134,7 @@ impl Client {
             24 | 25 => {
                 let service = any_service(store, choice)?;
                 let replicas = choice.below(5);
-                deploy::scale_service(service, replicas, context, &mut changes).ok()?;
+                deploy::scale_service(store, service, replicas, context, &mut changes).ok()?;
                 Some((Operation::Other, changes.into_vec()))
             }
             26 => {

@@ -240,6 +240,46 @@ fn runs_post_start_and_pre_stop_hooks() {
     assert!(failed.code != 0 && failed.stderr.contains("no luck"), "{failed:#?}");
 }
 
+#[test]
+fn runs_pre_start_hooks_once_for_each_version() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let hook_dir = agent.dir().join("told");
+    fs::create_dir(&hook_dir).unwrap();
+    let deploy = |second: &str| {
+        let text = format!(
+            "services:
+  app:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    volumes: ['{}:/told']
+    environment: {{OWN: own}}
+    post_start: [{{command: [sh, -c, 'echo app >>/told/all']}}]
+    pre_start:
+      - {{command: [sh, -c, 'echo $$OWN $$MORE >>all'], environment: [MORE=more], working_dir: /told}}
+      - {{command: [sh, -c, '{second}']}}
+",
+            hook_dir.display()
+        );
+        agent.ctl(&["stack", "deploy", "-f", &agent.file("app.yml", &text), "app"])
+    };
+    let all = || fs::read_to_string(hook_dir.join("all")).unwrap();
+
+    for _ in 0..2 {
+        let deployed = deploy("echo second >>/told/all");
+        assert_eq!(deployed.code, 0, "{deployed:#?}");
+        assert_eq!(all(), "own more\nsecond\napp\n");
+    }
+
+    let failed = deploy("echo no luck; exit 3");
+    assert!(failed.code != 0 && failed.stderr.contains("no luck"), "{failed:#?}");
+    assert!(all().starts_with("own more\nsecond\napp\nown more\n"), "{}", all());
+}
+
 /// Returns the node ID and task ID if the service has exactly one running task.
 fn placement(agent: &Agent, service: &str) -> Option<(String, String)> {
     let shown = agent.ctl(&["service", "ps", service, "--format", "api"]).stdout;

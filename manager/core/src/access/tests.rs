@@ -320,7 +320,7 @@ fn privileged_service_of_an_admin_can_be_scaled_but_not_entered() {
     container(&mut spec, "vpn").privileged = true;
     deploy_as_admin(cluster, spec.clone());
     let (scaled, _) = cluster.propose(|store, context, changes| {
-        scale_service(store.service_by_name("a_vpn").unwrap(), 2, context, changes).unwrap();
+        scale_service(store, store.service_by_name("a_vpn").unwrap(), 2, context, changes).unwrap();
         authorize(store, &[], changes)
     });
     assert_eq!(scaled, "ok");

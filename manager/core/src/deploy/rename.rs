@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::ServiceId;
+use shoal_proto::spec::pre_start;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType, PortSpec, ServiceSpec, TaskSpec};
 
 use super::validate;
@@ -58,6 +59,7 @@ fn similarity(old: &Service, new: &ServiceSpec) -> Option<Similarity> {
     let old_container = old_task.container.as_ref()?;
     let new_container = new_task.container.as_ref()?;
     if !validate::has_same_mode(old, new)
+        || pre_start::is_hook(&old.spec) != pre_start::is_hook(new)
         || repository(&old_container.image) != repository(&new_container.image)
     {
         return None;

@@ -78,7 +78,8 @@ fn is_job(spec: &ServiceSpec) -> bool {
     matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)))
 }
 
-fn force(spec: &mut ServiceSpec) {
+/// Makes `spec` replace the tasks of its service.
+pub(super) fn force(spec: &mut ServiceSpec) {
     spec.task.get_or_insert_default().force_update += 1;
 }
 

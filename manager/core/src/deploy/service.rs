@@ -132,6 +132,7 @@ pub fn update_service(
     } else {
         restart_dependents::restart_dependents(store, service, context, changes);
     }
+    super::pre_start::follow_owner(store, service, &new.service, context, changes);
 
     new.put(store, context, changes);
     routes::check(store, changes)
@@ -195,6 +196,7 @@ pub fn roll_back_service(
     if new.service.spec_version != service.spec_version {
         restart_dependents::restart_dependents(store, service, context, changes);
     }
+    super::pre_start::follow_owner(store, service, &new.service, context, changes);
 
     new.put(store, context, changes);
     crate::rules::image_policy::reject_rolled_back(store, context, changes);
@@ -256,6 +258,7 @@ fn rollback_target<'a>(
 ///
 /// Returns an error if the service is not replicated or the count is out of range.
 pub fn scale_service(
+    store: &Store,
     service: &Service,
     replicas: u64,
     context: &Context<'_>,
@@ -277,9 +280,10 @@ pub fn scale_service(
     }
 
     if *service.spec != spec {
-        let mut service = Service { spec: Arc::new(spec), ..service.clone() };
-        revision::reopen_run(&mut service, context);
-        changes.update(context, service);
+        let mut scaled = Service { spec: Arc::new(spec), ..service.clone() };
+        revision::reopen_run(&mut scaled, context);
+        super::pre_start::follow_owner(store, service, &scaled, context, changes);
+        changes.update(context, scaled);
     }
     Ok(())
 }

@@ -758,7 +758,9 @@ fn scaling_keeps_spec_version() {
     cluster.put(service(1, "web", 2));
     let web = service_of(&cluster, "web").clone();
     let mut scale = |replicas| {
-        cluster.propose(|_, context, changes| scale_service(&web, replicas, context, changes))
+        cluster.propose(|store, context, changes| {
+            scale_service(store, &web, replicas, context, changes)
+        })
     };
     let (scaled, changes) = scale(5);
     assert_eq!(scaled, Ok(()));
@@ -780,7 +782,7 @@ fn only_replicated_services_can_be_scaled() {
     let mut web = service(1, "web", 2);
     spec_of(&mut web).mode = None;
     let (scaled, changes) =
-        cluster.propose(|_, context, changes| scale_service(&web, 3, context, changes));
+        cluster.propose(|store, context, changes| scale_service(store, &web, 3, context, changes));
     assert_eq!(scaled, Err(DeployError::NotReplicated { service: "web".to_owned() }));
     assert!(changes.is_empty());
 }
@@ -794,9 +796,12 @@ fn scaling_replicated_job_sets_completions() {
         Some(ServiceMode { mode: Some(service_mode::Mode::ReplicatedJob(job)) });
     cluster.put(web);
     let web = service_of(&cluster, "web").clone();
-    let (none, _) = cluster.propose(|_, context, changes| scale_service(&web, 0, context, changes));
+    let (none, _) =
+        cluster.propose(|store, context, changes| scale_service(store, &web, 0, context, changes));
     assert!(matches!(none, Err(DeployError::Spec(_))));
-    cluster.commit(|_, context, changes| scale_service(&web, 3, context, changes)).unwrap();
+    cluster
+        .commit(|store, context, changes| scale_service(store, &web, 3, context, changes))
+        .unwrap();
     let scaled = service_of(&cluster, "web");
     let expected = store::ServiceMode::ReplicatedJob { concurrent: 3, completions: 3 };
     assert_eq!((scaled.mode(), scaled.job.iteration), (expected, 0));

@@ -110,8 +110,8 @@ fn act(cluster: &mut Cluster, action: &str) {
             cluster.put(Service { spec_version: web.spec_version + 1, ..(*web).clone() });
         }
         ["scale", replicas] => cluster
-            .commit(|_, context, changes| {
-                scale_service(&web, replicas.parse().unwrap(), context, changes)
+            .commit(|store, context, changes| {
+                scale_service(store, &web, replicas.parse().unwrap(), context, changes)
             })
             .unwrap(),
         [state, slot] => {

@@ -109,7 +109,7 @@ impl Simulation {
         let replicas = self.rng.below(4);
         self.change(|store, context, changes| {
             let service = store.service_by_name(&format!("app_{name}"))?;
-            deploy::scale_service(service, replicas, context, changes).ok()
+            deploy::scale_service(store, service, replicas, context, changes).ok()
         });
     }
 

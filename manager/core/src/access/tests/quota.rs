@@ -81,7 +81,7 @@ fn shrinking_and_deleting_work_above_the_quota() {
         cluster.commit(|store, context, changes| {
             let service = store.service_by_name("a_web").unwrap();
             match action {
-                "scale" => scale_service(service, 2, context, changes).unwrap(),
+                "scale" => scale_service(store, service, 2, context, changes).unwrap(),
                 "service" => remove_service(service, context, changes),
                 _ => remove_stack(store.stack_by_name("a").unwrap(), context, changes),
             }

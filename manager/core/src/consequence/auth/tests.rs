@@ -45,7 +45,7 @@ fn command_that_stops_a_used_auth_service_needs_consent() {
             let outcome = cluster(is_used).change(Origin::Edit, |store, context, changes| {
                 let auth: &Service = store.service_by_name("app_auth").unwrap();
                 match command {
-                    "scale" => deploy::scale_service(auth, 0, context, changes).unwrap(),
+                    "scale" => deploy::scale_service(store, auth, 0, context, changes).unwrap(),
                     "stop" => {
                         deploy::set_run_state(
                             store,

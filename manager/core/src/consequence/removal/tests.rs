@@ -28,7 +28,7 @@ fn prune_db(store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
 }
 
 fn scale_db_to_zero(store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
-    scale_service(store.service_by_name("shop_db").unwrap(), 0, context, changes).unwrap();
+    scale_service(store, store.service_by_name("shop_db").unwrap(), 0, context, changes).unwrap();
 }
 
 fn remove_source(store: &Store, _: &mut Context<'_>, changes: &mut Changes) {

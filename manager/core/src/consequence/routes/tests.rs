@@ -280,7 +280,7 @@ fn published_port_of_a_restricted_route_causes_a_warning() {
 
         let scaled = fixture.change(Origin::Edit, |store, context, changes| {
             let web = store.service_by_name("app_web").unwrap();
-            deploy::scale_service(web, 2, context, changes).unwrap();
+            deploy::scale_service(store, web, 2, context, changes).unwrap();
             Vec::new()
         });
         assert_eq!(scaled.messages, "");

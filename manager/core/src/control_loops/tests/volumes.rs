@@ -87,7 +87,7 @@ impl Leader {
         replicas: VolumeReplicas,
     ) -> Result<Vec<String>, DeployError> {
         self.request(|store, context, changes| {
-            scale_service(store.service_by_name("t_db").unwrap(), count, context, changes)?;
+            scale_service(store, store.service_by_name("t_db").unwrap(), count, context, changes)?;
             check_writers(
                 store,
                 WriterOptions { replicas, ..WriterOptions::default() },

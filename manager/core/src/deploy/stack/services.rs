@@ -13,7 +13,9 @@ use crate::deploy::compose_names::ComposeNames;
 use crate::deploy::conflicts::{check_agent_ports, check_container_name};
 use crate::deploy::network_mode::{self, mode_of};
 use crate::deploy::rename::{self, Renamed};
-use crate::deploy::{DeployError, manual_scale, network_attachments, restart_dependents, validate};
+use crate::deploy::{
+    DeployError, manual_scale, network_attachments, pre_start, restart_dependents, validate,
+};
 use crate::rules::revision;
 use crate::store::{Service, container_name};
 use crate::{orchestrator, secrets_configs};
@@ -32,6 +34,7 @@ impl StackPass<'_, '_, '_> {
             specs.push(self.resolve_spec(declared, networks, payloads, &mut summary.warnings)?);
         }
         let renamed = rename::detect_renames(self.store, &specs, &self.obsolete);
+        pre_start::align_in_stack(self.store, &self.spec.services, &mut specs, self.context);
         restart_dependents::restart_in_stack(self.store, &mut specs, &renamed, self.context);
 
         let foreign_names = ComposeNames::outside(self.store, self.stack);

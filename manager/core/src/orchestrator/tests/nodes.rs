@@ -205,8 +205,8 @@ fn fencing_survives_scaling_down_and_up() {
     let scale = |cluster: &mut Cluster, replicas| {
         let web = (**cluster.store.service_by_name("web").unwrap()).clone();
         cluster
-            .commit(|_, context, changes| {
-                crate::deploy::scale_service(&web, replicas, context, changes)
+            .commit(|store, context, changes| {
+                crate::deploy::scale_service(store, &web, replicas, context, changes)
             })
             .unwrap();
         reconcile(cluster);

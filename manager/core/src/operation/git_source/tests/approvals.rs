@@ -103,7 +103,7 @@ fn starting_a_service_that_was_scaled_to_zero_by_hand_needs_approval() {
     let mut site = Site::new().running(&idle);
     assert_eq!(site.push("start", &app("1")), Synced);
     site.cluster.commit(|store, context, changes| {
-        deploy::scale_service(store.service_by_name("app_db").unwrap(), 0, context, changes)
+        deploy::scale_service(store, store.service_by_name("app_db").unwrap(), 0, context, changes)
             .unwrap();
     });
     assert_waits(&site, &app("1"), "starts service app_db");
