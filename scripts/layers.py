@@ -26,7 +26,7 @@ LAYERS = {
     " raft_membership lockout node_shutdown"
     " < image_policy revision payload_version network_change cutover placement colocation"
     " < edge host_firewall network_path ingress floating_address",
-    "manager/core/src/stack": "history < rollout < commit",
+    "manager/core/src/stack": "history < rollout built_images < commit",
     "manager/core/src/operation": "git_source image_update restore_point < stack_rollout"
     " < stack_clone stack_restore recovery",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use shoal_core::alert::has_announced_error;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
+use shoal_core::image::locations::ContentKey;
 use shoal_core::operation::image_update::CheckOutcome;
 use shoal_core::rules::floating_address::WebhookCall;
 use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertificate};
@@ -230,6 +231,10 @@ impl Environment for ManagerEnvironment {
 
     fn unreachable_managers(&self) -> BTreeSet<u64> {
         alerts::unreachable_managers(&self.raft)
+    }
+
+    fn is_image_missing(&self, store: &Store, image: ContentKey) -> bool {
+        self.dispatcher.is_image_missing(store, image)
     }
 
     fn liveness(&self) -> &Mutex<Liveness> {

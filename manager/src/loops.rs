@@ -27,6 +27,7 @@ use shoal_core::alert::Evaluator;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::Liveness;
+use shoal_core::image::locations::ContentKey;
 use shoal_core::operation::image_update::CheckOutcome;
 use shoal_core::rules::floating_address::WebhookCall;
 use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertificate};
@@ -139,6 +140,8 @@ pub trait Environment: Send + Sync {
 
     /// Returns the heartbeats that the agent sessions record.
     fn liveness(&self) -> &Mutex<Liveness>;
+    /// Returns whether it is certain that no ready node has a manifest or index.
+    fn is_image_missing(&self, store: &Store, image: ContentKey) -> bool;
     /// Resolves a tag that services follow, and vets its image.
     async fn check_image(&self, request: CheckImageTagRequest) -> CheckOutcome;
     /// Returns the handle for Git sources, unless this environment cannot run `git`.

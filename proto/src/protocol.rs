@@ -40,6 +40,8 @@ pub enum Feature {
     JobLimits,
     /// A task waits for its routed ports, and its status records that.
     PortGate,
+    /// A build can say that it is part of a deploy, so that its image expires.
+    ExpiringImages,
 }
 
 impl Feature {
@@ -52,6 +54,7 @@ impl Feature {
             Self::Readmission => 11,
             Self::AlreadyFailingServices | Self::JobLimits => 11,
             Self::PortGate => 11,
+            Self::ExpiringImages => 11,
             Self::HttpHealthChecks => 11,
             Self::KeptAnonymousVolumes | Self::RestoreOntoPresentData => 11,
         };

@@ -1,6 +1,7 @@
 //! Stacks that the leader deploys from a Git repository.
 
 mod commands;
+mod disk_use;
 mod fetch;
 mod limits;
 mod pushes;

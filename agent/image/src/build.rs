@@ -56,7 +56,7 @@ use crate::error::ImageError;
 use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::registry::{RegistryCredentials, SsrfGuard};
-use crate::store::{CachedDir, CachedStep, ImageStore, PruneSteps};
+use crate::store::{CachedDir, CachedStep, ImageStore, Inner, PruneSteps};
 use cache::remote;
 use cache::step_dedup::InflightSteps;
 use copy::hash_cache::HashCache;
@@ -145,6 +145,10 @@ impl Builder {
         let report = Reporter::new(progress);
         let names = parse_tags(&spec)?;
         let remote_cache = remote::RemoteCache::read(&spec)?;
+        // A RUN step cannot wait for an eviction when it finds the disk full.
+        if let Err(error) = self.store.reclaim_space().await {
+            tracing::debug!(%error, "cannot free disk space before the build");
+        }
         let on_demand = OnDemand::new(client, &contexts, &spec.secrets, &self.store.inner, &report);
 
         let isolation_source = Arc::clone(&runner);
@@ -365,8 +369,14 @@ impl Builder {
             Kind::None => return Ok(BuildDone::default()),
             Kind::Image => {
                 let owners = owners(spec, &names);
-                let keep =
-                    move |store: &Arc<_>| output::store_images(store, images, &names, &owners);
+                let is_for_deploy = spec.for_deploy;
+                let keep = move |store: &Arc<Inner>| {
+                    let (id, digest) = output::store_images(store, images, &names, &owners)?;
+                    if !is_for_deploy {
+                        store.keep_for_tags(&id, &names)?;
+                    }
+                    Ok((id, digest))
+                };
                 self.store.blocking("the build result", keep).await?
             }
             Kind::Oci | Kind::Docker => {

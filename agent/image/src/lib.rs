@@ -57,6 +57,7 @@ pub use archive::load::Loaded;
 pub use error::load::LoadError;
 pub use error::{ImageError, IndexError};
 pub use layer::{Compression, ExtractError, LayerError, PackError, TarError, decompress};
+pub use local_images::expire::ImageExpiry;
 pub use local_images::registry_blobs::{BlobUpload, RegistryBlobs};
 pub use local_images::{Details, LayerDetails, PruneOptions, Pruned};
 pub use oci::digest::{Algorithm, Digest, DigestError};

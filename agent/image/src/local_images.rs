@@ -1,6 +1,7 @@
 //! Operations on local images: tag, inspect and prune.
 
 pub(crate) mod evict;
+pub(crate) mod expire;
 pub(crate) mod registry_blobs;
 
 use std::collections::BTreeMap;
@@ -101,6 +102,7 @@ impl ImageStore {
             store.add(|index| {
                 let top = image.parse().ok().and_then(|image| index.top_digest(&image));
                 let id = index.find(&image)?.ok_or(ImageError::NotFound(image))?;
+                index.record_user_tags(&id, std::slice::from_ref(&name));
                 index.name(&name, id, top);
                 if adds_owner {
                     index.hand_over(&name);

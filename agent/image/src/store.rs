@@ -24,6 +24,7 @@ pub(crate) mod power_loss_tests;
 pub(crate) mod pull_metrics;
 mod repair;
 mod retained_layers;
+pub(crate) mod retention;
 mod snapshot;
 mod staging;
 pub(crate) mod verify;
@@ -514,6 +515,18 @@ impl Inner {
         let added = self.catalog.add(change)?;
         self.flush_in_background();
         Ok(added)
+    }
+
+    /// Keeps an image for as long as it has one of `tags`, even if a deploy uses them too.
+    pub(crate) fn keep_for_tags(
+        self: &Arc<Self>,
+        id: &Digest,
+        tags: &[Reference],
+    ) -> Result<(), ImageError> {
+        self.add(|index| {
+            index.record_user_tags(id, tags);
+            Ok(())
+        })
     }
 
     /// Looks up an image by ID and reads its config from disk.

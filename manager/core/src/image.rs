@@ -3,6 +3,7 @@
 //! May depend on `store` and `secrets_configs`.
 
 pub mod locations;
+pub mod missing;
 pub mod registry;
 pub mod registry_auth;
 pub mod replicas;

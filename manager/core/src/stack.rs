@@ -3,6 +3,7 @@
 //! These modules may depend on [`crate::deploy`] and the layers below it, but not on
 //! [`crate::access`] or [`crate::operation`].
 
+pub mod built_images;
 mod commit;
 pub mod history;
 pub mod rollout;

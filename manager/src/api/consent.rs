@@ -1,7 +1,8 @@
 //! Applies the review of consequences to requests, and reports a refusal to the client.
 
 use http::Request;
-use shoal_core::consequence::{self, Call, ConsentRequired, ImageVolumes, Verdict};
+use shoal_core::consequence::{self, Call, ConsentRequired, ImageVolumes, Origin, Verdict};
+use shoal_core::image::missing;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::api::consequence::{ACCEPT_KEY, Consent, UnknownKind};
 use tonic::Status;
@@ -37,7 +38,8 @@ impl Api {
         Self { intent, ..self.clone() }
     }
 
-    /// Finds and judges the consequences of `changes`, which the user is permitted to make.
+    /// Finds and judges the consequences of `changes`, which the user is permitted to make. Fails
+    /// for a rollback to a missing image, which no consent can make work.
     pub(super) fn review(
         &self,
         store: &Store,
@@ -45,6 +47,12 @@ impl Api {
         images: Option<&ImageVolumes>,
     ) -> Result<Verdict, Status> {
         let Intent { call, consent, abandoned_paths } = &self.intent;
+        if matches!(call.origin, Origin::Rollback | Origin::AutomaticRollback) {
+            let is_missing = |image| self.shared.dispatcher.is_image_missing(store, image);
+            missing::check_changes(store, changes, &is_missing)
+                .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        }
+
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
         let request = consequence::Request {
             origin: call.origin,

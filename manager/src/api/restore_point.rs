@@ -92,14 +92,15 @@ impl Api {
     }
 
     /// Stores the images of `point` on this manager, from which the other nodes pull them.
-    pub(super) async fn restore_images(&self, point: &RestorePoint) -> Result<(), Status> {
+    /// Returns the names of those that it lacked and that the backup has.
+    pub(super) async fn restore_images(&self, point: &RestorePoint) -> Result<Vec<String>, Status> {
         let Some(backup) = point.backup.as_ref().filter(|_| !point.images.is_empty()) else {
-            return Ok(());
+            return Ok(Vec::new());
         };
         let (store, images) = (self.store().await?, point.images.clone());
         let request = ClusterRepositoryRequest { images, ..snapshot_request(&store, backup) };
         let mut client = state_backups::client(&self.shared.credentials, &store)?;
-        client.restore_images(request).await.map(drop)
+        Ok(client.restore_images(request).await?.into_inner().images)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
+use shoal_core::image::missing;
 use shoal_core::operation::restore_point::RestorePoint;
 use shoal_core::operation::stack_restore::{self, Requester, RestoreError};
 use shoal_core::store::{Changes, Store};
@@ -42,13 +43,33 @@ impl Api {
             return Ok(StackRestore { state: StackRestoreState::Unspecified.into(), ..planned });
         }
 
-        self.restore_images(&point).await?;
+        let restored = self.restore_images(&point).await?;
+        self.check_unsaved_images(&store, &point, &restored)?;
         self.look_up_restored_platforms(&mut point).await;
         let started = self.change(|store, context, changes| {
             self.decide_restore(store, &point, &request, context, changes)
         });
         let (restore, _) = started.await?;
         Ok(restore)
+    }
+
+    /// Refuses a revision with an image that neither the backup nor a node has. This manager may not
+    /// have reported the `restored` images yet.
+    fn check_unsaved_images(
+        &self,
+        store: &Store,
+        point: &RestorePoint,
+        restored: &[String],
+    ) -> Result<(), Status> {
+        let specs = point.revision.snapshot.services.iter().flat_map(|service| &service.spec);
+        let unsaved = specs.filter(|spec| !restored.contains(&spec.task().container().image));
+        let is_missing = |image| self.shared.dispatcher.is_image_missing(store, image);
+
+        missing::check_specs(store, unsaved, &is_missing).map_err(|error| {
+            Status::failed_precondition(format!(
+                "{error}; to restore only the data, run \"ctl volume restore\""
+            ))
+        })
     }
 
     /// Returns the selected backup. Its snapshots need not be usable if the present data is kept.

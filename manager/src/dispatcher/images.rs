@@ -5,7 +5,8 @@ use std::time::SystemTime;
 use shoal_core::dispatch::rate_limit::log_write_cost;
 use shoal_core::image::locations::{self, BlobQuery, ContentKey, RequiredImages, SessionToken};
 use shoal_core::image::replicas;
-use shoal_core::store::removed_image;
+use shoal_core::stack::built_images;
+use shoal_core::store::{Store, removed_image};
 use shoal_proto::NodeId;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
@@ -16,7 +17,7 @@ use tonic::Status;
 
 use super::{Dispatcher, WRITE_COST};
 use crate::join::missing;
-use crate::random;
+use crate::{linearizable_read, random};
 
 /// Maximum number of sources that one request may exclude.
 const MAX_AVOIDED: usize = 64;
@@ -33,6 +34,11 @@ impl Dispatcher {
         let added = ContentKey::unpack(&report.added);
         let removed = ContentKey::unpack(&report.removed);
         self.image_locations().record_images(node, session, added, removed);
+    }
+
+    /// Returns whether it is certain that no ready node has a manifest or index.
+    pub(crate) fn is_image_missing(&self, store: &Store, image: ContentKey) -> bool {
+        self.image_locations().is_missing(store, image)
     }
 
     /// Fails unless this manager is the leader, which alone tracks image locations.
@@ -76,13 +82,22 @@ impl Dispatcher {
         Ok(())
     }
 
-    pub(super) fn needed_images(
+    pub(super) async fn needed_images(
         &self,
         node: NodeId,
         request: &CheckImagesRequest,
     ) -> Result<CheckImagesResponse, Status> {
         self.require_leader()?;
-        let store = self.shared.raft.store();
+        // The node deletes images, so a deposed leader must not respond from an outdated store.
+        let store = linearizable_read::barrier(&self.shared.raft).await?;
+        let built = built_images::uses(&store, &request.built);
+        let cluster =
+            store.cluster().ok_or_else(|| Status::unavailable("no cluster exists yet"))?;
+        let cluster_id = cluster.state.id.clone();
+        if request.images.is_empty() {
+            return Ok(CheckImagesResponse { needed: Vec::new(), built, cluster_id });
+        }
+
         let needed = RequiredImages::from_store(&store);
         let replicas = replicas::kept_by(&store, node);
         let holders = self.image_locations();
@@ -91,7 +106,8 @@ impl Dispatcher {
             documents.iter().any(|document| replicas.contains(document))
                 || holders.is_needed(node, &documents, &image.names, &needed)
         };
-        Ok(CheckImagesResponse { needed: request.images.iter().map(is_needed).collect() })
+        let needed = request.images.iter().map(is_needed).collect();
+        Ok(CheckImagesResponse { needed, built, cluster_id })
     }
 
     /// Records a node's removed images in the event history.

@@ -36,7 +36,8 @@ impl Loop for RolloutLoop {
         if now.uptime < self.paused_until {
             return Step::sleep_until(self.paused_until);
         }
-        let changes = self.supervisor.run(store, now.uptime, &mut now.context);
+        let is_missing = |image| self.env.is_image_missing(store, image);
+        let changes = self.supervisor.advance(store, now.uptime, &is_missing, &mut now.context);
         let uptime = self.env.uptime();
         self.paused_until = uptime + ((uptime - now.uptime) * PAUSE_FACTOR).min(MAX_PAUSE);
         Step::new(changes, self.supervisor.wake_at().map(|at| at.max(self.paused_until)))

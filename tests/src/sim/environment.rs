@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
+use shoal_core::image::locations::ContentKey;
 use shoal_core::operation::image_update::CheckOutcome;
 use shoal_core::rules::floating_address::WebhookCall;
 use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertificate};
@@ -168,6 +169,10 @@ impl Environment for SimEnvironment {
 
     fn unreachable_managers(&self) -> BTreeSet<u64> {
         self.state.lock().unreachable.clone()
+    }
+
+    fn is_image_missing(&self, _: &Store, _: ContentKey) -> bool {
+        false
     }
 
     fn liveness(&self) -> &Mutex<Liveness> {

@@ -105,7 +105,7 @@ pub(super) async fn run(
 
     let output = tokio::select! {
         output = collect(node, command) => output?,
-        Err(error) = watch_disk(limits) => return Err(error),
+        Err(error) = watch_disk(node, limits) => return Err(error),
         () = tokio::time::sleep(timeout) => return Err(FetchError::Timeout(timeout)),
     };
     // Git has the same exit code for all fatal errors.
@@ -141,7 +141,7 @@ async fn collect(node: &Node, command: HelperCommand) -> Result<Output, FetchErr
 }
 
 /// Fails when a transfer has written too much, has filled the disk or has stalled.
-async fn watch_disk(limits: Limits<'_>) -> Result<(), FetchError> {
+async fn watch_disk(node: &Node, limits: Limits<'_>) -> Result<(), FetchError> {
     let Limits::Transfer { dir, max_bytes } = limits else { return Ok(()) };
     let initial = usage(dir).await?.bytes;
     let mut last = initial;
@@ -152,8 +152,12 @@ async fn watch_disk(limits: Limits<'_>) -> Result<(), FetchError> {
         if bytes > initial + max_bytes {
             return Err(FetchError::TooLarge { resource: "disk space", max_bytes });
         }
-        if rustix::fs::statvfs(dir).is_ok_and(|disk| !has_free_space(&disk)) {
-            return Err(io::Error::other("the leader's data directory is almost full").into());
+        let is_full = || rustix::fs::statvfs(dir).is_ok_and(|disk| !has_free_space(&disk));
+        if is_full() {
+            let reclaimed = node.images.reclaim_space().await;
+            if reclaimed.is_err() || is_full() {
+                return Err(io::Error::other("the leader's data directory is almost full").into());
+            }
         }
         if bytes != last {
             last = bytes;

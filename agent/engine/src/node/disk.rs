@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
-use shoal_image::ImageStore;
+use shoal_image::{ImageExpiry, ImageStore};
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{Finding, HostCheck, NodeCondition, UnschedulableReason};
 use shoal_spawn::sync::Modify as _;
@@ -101,14 +101,18 @@ fn high_usage(dir: &Path, limit: u64) -> Option<String> {
     })
 }
 
-/// Evicts unused images before the disk fills up. Never returns.
+/// Removes expired images, and evicts unused images before the disk fills up. Never returns.
 pub(crate) async fn evict_images(images: &ImageStore) {
     let mut check = tokio::time::interval(CHECK_INTERVAL);
     check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut expiry = ImageExpiry::new(images);
     loop {
         check.tick().await;
         if let Err(error) = images.reclaim_space().await {
             tracing::debug!(%error, "cannot free disk space by removing images");
+        }
+        if let Err(error) = expiry.run_if_due().await {
+            tracing::debug!(%error, "cannot remove expired images");
         }
     }
 }

@@ -94,6 +94,7 @@ impl ImageStore {
 
             let names: Vec<Reference> = options.reference.into_iter().collect();
             let image = store.register_image(documents, &names, Owners::private(&names), None)?;
+            store.keep_for_tags(&image, &names)?;
             tracing::info!(snapshot = id, id = %image, "snapshot committed");
             store.image(&image)?.ok_or_else(|| ImageError::NotFound(image.to_string()))
         });

@@ -1,6 +1,6 @@
 //! Frees disk space before the disk fills up. Data is evicted in this order: regenerable blobs and
-//! leftovers of interrupted pulls, the build cache, then unused images that can be pulled again,
-//! least recently used first.
+//! leftovers of interrupted pulls, the build cache and expired images, unused images that can be
+//! pulled again, least recently used first, and finally the built images of the oldest revisions.
 //!
 //! An image's last use is stored as the timestamp of its config blob, which costs only a metadata
 //! write and survives restarts.
@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use crate::error::ImageError;
 use crate::layer::{shortfall, with_reclaimer};
 use crate::local_images::Pruned;
+use crate::local_images::expire::{EXPIRED, Superseded};
 use crate::oci::digest::Digest;
 use crate::store::peer_client::{ImageIdentifiers, Removal};
 use crate::store::{ImageStore, Inner, PruneSteps};
@@ -28,8 +29,9 @@ const SUBJECT: &str = "the eviction candidates";
 const REASON: &str = "the disk is nearly full";
 
 impl ImageStore {
-    /// Evicts images if the disk is nearly full and returns what was removed. Keeps images that
-    /// containers use, that no registry has, or that a service needs and too few other nodes have.
+    /// Evicts data if the disk is nearly full. Returns the bytes freed and the removed images of
+    /// registries. Keeps the images that containers use, that users have created, that deploys built
+    /// for a current or previous revision, and pulled images that too few other nodes have.
     ///
     /// # Errors
     ///
@@ -45,7 +47,7 @@ impl Inner {
         // Serialize evictions so that a second caller sees the space that the first freed.
         let _guard = self.evictions.lock().await;
 
-        // Returns the bytes to free, the bytes freed, and the idle images if those are too few.
+        // Returns the bytes to free and the bytes freed.
         let evict_caches = move |store: &Arc<Self>| {
             if store.content.has_expired_layers() {
                 store.collect_garbage();
@@ -55,7 +57,7 @@ impl Inner {
             let target =
                 target.map_err(|error| ImageError::io("check free space in", root, error))?;
             if target == 0 {
-                return Ok((0, 0, Vec::new()));
+                return Ok((0, 0));
             }
 
             // The build cache can be regenerated, so evict it before images.
@@ -67,18 +69,69 @@ impl Inner {
             if freed < target {
                 freed += store.prune_steps(&PruneSteps { until, keep_bytes: 0 }).1;
             }
-            Ok((target, freed, if freed < target { store.idle() } else { Vec::new() }))
+            Ok((target, freed))
         };
 
-        let (target, freed, mut idle) = self.blocking(SUBJECT, evict_caches).await?;
+        let (target, freed) = self.blocking(SUBJECT, evict_caches).await?;
         if target == 0 {
             return Ok(Pruned::default());
         }
 
+        let mut superseded = Vec::new();
+        if freed < target {
+            superseded = self.superseded_images(MIN_IDLE_TIME).await?;
+        }
+        let (expired, of_old_revisions): (Vec<_>, Vec<_>) =
+            superseded.into_iter().partition(|image| image.revision_version == 0);
+
+        let evict_unneeded = move |store: &Arc<Self>| {
+            let mut freed = freed;
+            for image in &expired {
+                freed += store.remove_superseded(image, EXPIRED)?;
+            }
+            // Frequent builds can fill the disk with steps that are not yet idle.
+            if freed < target {
+                freed += store.prune_unused_steps(|_| true);
+            }
+            Ok((freed, if freed < target { store.idle() } else { Vec::new() }))
+        };
+        let (freed, mut idle) = self.blocking(SUBJECT, evict_unneeded).await?;
+
         // Without a manager, any image may be needed, so none is evicted.
         let needed = self.needed(idle.iter().map(|(_, id)| id.clone()).collect()).await;
         idle.retain(|(_, id)| needed.as_ref().is_some_and(|needed| !needed.contains(id)));
-        self.blocking(SUBJECT, move |store| store.remove_idle(target, freed, idle)).await
+
+        let evict_images = move |store: &Arc<Self>| {
+            let mut pruned = store.remove_idle(target, freed, idle)?;
+            let remaining = target.saturating_sub(pruned.freed);
+            pruned.freed += store.remove_old_revisions(remaining, &of_old_revisions)?;
+            if pruned.freed > 0 {
+                store.content.deleter().finish();
+            }
+            Ok(pruned)
+        };
+        self.blocking(SUBJECT, evict_images).await
+    }
+
+    /// Removes `images` in order until `target` bytes have been freed. Returns the bytes freed.
+    fn remove_old_revisions(
+        self: &Arc<Self>,
+        target: u64,
+        images: &[Superseded],
+    ) -> Result<u64, ImageError> {
+        if target == 0 || images.is_empty() {
+            return Ok(0);
+        }
+
+        // Cache mounts are slow to measure, so they go only if that can save an image.
+        let (_, mut freed) = self.prune_caches(SystemTime::now().checked_sub(MIN_IDLE_TIME), 0)?;
+        for image in images {
+            if freed >= target {
+                break;
+            }
+            freed += self.remove_superseded(image, REASON)?;
+        }
+        Ok(freed)
     }
 
     /// Runs `work` on a blocking thread. If it fills the disk, unused images are evicted.
@@ -155,18 +208,17 @@ impl Inner {
             all.removed.untagged.extend(removed.untagged);
             all.removed.deleted.extend(removed.deleted);
         }
-
-        if all.freed > 0 {
-            self.content.deleter().finish();
-        }
         Ok(all)
     }
 
     /// Returns the evictable images with their last use times, oldest first.
     fn idle(&self) -> Vec<(SystemTime, Digest)> {
         let index = self.catalog.current();
-        let is_candidate =
-            |id: &&Digest| index.is_at_registry(id) && self.content.users(id).is_empty();
+        let is_candidate = |id: &&Digest| {
+            // A copy of another node's build looks like a pulled image.
+            let is_recent_build = !index.images[*id].retention.recent_in.is_empty();
+            index.is_at_registry(id) && !is_recent_build && self.content.users(id).is_empty()
+        };
         let used = |id: &Digest| Some((self.content.last_used(id)?, id.clone()));
         let mut idle: Vec<_> = index.images.keys().filter(is_candidate).filter_map(used).collect();
         idle.retain(|(used, _)| used.elapsed().is_ok_and(|age| age >= MIN_IDLE_TIME));

@@ -69,6 +69,11 @@ impl Owners {
         self.0.iter().take(MAX_OWNERS).cloned().map(convert).collect()
     }
 
+    /// Returns the repositories in which the image was created, in short form.
+    pub(crate) fn repositories(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|owner| owner.repository.as_str())
+    }
+
     pub(crate) fn add(&mut self, more: Self) {
         self.0.extend(more.0);
     }

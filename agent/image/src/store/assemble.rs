@@ -14,6 +14,7 @@ use crate::oci::digest::Digest;
 use crate::oci::manifest;
 use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
+use crate::store::retention::Retention;
 use crate::store::{Inner, LayerBlob, Lease, Record};
 
 /// The metadata blobs of an image.
@@ -118,6 +119,7 @@ impl Inner {
             created: config.created().as_deref().and_then(|text| text.parse().ok()),
             platform: manifest::platform_of(&config).unwrap_or(documents.platform),
             owners: Some(owners),
+            retention: Retention::default(),
         };
 
         let mut all = documents.manifests;
@@ -131,6 +133,8 @@ impl Inner {
             index.insert(id.clone(), record, names, &top);
             if let Some(at) = pulled {
                 names.iter().for_each(|name| index.set_pulled(name, at));
+            } else if let Some(record) = index.images.get_mut(&id) {
+                record.retention.record_creation(names, SystemTime::now());
             }
             Ok(())
         })?;

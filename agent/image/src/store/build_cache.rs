@@ -352,6 +352,27 @@ impl Inner {
         (removed, self.content.collected() - before)
     }
 
+    /// Removes the entries whose layer `is_selected` and has no other user. Returns the bytes freed.
+    pub(crate) fn prune_unused_steps(&self, is_selected: impl Fn(&Digest) -> bool) -> u64 {
+        let before = self.content.collected();
+        let mut has_removed = false;
+        for step in self.cached_steps().iter().filter(|step| !step.in_use) {
+            let mut state = self.steps.state();
+            let layer = state.entries.get(&step.id).and_then(|entry| entry.result.layer.as_ref());
+            if layer.is_some_and(&is_selected)
+                && let Some(entry) = state.remove(&step.id)
+            {
+                self.delete_step(&step.id, &entry);
+                has_removed = true;
+            }
+        }
+
+        if has_removed {
+            self.collect_garbage();
+        }
+        self.content.collected() - before
+    }
+
     /// Removes expired entries and enforces the cache size limit.
     pub(crate) fn trim_steps(&self) {
         self.persist_usage(false);

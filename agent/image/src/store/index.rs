@@ -17,6 +17,7 @@ use crate::oci::image::ImageSummary;
 use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::store::peer_client::ImageIdentifiers;
+use crate::store::retention::Retention;
 
 const VERSION: u32 = 6;
 /// Maximum number of repositories to try for a cross-repository mount. Each costs a registry
@@ -67,6 +68,8 @@ pub(crate) struct Record {
     /// Absent only in a file of release 0.1, until [`Index::infer_owners`] has run.
     #[serde(default)]
     pub(crate) owners: Option<Owners>,
+    #[serde(default, skip_serializing_if = "Retention::is_default")]
+    pub(crate) retention: Retention,
 }
 
 /// The result of removing images.
@@ -457,12 +460,38 @@ impl Index {
 
     /// Returns whether an image is tagged, directly or as one platform of a tagged index.
     pub(crate) fn is_tagged(&self, id: &Digest) -> bool {
-        let is_listed = |name: &String| {
+        self.tags_of(id).next().is_some()
+    }
+
+    /// Returns the fully qualified tags of an image, and of the indexes that list it.
+    pub(crate) fn tags_of<'a>(&'a self, id: &'a Digest) -> impl Iterator<Item = &'a String> {
+        let is_listed = move |name: &String| {
             let top = self.root_digests.get(name);
             top.zip(self.images.get(id)).is_some_and(|(top, image)| image.documents.contains(top))
         };
-        let mut tags = self.names.iter().filter(|(name, _)| !name.contains('@'));
-        tags.any(|(name, image)| image == id || is_listed(name))
+        let tags = self.names.iter().filter(|(name, _)| !name.contains('@'));
+        tags.filter(move |&(name, image)| image == id || is_listed(name)).map(|(name, _)| name)
+    }
+
+    /// Records that a user has chosen `tags` for an image, if it exists.
+    pub(crate) fn record_user_tags(&mut self, id: &Digest, tags: &[Reference]) {
+        if let Some(image) = self.images.get_mut(id) {
+            tags.iter().for_each(|tag| image.retention.record_user_tag(tag));
+        }
+    }
+
+    /// Returns whether an image has a tag that came neither from a deploy nor with a service's image.
+    pub(crate) fn has_user_tag(&self, id: &Digest) -> bool {
+        self.tags_of(id).any(|tag| {
+            let is_adopted = self.pulled.get(tag) == Some(&SystemTime::UNIX_EPOCH);
+            !is_adopted && !self.images[&self.names[tag]].retention.is_deploy_tag(tag)
+        })
+    }
+
+    /// Returns the images that were built or committed in the cluster, and never pulled or loaded.
+    pub(crate) fn built_images(&self) -> impl Iterator<Item = &Digest> {
+        let is_built = |image: &Record| image.owners.as_ref().is_some_and(Owners::is_private);
+        self.images.iter().filter(move |(_, image)| is_built(image)).map(|(id, _)| id)
     }
 
     /// Returns an image's tags and its digest references.

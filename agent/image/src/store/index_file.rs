@@ -207,6 +207,7 @@ mod tests {
                 size: 0,
                 signatures: std::collections::BTreeMap::new(),
                 created: None,
+                retention: crate::store::retention::Retention::default(),
                 owners: None,
                 platform: "linux/amd64".parse().unwrap(),
             };

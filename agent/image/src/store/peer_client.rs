@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use shoal_proto::NodeId;
-use shoal_proto::v1::ImageOwner;
+use shoal_proto::v1::{BuiltImage, BuiltImageUse, ImageOwner};
 
 use super::Removed;
 use crate::oci::digest::Digest;
@@ -115,6 +115,13 @@ pub trait Peers: Send + Sync {
     /// Returns, for each image, whether this node must keep it because a service needs it and too
     /// few other nodes have it. Returns an empty list if no manager is reachable.
     fn needed<'a>(&'a self, images: &'a [ImageIdentifiers]) -> BoxFuture<'a, Vec<bool>>;
+
+    /// Returns the cluster's ID, and what it needs each of the images for. Returns `None` if the
+    /// leader is unreachable or cannot tell.
+    fn uses_of(
+        &self,
+        images: Vec<BuiltImage>,
+    ) -> BoxFuture<'_, Option<(String, Vec<BuiltImageUse>)>>;
 
     /// Reports removed images so that they appear as events.
     fn report_removed(&self, images: Vec<Removal>);

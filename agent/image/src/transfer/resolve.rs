@@ -49,12 +49,16 @@ impl ImageStore {
         if is_local && let Some(id) = index.by_reference(reference) {
             let name = reference.familiar();
             let reference = reference.clone();
-            let find = move |store: &Arc<Inner>| match store.pinned_before(&reference, &id) {
-                Some(digest) => Ok(digest),
-                None => match store.platform_set(&index, &id, index.top_digest(&reference))? {
-                    (Some((list, _)), _) => Ok(list),
-                    (None, _) => store.servable_manifest(&id),
-                },
+            let find = move |store: &Arc<Inner>| {
+                // The image must not expire before the deploy is committed.
+                store.content.mark_used(&id);
+                match store.pinned_before(&reference, &id) {
+                    Some(digest) => Ok(digest),
+                    None => match store.platform_set(&index, &id, index.top_digest(&reference))? {
+                        (Some((list, _)), _) => Ok(list),
+                        (None, _) => store.servable_manifest(&id),
+                    },
+                }
             };
             return self.blocking(&name, find).await.map(known);
         }

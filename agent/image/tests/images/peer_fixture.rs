@@ -15,6 +15,7 @@ use shoal_image::{
     RegistryConfig, RegistryCredentials, Removal,
 };
 use shoal_proto::NodeId;
+use shoal_proto::v1::{BuiltImage, BuiltImageUse};
 
 use crate::amd64;
 
@@ -245,6 +246,10 @@ impl Peers for FakePeers {
             images.iter().map(is_needed).collect::<Vec<bool>>()
         });
         std::future::ready(needed.unwrap_or_default()).boxed()
+    }
+
+    fn uses_of(&self, _: Vec<BuiltImage>) -> BoxFuture<'_, Option<(String, Vec<BuiltImageUse>)>> {
+        std::future::ready(None).boxed()
     }
 
     fn report_removed(&self, images: Vec<Removal>) {

@@ -16,8 +16,9 @@ use shoal_manager::ca::Credentials;
 use shoal_proto::NodeId;
 use shoal_proto::v1::blobs_client::BlobsClient;
 use shoal_proto::v1::{
-    BlobSource, CheckImagesRequest, EndSearchRequest, FindBlobRequest, KnownImage, ReadBlobRequest,
-    RemovedImage, ReportRemovedImagesRequest,
+    BlobSource, BuiltImage, BuiltImageUse, CheckImagesRequest, CheckImagesResponse,
+    EndSearchRequest, FindBlobRequest, KnownImage, ReadBlobRequest, RemovedImage,
+    ReportRemovedImagesRequest,
 };
 use shoal_rpc::dial::{Channel, node_endpoint};
 use tokio::runtime::Handle;
@@ -128,10 +129,20 @@ impl PeerClient {
                 .filter_map(|digest| ContentKey::from_digest(digest.as_str()));
             KnownImage { manifests: ContentKey::pack(keys), names: image.names.clone() }
         };
-        let request = CheckImagesRequest { images: images.iter().map(known).collect() };
+        let images = images.iter().map(known).collect();
+        Some(self.check_images(CheckImagesRequest { images, built: Vec::new() }).await?.needed)
+    }
+
+    async fn built_uses(&self, built: Vec<BuiltImage>) -> Option<(String, Vec<BuiltImageUse>)> {
+        let count = built.len();
+        let checked = self.check_images(CheckImagesRequest { images: Vec::new(), built }).await?;
+        (checked.built.len() == count).then_some((checked.cluster_id, checked.built))
+    }
+
+    async fn check_images(&self, request: CheckImagesRequest) -> Option<CheckImagesResponse> {
         let mut leader = self.leader_client.leader(LEADER_TIMEOUT).await?;
         let checked = timeout(REQUEST_TIMEOUT, leader.check_images(request)).await.ok()?.ok()?;
-        Some(checked.into_inner().needed)
+        Some(checked.into_inner())
     }
 }
 
@@ -168,6 +179,13 @@ impl Peers for PeerClient {
 
     fn needed<'a>(&'a self, images: &'a [ImageIdentifiers]) -> BoxFuture<'a, Vec<bool>> {
         self.are_needed(images).map(Option::unwrap_or_default).boxed()
+    }
+
+    fn uses_of(
+        &self,
+        images: Vec<BuiltImage>,
+    ) -> BoxFuture<'_, Option<(String, Vec<BuiltImageUse>)>> {
+        self.built_uses(images).boxed()
     }
 
     fn report_removed(&self, images: Vec<Removal>) {

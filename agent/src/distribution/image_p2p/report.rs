@@ -9,13 +9,15 @@ use shoal_proto::v1::ImageReport;
 /// The image inventory and the part of it that has been reported.
 pub(crate) struct ImageReporter {
     inventory: Inventory,
-    reported: BTreeSet<ContentKey>,
+    /// `None` before the first report. That report is sent even if it is empty, so that the leader
+    /// knows which images are missing.
+    reported: Option<BTreeSet<ContentKey>>,
 }
 
 impl ImageReporter {
     /// Creates a reporter for a new session, to which nothing has been reported.
     pub(crate) fn new(images: &ImageStore) -> Self {
-        Self { inventory: images.inventory(), reported: BTreeSet::new() }
+        Self { inventory: images.inventory(), reported: None }
     }
 
     /// Waits for the next inventory change. Cancel safe.
@@ -29,13 +31,15 @@ impl ImageReporter {
     }
 
     fn diff(&mut self, images: &BTreeSet<Digest>) -> Option<ImageReport> {
-        let now =
+        let now: BTreeSet<ContentKey> =
             images.iter().filter_map(|digest| ContentKey::from_digest(digest.as_str())).collect();
-        let previous = std::mem::replace(&mut self.reported, now);
+        let is_first = self.reported.is_none();
+        let previous = self.reported.take().unwrap_or_default();
         let report = ImageReport {
-            added: ContentKey::pack(self.reported.difference(&previous).copied()),
-            removed: ContentKey::pack(previous.difference(&self.reported).copied()),
+            added: ContentKey::pack(now.difference(&previous).copied()),
+            removed: ContentKey::pack(previous.difference(&now).copied()),
         };
-        (report != ImageReport::default()).then_some(report)
+        self.reported = Some(now);
+        (is_first || report != ImageReport::default()).then_some(report)
     }
 }

@@ -222,7 +222,9 @@ impl ListedJob {
         requests: &mpsc::Sender<BuildRequest>,
         responses: &Receiver<CachedFiles>,
     ) -> io::Result<()> {
-        let spec = BuildRequest { request: Some(Request::Spec(self.job.spec)) };
+        // The flag is not among the inputs, whose hash must equal that of earlier releases.
+        let spec = BuildSpec { for_deploy: true, ..self.job.spec };
+        let spec = BuildRequest { request: Some(Request::Spec(spec)) };
         requests.blocking_send(spec).map_err(|_| io::ErrorKind::BrokenPipe)?;
         for (name, files) in &self.files {
             let Some(Context::Dir { path, .. }) = self.job.contexts.get(name) else { continue };

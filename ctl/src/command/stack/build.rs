@@ -7,7 +7,9 @@ use anyhow::anyhow;
 use clap::{Args, ValueEnum};
 use shoal_compose::{ServiceBuild, Stack};
 use shoal_deploy::build::{self, BuildPolicy, max_parallel, pin, select_builds};
+use shoal_proto::Feature;
 use shoal_proto::spec::image_name;
+use shoal_proto::v1::{GetInfoRequest, ImageOwner};
 
 use super::files::{Files, LoadedStack, ProjectInput};
 use super::project_source::{build_job, report};
@@ -155,6 +157,12 @@ pub(super) async fn before_deploy(
     let mut jobs = build::plan(client, source, stack, policy).await.map_err(report)?;
     let tags: Vec<String> = jobs.iter().flat_map(|job| job.spec.tags.first().cloned()).collect();
 
+    let builder = client.control.get_info(GetInfoRequest {}).await?.into_inner().description;
+    let can_expire = builder.is_some_and(|node| Feature::ExpiringImages.is_in(node.protocol));
+    for job in &mut jobs {
+        job.spec.for_deploy = can_expire;
+    }
+
     let previous_tags = match tagging {
         Tagging::Tagged => {
             let all_tags = jobs.iter().flat_map(|job| job.spec.tags.clone()).collect();
@@ -180,6 +188,10 @@ fn untag(jobs: &mut [Job]) {
     for (index, job) in jobs.iter_mut().enumerate() {
         let tag = job.spec.tags.first().filter(|_| bases.contains(&index));
         let scratch = tag.map(|tag| format!("{}:shoal-plan-{index}", image_name::repository(tag)));
+        // The repository lets the node remove the image if it is never deployed.
+        let repository = job.spec.tags.first().map(|tag| image_name::repository(tag));
+        let owner = repository.map(|repository| ImageOwner { repository, ..ImageOwner::default() });
+        job.spec.owners = owner.into_iter().collect();
         job.spec.tags = scratch.into_iter().collect();
         job.spec.cache_to = Vec::new();
     }

@@ -28,7 +28,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "BuildSpec",
         "context additional_contexts dockerfile dockerfile_name ignore target args labels tags \
          platforms secrets no_cache no_cache_filter pull network extra_hosts cache_from cache_to \
-         source_date_epoch shm_size_bytes ulimits limits registry_auths output check ssh",
+         source_date_epoch shm_size_bytes ulimits limits registry_auths output check ssh for_deploy",
     ),
     ("BuildSsh", "id"),
     ("ClientFile", "descriptor device inode path"),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use shoal_proto::NodeId;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::MountType;
+use shoal_proto::v1::{MountType, NodeState};
 
 use crate::clock_random::Instant;
 use crate::store::Store;
@@ -106,6 +106,10 @@ struct Member {
     address: String,
     host: Option<IpAddr>,
     images: BTreeSet<ContentKey>,
+    /// Whether the node has reported its images in this session.
+    has_reported: bool,
+    /// Whether the node has had more images than `images` can hold.
+    is_truncated: bool,
     /// The node's position in each blob's queue.
     positions: BTreeMap<ContentKey, u64>,
     /// Number of downloads that currently use this node as a source.
@@ -133,6 +137,8 @@ impl ImageLocations {
             address: address.to_owned(),
             host,
             images: BTreeSet::new(),
+            has_reported: false,
+            is_truncated: false,
             positions: BTreeMap::new(),
             active_uploads: 0,
         };
@@ -184,11 +190,24 @@ impl ImageLocations {
         else {
             return;
         };
+        member.has_reported = true;
         for image in added {
+            member.is_truncated |= member.images.len() >= MAX_IMAGES;
             if member.images.len() < MAX_IMAGES && member.images.insert(image) {
                 self.images.entry(image).or_default().insert(node);
             }
         }
+    }
+
+    /// Returns whether it is certain that no ready node has a manifest or index. A new leader cannot
+    /// tell until all of them have reported their images.
+    #[must_use]
+    pub fn is_missing(&self, store: &Store, image: ContentKey) -> bool {
+        let is_known = |member: &Member| member.has_reported && !member.is_truncated;
+        let mut ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
+        !self.images.contains_key(&image)
+            && !self.nodes.is_empty()
+            && ready.all(|node| self.nodes.get(&node.id).is_some_and(is_known))
     }
 
     /// Returns sources for a blob, preferring idle and nearby nodes and breaking ties with

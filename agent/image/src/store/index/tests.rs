@@ -19,6 +19,7 @@ fn index(images: &[(&str, &[&str])]) -> Index {
             size: 1,
             signatures: BTreeMap::new(),
             created: None,
+            retention: Retention::default(),
             owners: Some(Owners::public()),
             platform: "linux/amd64".parse().unwrap(),
         };

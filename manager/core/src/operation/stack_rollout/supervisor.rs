@@ -12,6 +12,7 @@ use crate::access::{Denied, Policy};
 use crate::clock_random::Context;
 use crate::consequence::{self, ConsentRequired, Origin, Request};
 use crate::deploy::{DeployError, DeploySummary};
+use crate::image::missing::{self, IsMissing, MissingImage};
 use crate::orchestrator::rollout::{self, RolloutOutcome, Tracker};
 use crate::orchestrator::{one_shots, run_state};
 use crate::stack::history::{self, RollbackOptions};
@@ -47,6 +48,8 @@ enum UndoError {
     Deploy(#[from] DeployError),
     #[error(transparent)]
     Denied(#[from] Denied),
+    #[error(transparent)]
+    Image(#[from] MissingImage),
     // The command comes first, because alerts shorten the text.
     #[error(
         "to roll back, run \"ctl stack rollback {stack} --accept {}\": {required}",
@@ -87,8 +90,25 @@ impl Supervisor {
         !self.queue.is_empty()
     }
 
+    /// Runs like [`Self::advance`] in a cluster that has all images.
+    #[cfg(test)]
+    pub(crate) fn run(
+        &mut self,
+        store: &Store,
+        uptime: Duration,
+        context: &mut Context<'_>,
+    ) -> Changes {
+        self.advance(store, uptime, &|_| false, context)
+    }
+
     /// Returns the changes that advance at most one rollout. `uptime` comes from a monotonic clock.
-    pub fn run(&mut self, store: &Store, uptime: Duration, context: &mut Context<'_>) -> Changes {
+    pub fn advance(
+        &mut self,
+        store: &Store,
+        uptime: Duration,
+        is_missing: IsMissing<'_>,
+        context: &mut Context<'_>,
+    ) -> Changes {
         let due = self
             .followed
             .iter()
@@ -112,7 +132,7 @@ impl Supervisor {
             if status.state() != RolloutState::InProgress {
                 // Examine the stack again, in case these changes fail to commit.
                 self.queue.insert(id);
-                return conclude(store, stack, rollout.clone(), &status, context);
+                return conclude(store, stack, rollout.clone(), &status, is_missing, context);
             }
         }
         Changes::default()
@@ -207,6 +227,7 @@ fn conclude(
     stack: &Stack,
     mut rollout: StackRollout,
     status: &RolloutStatus,
+    is_missing: IsMissing<'_>,
     context: &mut Context<'_>,
 ) -> Changes {
     use StackRolloutState::{Failed, RollbackFailed, RolledBack, RollingBack, Succeeded};
@@ -226,7 +247,7 @@ fn conclude(
         }
         _ if must_undo => {
             rollout.reasons = reasons;
-            match undo(store, stack, &rollout, context) {
+            match undo(store, stack, &rollout, is_missing, context) {
                 Ok(changes) => return changes,
                 Err(error) => rollout.rollback_reasons = vec![error.to_string()],
             }
@@ -257,6 +278,7 @@ fn undo(
     store: &Store,
     stack: &Stack,
     rollout: &StackRollout,
+    is_missing: IsMissing<'_>,
     context: &mut Context<'_>,
 ) -> Result<Changes, UndoError> {
     if !rollout.images.is_empty() {
@@ -269,6 +291,7 @@ fn undo(
 
     let mut changes = Changes::default();
     let summary = restore_services(store, stack, target, context, &mut changes)?;
+    missing::check_changes(store, &changes, is_missing)?;
     commit_rollback(store, rollout, target, &summary, context, &mut changes)?;
 
     if let Some(access) = &rollout.access {
