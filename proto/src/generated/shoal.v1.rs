@@ -7586,6 +7586,10 @@ pub struct RoutedPort {
     /// Whether the task has waited for the port, or has had it open.
     #[prost(bool, tag = "5")]
     pub expected: bool,
+    /// Whether the task listens on the port, but has not accepted a connection yet. Set only while the
+    /// task waits for the port, which does not count as open until then.
+    #[prost(bool, tag = "6")]
+    pub not_accepting: bool,
 }
 impl ::prost::Name for RoutedPort {
     const NAME: &'static str = "RoutedPort";
