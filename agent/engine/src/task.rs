@@ -1,5 +1,6 @@
 //! Applies task assignments to this node. Each task has a worker that drives it through its states.
 
+mod accept_probe;
 mod assignments;
 mod cleanup;
 mod container;

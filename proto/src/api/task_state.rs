@@ -103,6 +103,13 @@ impl crate::v1::TaskStatus {
 }
 
 impl crate::v1::RoutedPort {
+    /// Describes this port if the task listens on it, but has not accepted a connection yet.
+    #[must_use]
+    pub fn describe_not_accepting(&self) -> Option<String> {
+        self.not_accepting
+            .then(|| format!("port {} is open, but nothing accepts connections yet", self.port))
+    }
+
     /// Describes where the task listens instead of on this closed port, such as "the task listens
     /// only on localhost".
     #[must_use]

@@ -1,7 +1,8 @@
 //! Checks whether a task listens on the ports that its HTTP routes use.
 //!
 //! The check reads the task's TCP table, so a working server sees no extra connections, except
-//! for one test handshake on a port that has or probably needs TLS.
+//! for one test handshake on a port that has or probably needs TLS, and one empty connection to a
+//! port that the task waits for (see [`AcceptProbes`]).
 //!
 //! While a task waits for its ports, the socket counters of its network namespace are polled, and a
 //! change triggers the check. Reading the table itself makes the kernel walk all of the host's
@@ -14,12 +15,14 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use shoal_proto::v1::{HttpRoute, PortGate, RoutedPort, Task, TaskStatus};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::accept_probe::{AcceptProbes, Listener};
 use crate::node::{Assigned, Node, RoutedTask};
 use crate::span;
 
@@ -73,6 +76,7 @@ pub(super) struct PortWatcher {
     next_check: Instant,
     /// The task's [`socket_counts`] before the last check.
     counts: SocketCounts,
+    probes: AcceptProbes,
 }
 
 impl PortWatcher {
@@ -83,6 +87,7 @@ impl PortWatcher {
             interval: INITIAL_INTERVAL,
             next_check: Instant::now(),
             counts: SocketCounts::default(),
+            probes: AcceptProbes::default(),
         }
     }
 
@@ -110,19 +115,29 @@ impl PortWatcher {
                 self.check_soon();
             }
             if is_waiting && self.routed.is_none() {
+                self.probes.clear();
                 return Vec::new();
             }
             tokio::select! {
                 Ok(()) = self.assigned.changed() => continue,
                 () = sleep_until(self.next_check), if self.routed.is_some() => {}
                 () = until_counts_differ(pid, self.counts), if is_waiting => {}
+                () = self.probes.until_any_ends(), if is_waiting => {}
                 else => std::future::pending::<()>().await,
             }
 
             let Some(routed) = &self.routed else { continue };
             let counts = if is_waiting { socket_counts(pid) } else { self.counts };
-            let found = Box::pin(check(routed, status, task.port_gate.as_ref())).await;
+            let gate = task.port_gate.as_ref();
+            let found = Box::pin(check(routed, status, gate, &mut self.probes)).await;
             self.counts = counts;
+
+            // A server that is ready must not be reported as not accepting connections.
+            if self.probes.is_result_imminent() {
+                self.interval = INITIAL_INTERVAL;
+                self.next_check = Instant::now() + self.interval;
+                continue;
+            }
 
             let longest = if is_waiting { MAX_WAITING_INTERVAL } else { CHECK_INTERVAL };
             self.interval = match found.iter().flatten().all(|port| port.open) {
@@ -160,6 +175,12 @@ fn is_expected(port: u32, known: &[RoutedPort], gate: Option<&PortGate>) -> bool
     }
 }
 
+/// Returns whether a task is expected to open a port, and has not been seen to do so.
+fn is_awaited(port: u32, known: &[RoutedPort], gate: Option<&PortGate>) -> bool {
+    let is_open = known.iter().any(|routed| routed.port == port && routed.open);
+    !is_open && is_expected(port, known, gate)
+}
+
 /// The numbers of listening and connected TCP sockets in a network namespace, for IPv4 and IPv6.
 type SocketCounts = [Option<u32>; 2];
 
@@ -191,8 +212,8 @@ pub(super) async fn any_open(task: &Task, pid: u32) -> Option<RoutedPort> {
         return None;
     }
     let sockets = span::spawn_blocking(move || listeners(pid)).await.ok()?.ok()?;
-    let socket = sockets.iter().find(|socket| !socket.ip().is_loopback())?;
-    Some(RoutedPort { port: socket.port().into(), open: true, ..RoutedPort::default() })
+    let socket = sockets.iter().find(|socket| is_public(socket))?;
+    Some(RoutedPort { port: socket.address.port().into(), open: true, ..RoutedPort::default() })
 }
 
 /// Returns the state of the routed ports, or `None` if the process has exited.
@@ -200,6 +221,7 @@ async fn check(
     task: &RoutedTask,
     status: &TaskStatus,
     gate: Option<&PortGate>,
+    probes: &mut AcceptProbes,
 ) -> Option<Vec<RoutedPort>> {
     let pid = status.pid;
     let known = &status.routed_ports;
@@ -207,35 +229,64 @@ async fn check(
     let gate = gate.filter(|_| is_waiting);
     let connect_timeout = if is_waiting { WAITING_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
 
+    let mut awaited = target_ports(task);
+    awaited.retain(|port| is_waiting && is_awaited((*port).into(), known, gate));
+    probes.retain(&awaited);
+    // Collect the results first, so that the table shows a listener's state after a reset.
+    let _ = probes.until_any_ends().now_or_never();
+
     let sockets = span::spawn_blocking(move || listeners(pid)).await.ok()?.ok()?;
-    let is_public = |socket: &&SocketAddr| !socket.ip().is_loopback();
-    let public: BTreeSet<u16> = sockets.iter().filter(is_public).map(SocketAddr::port).collect();
+    let public: Vec<Listener> = sockets.iter().copied().filter(is_public).collect();
+    let public_ports: BTreeSet<u16> = public.iter().map(|socket| socket.address.port()).collect();
 
     let mut found = Vec::new();
     for port in target_ports(task) {
-        // A container can also forward the port with its own firewall rules.
-        let open = public.contains(&port) || connect(task, port, connect_timeout).await.is_some();
+        let is_on_port = |socket: &Listener| socket.address.port() == port;
+        let own: Vec<Listener> = public.iter().copied().filter(is_on_port).collect();
+        let is_listening = !own.is_empty();
+        let is_served = match awaited.contains(&port) {
+            true => probes.has_accepted(pid, port, &own),
+            false => is_listening,
+        };
+        let open =
+            is_served || (!is_listening && is_forwarded(task, port, pid, connect_timeout).await);
+        let is_closed = !open && !is_listening;
+
         // A handshake must not delay the end of the wait.
         let tls_checks = match open && !is_waiting {
             true => check_tls(task, port, known).await,
             false => BTreeMap::new(),
         };
         // The other ports of a host are not the task's.
-        let others = public.iter().filter(|_| !open && !task.is_on_host).take(MAX_OTHER_PORTS);
+        let others = public_ports.iter().filter(|_| is_closed && !task.is_on_host);
         found.push(RoutedPort {
             port: port.into(),
             open,
             expected: open || is_expected(port.into(), known, gate),
             tls_checks,
-            loopback_only: !open && sockets.iter().any(|socket| socket.port() == port),
-            other_ports: others.map(|port| u32::from(*port)).collect(),
+            loopback_only: is_closed && sockets.iter().any(is_on_port),
+            not_accepting: !open && is_listening,
+            other_ports: others.take(MAX_OTHER_PORTS).map(|port| u32::from(*port)).collect(),
         });
     }
     Some(found)
 }
 
-async fn connect(task: &RoutedTask, port: u16, limit: Duration) -> Option<TcpStream> {
-    timeout(limit, TcpStream::connect((task.address?, port))).await.ok()?.ok()
+fn is_public(socket: &Listener) -> bool {
+    !socket.address.ip().is_loopback()
+}
+
+/// Returns whether a port takes connections without a listener of its own. A container can forward
+/// it with firewall rules.
+async fn is_forwarded(task: &RoutedTask, port: u16, pid: u32, limit: Duration) -> bool {
+    let Some(address) = task.address else { return false };
+    if !matches!(timeout(limit, TcpStream::connect((address, port))).await, Ok(Ok(_))) {
+        return false;
+    }
+
+    // The connection may have reached a listener that has opened since the table was read.
+    let Ok(Ok(sockets)) = span::spawn_blocking(move || listeners(pid)).await else { return false };
+    !sockets.iter().any(|socket| is_public(socket) && socket.address.port() == port)
 }
 
 /// Tests the TLS settings of the routes to `port`, except those that are `known` to work.
@@ -261,7 +312,7 @@ async fn check_tls(task: &RoutedTask, port: u16, known: &[RoutedPort]) -> BTreeM
 }
 
 /// Returns the listening TCP sockets in the network namespace of a process.
-fn listeners(pid: u32) -> io::Result<Vec<SocketAddr>> {
+fn listeners(pid: u32) -> io::Result<Vec<Listener>> {
     let open = |name| File::open(format!("/proc/{pid}/net/{name}"));
     let tables = [open("tcp")?].into_iter().chain(open("tcp6").ok());
     // The kernel lists the listening sockets first.
@@ -269,11 +320,16 @@ fn listeners(pid: u32) -> io::Result<Vec<SocketAddr>> {
     Ok(tables.flat_map(|table| read(table).take(MAX_LISTENERS)).collect())
 }
 
-/// Returns the local address in a line of proc_net_tcp(5), if the socket is listening.
-fn parse(line: &str) -> Option<SocketAddr> {
+/// Returns the socket in a line of proc_net_tcp(5), if it is listening.
+fn parse(line: &str) -> Option<Listener> {
     let mut fields = line.split_ascii_whitespace();
     let (address, port) = fields.nth(1)?.split_once(':')?;
     fields.nth(1).filter(|state| *state == LISTEN_STATE)?;
+    // The receive queue of a listener is the number of connections that wait to be accepted.
+    let (_, queued) = fields.next()?.split_once(':')?;
+    let has_queue = u32::from_str_radix(queued, 16).ok()? > 0;
+    let inode = fields.nth(4)?.parse().ok()?;
+
     // Each 32-bit word is printed in the host's byte order.
     let words = u128::from_str_radix(address, 16).ok()?;
     let word = |shift: u32| u128::from(u32::from_be((words >> shift) as u32)) << shift;
@@ -282,7 +338,8 @@ fn parse(line: &str) -> Option<SocketAddr> {
         8 => Ipv4Addr::from_bits(word(0) as u32).into(),
         _ => Ipv6Addr::from_bits(word(96) | word(64) | word(32) | word(0)).to_canonical(),
     };
-    Some(SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?))
+    let address = SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?);
+    Some(Listener { address, has_queue, inode })
 }
 
 #[cfg(test)]
@@ -315,8 +372,10 @@ mod tests {
             ("00000000000000000000000001000000", "[::1]:80"),
             ("0000000000000000FFFF00000100007F", "127.0.0.1:80"),
         ] {
-            assert_eq!(parse(&format!(" 0: {local}:0050 0:0 0A 0")), expected.parse().ok());
-            assert_eq!(parse(&format!(" 0: {local}:0050 0:0 01 0")), None);
+            let line = |state| format!(" 0: {local}:0050 0:0 {state} 0:0000000A 00:0 0 33 0 77 1");
+            let address = expected.parse().unwrap();
+            assert_eq!(parse(&line("0A")), Some(Listener { address, has_queue: true, inode: 77 }));
+            assert_eq!(parse(&line("01")), None);
         }
     }
 }

@@ -257,5 +257,7 @@ impl Worker {
 }
 
 fn describe_wait(port: &RoutedPort) -> String {
-    format!("waiting for port {} to open; {}", port.port, port.describe_listeners())
+    port.describe_not_accepting().unwrap_or_else(|| {
+        format!("waiting for port {} to open; {}", port.port, port.describe_listeners())
+    })
 }

@@ -213,7 +213,9 @@ pub(crate) fn refused(service: &str, port: &RoutedPort) -> Failure {
     } else {
         "Correct the route's port in `x-shoal-ingress`.".to_owned()
     };
-    let reason = format!("port {} refuses connections; {}", port.port, port.describe_listeners());
+    let reason = port.describe_not_accepting().unwrap_or_else(|| {
+        format!("port {} refuses connections; {}", port.port, port.describe_listeners())
+    });
     Failure { kind: RouteFailure::ConnectionRefused, reason, next_step, is_recent: true }
 }
 
