@@ -60,7 +60,10 @@ fn respond(stream: TcpStream, handle: fn(&str, SocketAddr) -> Response) -> io::R
     let client = stream.peer_addr()?;
     let mut reader = BufReader::new(stream);
     let mut request = String::new();
-    reader.by_ref().take(MAX_LINE).read_line(&mut request)?;
+    if reader.by_ref().take(MAX_LINE).read_line(&mut request)? == 0 {
+        // An empty connection only tests whether the server is ready.
+        return Ok(());
+    }
     let mut header = String::new();
     while reader.by_ref().take(MAX_LINE).read_line(&mut header)? > 2 {
         header.clear();
