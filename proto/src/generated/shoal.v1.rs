@@ -142,6 +142,9 @@ pub struct BackupStatus {
     /// of the services that were held for them. Complete once `rewound_to` is unset.
     #[prost(string, repeated, tag = "47")]
     pub rerun_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Since when another operation delays the backup that the volume's own schedule has made due.
+    #[prost(message, optional, tag = "202")]
+    pub waiting_since: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for BackupStatus {
     const NAME: &'static str = "BackupStatus";
@@ -4521,6 +4524,12 @@ pub struct BackupRun {
     /// The snapshot of the state and the images. Unset without a cluster policy.
     #[prost(message, optional, tag = "11")]
     pub saved: ::core::option::Option<SavedState>,
+    /// The requesting user. Empty for a scheduled run.
+    #[prost(string, tag = "200")]
+    pub author: ::prost::alloc::string::String,
+    /// Set if the run did not fail by itself, such as "canceled by ann". It then raises no alert.
+    #[prost(string, tag = "201")]
+    pub cancellation: ::prost::alloc::string::String,
 }
 impl ::prost::Name for BackupRun {
     const NAME: &'static str = "BackupRun";
@@ -5116,6 +5125,15 @@ pub struct VolumeOperation {
     /// Whether the commit has replaced a protected copy, so that the users wait for a new standby.
     #[prost(bool, tag = "143")]
     pub awaits_protection: bool,
+    /// The requesting user. Empty if the cluster started the operation.
+    #[prost(string, tag = "200")]
+    pub author: ::prost::alloc::string::String,
+    /// Set if the operation did not fail by itself, such as "canceled by ann". It then raises no alert.
+    #[prost(string, tag = "201")]
+    pub cancellation: ::prost::alloc::string::String,
+    /// Since when another operation keeps this operation from stopping the users of its volumes.
+    #[prost(message, optional, tag = "202")]
+    pub waiting_since: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for VolumeOperation {
     const NAME: &'static str = "VolumeOperation";
@@ -15930,6 +15948,9 @@ pub struct StackRollout {
     /// The new images, if the rollout is an image update. Its rollback restores only these.
     #[prost(message, repeated, tag = "164")]
     pub images: ::prost::alloc::vec::Vec<ImageChange>,
+    /// Set if the rollout did not fail by itself, such as "canceled by ann". It then raises no alert.
+    #[prost(string, tag = "201")]
+    pub cancellation: ::prost::alloc::string::String,
 }
 impl ::prost::Name for StackRollout {
     const NAME: &'static str = "StackRollout";
@@ -28429,6 +28450,11 @@ pub enum ErrorReason {
     /// ConsequenceKind. The error's metadata "consequences" has a line for each: its kind, a space, its
     /// object, a tab and its description.
     ConsentRequired = 195,
+    /// Another operation is in the way. The error's name is its ID. The call has changed nothing.
+    OperationConflict = 200,
+    /// The call waits for another operation, whose ID is the error's name. The client keeps its place
+    /// by repeating the call with the same metadata `shoal-wait`. Other clients never get this reason.
+    Waiting = 201,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -28454,6 +28480,8 @@ impl ErrorReason {
             Self::GitManaged => "ERROR_REASON_GIT_MANAGED",
             Self::UntrustedEdits => "ERROR_REASON_UNTRUSTED_EDITS",
             Self::ConsentRequired => "ERROR_REASON_CONSENT_REQUIRED",
+            Self::OperationConflict => "ERROR_REASON_OPERATION_CONFLICT",
+            Self::Waiting => "ERROR_REASON_WAITING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -28476,6 +28504,224 @@ impl ErrorReason {
             "ERROR_REASON_GIT_MANAGED" => Some(Self::GitManaged),
             "ERROR_REASON_UNTRUSTED_EDITS" => Some(Self::UntrustedEdits),
             "ERROR_REASON_CONSENT_REQUIRED" => Some(Self::ConsentRequired),
+            "ERROR_REASON_OPERATION_CONFLICT" => Some(Self::OperationConflict),
+            "ERROR_REASON_WAITING" => Some(Self::Waiting),
+            _ => None,
+        }
+    }
+}
+/// An operation that is running or waiting.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Operation {
+    /// The ID for CancelOperation, such as "deploy-shop-12".
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// What the operation does.
+    #[prost(enumeration = "OperationKind", tag = "2")]
+    pub kind: i32,
+    /// What it acts on, such as "stack shop", "volume shop_db" or "the cluster".
+    #[prost(string, tag = "3")]
+    pub subject: ::prost::alloc::string::String,
+    /// Names of the affected stacks.
+    #[prost(string, repeated, tag = "4")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The user who requested it. Empty if the cluster started it, or if the user is unknown.
+    #[prost(string, tag = "5")]
+    pub author: ::prost::alloc::string::String,
+    /// When it was requested.
+    #[prost(message, optional, tag = "6")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The current step, such as "uploading" or "2 of 5 volumes".
+    #[prost(string, tag = "7")]
+    pub progress: ::prost::alloc::string::String,
+    /// The operation that it waits for, such as "the migration of service shop_migrate". Empty if none.
+    #[prost(string, tag = "8")]
+    pub waiting_for: ::prost::alloc::string::String,
+    /// ID of that operation. Empty if the caller may not see it.
+    #[prost(string, tag = "9")]
+    pub waiting_for_id: ::prost::alloc::string::String,
+    /// Whether CancelOperation can end it in its current step.
+    #[prost(bool, tag = "10")]
+    pub cancelable: bool,
+    /// Whether an upgrade must not restart an agent now.
+    #[prost(bool, tag = "11")]
+    pub delays_upgrade: bool,
+    /// ID of the volume operation, for GetVolumeProgress. Empty for other operations.
+    #[prost(string, tag = "12")]
+    pub volume_operation_id: ::prost::alloc::string::String,
+    /// ID of the node that runs the step of the volume operation.
+    #[prost(string, tag = "13")]
+    pub node_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Operation {
+    const NAME: &'static str = "Operation";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Operation".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Operation".into()
+    }
+}
+/// Selects operations. A deployer gets only those of its stacks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListOperationsRequest {
+    /// Stack name. Empty for all operations.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListOperationsRequest {
+    const NAME: &'static str = "ListOperationsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListOperationsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListOperationsRequest".into()
+    }
+}
+/// The operations that are running or waiting.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOperationsResponse {
+    /// The operations, oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub operations: ::prost::alloc::vec::Vec<Operation>,
+}
+impl ::prost::Name for ListOperationsResponse {
+    const NAME: &'static str = "ListOperationsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListOperationsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListOperationsResponse".into()
+    }
+}
+/// Selects the operation to cancel.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelOperationRequest {
+    /// Operation.id.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CancelOperationRequest {
+    const NAME: &'static str = "CancelOperationRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CancelOperationRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CancelOperationRequest".into()
+    }
+}
+/// The result of a cancellation.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelOperationResponse {
+    /// The operation, as it was before the cancellation.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+    /// The state in which it leaves the stack, and the commands that continue from there.
+    #[prost(string, repeated, tag = "2")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for CancelOperationResponse {
+    const NAME: &'static str = "CancelOperationResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CancelOperationResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CancelOperationResponse".into()
+    }
+}
+/// What an operation does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum OperationKind {
+    Unspecified = 0,
+    /// The rollout of a stack's new revision.
+    Deploy = 1,
+    /// A requested or automatic rollback.
+    Rollback = 2,
+    /// The deploy of a commit from Git.
+    Sync = 3,
+    /// The update of the services that follow an image tag.
+    ImageUpdate = 4,
+    /// A running task of a one-shot service, or of a job that a rollout awaits.
+    Migration = 5,
+    /// The update of a service outside a rollout.
+    Update = 6,
+    /// The start or restart of services.
+    Start = 7,
+    /// The stop of services.
+    Stop = 8,
+    /// The removal of a stack.
+    Removal = 9,
+    /// The backup of a volume, a stack or the cluster.
+    Backup = 10,
+    /// The restore of a volume or a stack.
+    Restore = 11,
+    /// The import of an archive into a volume.
+    Import = 12,
+    /// The move of volumes to another node.
+    Move = 13,
+    /// The copy of volumes onto mirrors, or back into plain directories.
+    Conversion = 14,
+    /// The copy of a stack's volumes for its clone.
+    Clone = 15,
+    /// The drain of a node.
+    Drain = 16,
+    /// The restart of an agent with a new release.
+    Upgrade = 17,
+}
+impl OperationKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "OPERATION_KIND_UNSPECIFIED",
+            Self::Deploy => "OPERATION_KIND_DEPLOY",
+            Self::Rollback => "OPERATION_KIND_ROLLBACK",
+            Self::Sync => "OPERATION_KIND_SYNC",
+            Self::ImageUpdate => "OPERATION_KIND_IMAGE_UPDATE",
+            Self::Migration => "OPERATION_KIND_MIGRATION",
+            Self::Update => "OPERATION_KIND_UPDATE",
+            Self::Start => "OPERATION_KIND_START",
+            Self::Stop => "OPERATION_KIND_STOP",
+            Self::Removal => "OPERATION_KIND_REMOVAL",
+            Self::Backup => "OPERATION_KIND_BACKUP",
+            Self::Restore => "OPERATION_KIND_RESTORE",
+            Self::Import => "OPERATION_KIND_IMPORT",
+            Self::Move => "OPERATION_KIND_MOVE",
+            Self::Conversion => "OPERATION_KIND_CONVERSION",
+            Self::Clone => "OPERATION_KIND_CLONE",
+            Self::Drain => "OPERATION_KIND_DRAIN",
+            Self::Upgrade => "OPERATION_KIND_UPGRADE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OPERATION_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "OPERATION_KIND_DEPLOY" => Some(Self::Deploy),
+            "OPERATION_KIND_ROLLBACK" => Some(Self::Rollback),
+            "OPERATION_KIND_SYNC" => Some(Self::Sync),
+            "OPERATION_KIND_IMAGE_UPDATE" => Some(Self::ImageUpdate),
+            "OPERATION_KIND_MIGRATION" => Some(Self::Migration),
+            "OPERATION_KIND_UPDATE" => Some(Self::Update),
+            "OPERATION_KIND_START" => Some(Self::Start),
+            "OPERATION_KIND_STOP" => Some(Self::Stop),
+            "OPERATION_KIND_REMOVAL" => Some(Self::Removal),
+            "OPERATION_KIND_BACKUP" => Some(Self::Backup),
+            "OPERATION_KIND_RESTORE" => Some(Self::Restore),
+            "OPERATION_KIND_IMPORT" => Some(Self::Import),
+            "OPERATION_KIND_MOVE" => Some(Self::Move),
+            "OPERATION_KIND_CONVERSION" => Some(Self::Conversion),
+            "OPERATION_KIND_CLONE" => Some(Self::Clone),
+            "OPERATION_KIND_DRAIN" => Some(Self::Drain),
+            "OPERATION_KIND_UPGRADE" => Some(Self::Upgrade),
             _ => None,
         }
     }
@@ -28599,6 +28845,9 @@ pub struct StackRestore {
     /// The changes to the stack's services, secrets and configs, in one line.
     #[prost(string, tag = "11")]
     pub changes: ::prost::alloc::string::String,
+    /// Set if the restore did not fail by itself, such as "canceled by ann". It then raises no alert.
+    #[prost(string, tag = "201")]
+    pub cancellation: ::prost::alloc::string::String,
 }
 impl ::prost::Name for StackRestore {
     const NAME: &'static str = "StackRestore";
@@ -29840,6 +30089,36 @@ pub mod stacks_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Lists the operations that are running or waiting.
+        pub fn list_operations(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOperationsRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListOperationsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/ListOperations",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Ends a running or waiting operation. Needs the permissions that starting it would need.
+        pub fn cancel_operation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelOperationRequest>,
+        ) -> crate::grpc::Reply<'_, super::CancelOperationResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/CancelOperation",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -29987,6 +30266,22 @@ pub mod stacks_server {
             request: tonic::Request<super::ApplyImageUpdateRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ApplyImageUpdateResponse>,
+            tonic::Status,
+        >;
+        /// Lists the operations that are running or waiting.
+        async fn list_operations(
+            &self,
+            request: tonic::Request<super::ListOperationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOperationsResponse>,
+            tonic::Status,
+        >;
+        /// Ends a running or waiting operation. Needs the permissions that starting it would need.
+        async fn cancel_operation(
+            &self,
+            request: tonic::Request<super::CancelOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelOperationResponse>,
             tonic::Status,
         >;
     }
@@ -30189,6 +30484,20 @@ pub mod stacks_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Stacks/ListOperations" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_operations(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/CancelOperation" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::cancel_operation(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -30261,6 +30570,10 @@ crate::grpc::wire_message!(CheckImageUpdatesRequest);
 crate::grpc::wire_message!(CheckImageUpdatesResponse);
 crate::grpc::wire_message!(ApplyImageUpdateRequest);
 crate::grpc::wire_message!(ApplyImageUpdateResponse);
+crate::grpc::wire_message!(ListOperationsRequest);
+crate::grpc::wire_message!(ListOperationsResponse);
+crate::grpc::wire_message!(CancelOperationRequest);
+crate::grpc::wire_message!(CancelOperationResponse);
 /// Changes to a source. Whatever the request omits stays as it is.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetGitSourceRequest {
