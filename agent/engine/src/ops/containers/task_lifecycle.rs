@@ -156,42 +156,93 @@ async fn until_confirmed(node: &Node, task: &Task) {
 /// Applies a command to a terminated task. Its status tells the next task in its slot whether to
 /// start, so that a stop also ends a crash loop.
 async fn run_after_exit(node: &Node, task: &Task, command: TaskCommand) -> Response {
-    let mut saved = status(node, task);
-    let was_stopped = saved.is_stopped_manually();
+    let before = status(node, task);
     let is_start = match command {
         TaskCommand::Start | TaskCommand::Restart(_) => true,
         TaskCommand::Stop(_) | TaskCommand::Kill(_) => false,
         TaskCommand::Pause(_) => return Err(OpError::NotRunning),
     };
-    // Save first: a successor reads the status after it has reported that it is starting.
-    saved.set_manual_state(if is_start { ManualState::Unspecified } else { ManualState::Stopped });
-    node.statuses.save_status(&task.id, &saved).map_err(anyhow::Error::from)?;
+    let save = |status: &TaskStatus| {
+        node.statuses.save_status(&task.id, status).map_err(anyhow::Error::from)
+    };
 
-    let next = task::live_successor(node, task);
-    let is_retried =
-        saved.state() != TaskState::Shutdown && task.desired_state() == TaskState::Shutdown;
-    let service = &task.service_name;
-    let slot = task.slot;
+    // Save before checking whether a successor has started: it reads the status after it has
+    // reported that it is starting.
+    let has_successor = task::live_successor(node, task).is_some();
+    save(&status_after_command(task, &before, is_start, has_successor)?)?;
+    let started = task::live_successor(node, task)
+        .filter(|next| status(node, next).state() >= TaskState::Starting);
 
-    let has_next_task = next.is_some() || (is_retried && was_stopped);
-    let warning = match next
-        .as_ref()
-        .filter(|next| status(node, next).state() >= TaskState::Starting)
-    {
+    let slot = format!("{}.{}", task.service_name, task.slot);
+    let warning = match started {
         // A script starts the ID that it has stopped, even if a backup has replaced the task.
-        Some(next) if is_start && was_stopped => return run(node, next, command).await,
-        Some(_) if !is_start => {
-            Some(format!("a newer container of {service}.{slot} is not affected"))
+        Some(next) if is_start && before.is_stopped_manually() => {
+            let response = run(node, &next, command).await;
+            if response.is_err() {
+                save(&before)?;
+            }
+            return response;
         }
-        None if !is_start => None,
-        None if has_next_task => Some(format!("{service}.{slot} starts with its next task")),
-        _ => {
-            return Err(OpError::TaskNotRunning(format!(
-                "this task of {service}.{slot} has ended; use \"ctl service start {service}\", or \
-                 \"ctl service update --force {service}\" to repeat a completed command"
-            )));
-        }
+        Some(_) if is_start => return Err(ended(task)),
+        Some(_) => Some(format!("a newer container of {slot} is not affected")),
+        None => is_start.then(|| format!("{slot} starts with its next task")),
     };
     let warnings = Vec::from_iter(warning);
     Ok(ContainerResponse { id: task.id.clone(), warnings, unchanged: !is_start })
+}
+
+/// Returns the status that records a start or a stop of a terminated task. Refuses a start that no
+/// later task would carry out.
+fn status_after_command(
+    task: &Task,
+    before: &TaskStatus,
+    is_start: bool,
+    has_successor: bool,
+) -> Result<TaskStatus, OpError> {
+    let is_retried =
+        before.state() != TaskState::Shutdown && task.desired_state() == TaskState::Shutdown;
+    let has_next_task = has_successor || (is_retried && before.is_stopped_manually());
+    if is_start && !has_next_task {
+        return Err(ended(task));
+    }
+
+    let mut after = before.clone();
+    after.set_manual_state(if is_start { ManualState::Unspecified } else { ManualState::Stopped });
+    Ok(after)
+}
+
+/// Returns the error for a start of a terminated task.
+fn ended(task: &Task) -> OpError {
+    OpError::TaskNotRunning(format!(
+        "this task of {0}.{1} has ended; use \"ctl service start {0}\", or \
+         \"ctl service update --force {0}\" to repeat a completed command",
+        task.service_name, task.slot
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_accepted_start_clears_a_manual_stop() {
+        use TaskState::{Failed, Running, Shutdown};
+
+        for (state, desired, has_successor, is_accepted) in [
+            (Failed, Shutdown, false, true),
+            (Shutdown, Shutdown, true, true),
+            (Shutdown, Shutdown, false, false),
+            (Failed, Running, false, false),
+        ] {
+            let mut task = Task::default();
+            task.set_desired_state(desired);
+            let mut stopped = TaskStatus::default();
+            stopped.set_state(state);
+            stopped.set_manual_state(ManualState::Stopped);
+
+            let to_save = status_after_command(&task, &stopped, true, has_successor).ok();
+            let expected = is_accepted.then_some(ManualState::Unspecified);
+            assert_eq!(to_save.map(|status| status.manual_state()), expected, "{state:?}");
+        }
+    }
 }
