@@ -104,6 +104,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         stop: &stop,
         restart: &restart,
     };
+    standalone.recover_pauses();
     let Services { commands, volume_steps, registry, usage, handlers, api } =
         setup.open(unlock_tx).await;
     git.connect(api.clone());

@@ -20,7 +20,8 @@ use std::time::{Duration, Instant};
 use oci_spec::runtime::LinuxResources;
 use shoal_files::{MountEntry, MountTable};
 
-pub(crate) use freezer::Freezer;
+pub use freezer::PauseHolder;
+pub(crate) use freezer::{Freezer, USER_MARKER};
 pub(crate) use tree::kill;
 
 use crate::error::RuntimeError;

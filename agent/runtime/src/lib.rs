@@ -40,7 +40,7 @@ mod sys;
 pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, PathStat, StoppedFiles};
 pub use binfmt::protect_emulators;
 pub use cgroup::support::missing_controllers;
-pub use cgroup::{CgroupMode, DeviceUsage, Usage, detach_from_service, service_cgroup};
+pub use cgroup::{CgroupMode, DeviceUsage, PauseHolder, Usage, detach_from_service, service_cgroup};
 pub use clock::uptime;
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
 pub use container_types::{
@@ -60,6 +60,7 @@ pub use log::reader::{LogEntry, LogQuery, LogReader};
 pub use mirror_fence::MirrorDevices;
 pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
 pub use rootfs::volume_populate::{PopulateMode, VolumeFiles};
+pub use runtime::pause::PauseHold;
 pub use runtime::timed_pause::TimedPause;
 pub use runtime::{Runtime, RuntimeConfig};
 pub use security::apparmor::is_apparmor_unusable;

@@ -2,6 +2,7 @@
 
 mod create;
 mod graceful_stop;
+pub(crate) mod pause;
 mod shim_client;
 pub(crate) mod timed_pause;
 
@@ -167,28 +168,6 @@ impl Runtime {
         }
     }
 
-    /// Pauses or resumes all processes in the container. Pausing blocks until they are frozen. A
-    /// [fenced](Self::is_fenced) container cannot be paused, and resumes when its fence ends.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the host has no cgroup freezer, freezing times out, or the container
-    /// does not exist.
-    pub fn pause(&self, id: &str, paused: bool) -> Result<(), RuntimeError> {
-        self.check_exists(id)?;
-        let freezer = self.freezer(id)?;
-        match paused {
-            true => freezer.pause(Duration::MAX),
-            false => freezer.thaw().map_err(RuntimeError::io("write", &freezer.file)),
-        }
-    }
-
-    /// Returns whether the container has been paused with [`Self::pause`], or is fenced.
-    #[must_use]
-    pub fn is_paused(&self, id: &str) -> bool {
-        self.freezer(id).is_ok_and(|freezer| freezer.is_frozen())
-    }
-
     /// Returns the container's ID mapping, or `None` if it has no user namespace or does not exist.
     #[must_use]
     pub fn id_mapping(&self, id: &str) -> Option<IdRange> {
@@ -277,6 +256,11 @@ impl Runtime {
         archive: &Archive,
         origins: &MountSources,
     ) -> Result<ArchiveProcess, RuntimeError> {
+        // A pause would not stop the process that unpacks.
+        if matches!(archive, Archive::Unpack { .. }) {
+            self.wait_for_brief_holds(id).await?;
+        }
+
         let system = |what: &'static str| move |source| RuntimeError::System { what, source };
         let layer = upperdir_lock::upper_dir(rootfs);
 

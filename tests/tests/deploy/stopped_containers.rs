@@ -41,7 +41,11 @@ fn stack_containers_restart_pause_and_stay_stopped_after_a_reboot() {
     docker(&agent, "pause mydb");
     agent.kill("-9");
     agent.restart();
+    assert_eq!(state(&agent, "mydb"), "paused");
+    docker(&agent, "commit mydb copy");
+    assert_eq!(state(&agent, "mydb"), "paused");
     docker(&agent, "unpause mydb");
+    assert_eq!(state(&agent, "mydb"), "running");
     docker(&agent, "stop mydb");
     docker(&agent, "system prune -af --volumes");
     agent.reboot();

@@ -8,7 +8,6 @@ use shoal_runtime::{ConsoleEvent, ExecMode, ExecRequest};
 use tokio::io::AsyncWriteExt;
 
 use super::BackupError;
-use crate::container::backup_pause::stays_paused;
 use crate::container::health::failure;
 use crate::node::Node;
 use crate::task;
@@ -34,7 +33,6 @@ pub(super) async fn write(
         mode: ExecMode::Attach,
         ..ExecRequest::default()
     };
-    stays_paused(&node.runtime, &task.id).await;
     // Dropping the streams hangs up the command.
     let started = node.runtime.exec_attached(&task.id, request).await;
     let (_, mut output, _input) = started.map_err(|error| BackupError::Dump(error.to_string()))?;

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_runtime::Runtime;
 
 /// How often the state of a container is read while waiting for it.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Held during a pause, so that no capture resumes a container that another needs paused.
+/// Held during a pause, so that overlapping captures do not keep a container paused beyond a limit.
 pub(crate) static TURN: Mutex<()> = Mutex::new(());
 
 /// The container ID of each stop in progress.
@@ -36,25 +35,4 @@ impl Drop for StopGuard<'_> {
 /// Returns whether a stop of the container is in progress.
 pub(crate) fn is_stopping(id: &str) -> bool {
     STOPS.lock().iter().any(|stopping| stopping == id)
-}
-
-/// Returns whether a capture on this node may have paused containers at present.
-pub(crate) fn is_pausing() -> bool {
-    TURN.is_locked()
-}
-
-/// Waits until no capture keeps the container paused, and returns whether it is still paused.
-/// Clients cannot foresee a backup, so their commands wait for its pause instead of failing.
-pub(crate) async fn stays_paused(runtime: &Runtime, id: &str) -> bool {
-    loop {
-        let was_pausing = is_pausing();
-        if !runtime.is_paused(id) {
-            return false;
-        }
-        // Check before and after reading the state, because a capture may start or end meanwhile.
-        if !was_pausing && !is_pausing() {
-            return true;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }

@@ -5,18 +5,14 @@ use std::time::Duration;
 
 use anyhow::bail;
 use shoal_proto::v1::Hook;
-use shoal_runtime::{ExecRequest, ExecResult};
+use shoal_runtime::ExecRequest;
 
-use super::backup_pause::stays_paused;
 use super::dns_clients;
 use super::health::failure;
-use super::start::blocking;
 use crate::node::Node;
 
 /// Maximum bytes of hook output to keep.
 const MAX_OUTPUT: usize = 4096;
-/// Extra time after a hook's timeout for its result to arrive.
-const RESULT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs hooks in order, each at most once per start of the container, even across agent restarts.
 /// `limit` is the timeout of each hook, if any.
@@ -37,21 +33,15 @@ pub(crate) async fn run(
             format!("{kind} hook {number} ({})", hook.command.first().map_or("", String::as_str));
         let request = exec_request(hook, format!("{kind}-{number}"), limit);
 
-        stays_paused(&node.runtime, id).await;
-        let runtime = node.runtime.clone();
-        let own = id.to_owned();
         let result = async {
             if hook.privileged {
                 dns_clients::register_running(node, id).await?;
             }
-            blocking(move || runtime.exec(&own, &request)).await
+            node.runtime.exec_to_end(id, request).await
         };
 
-        // Enforce the timeout here too, because the container can stall the process that normally
-        // does.
-        let timeout = limit.map_or(Duration::MAX, |limit| limit.saturating_add(RESULT_TIMEOUT));
         let result = tokio::select! {
-            result = tokio::time::timeout(timeout, result) => result,
+            result = result => result,
             // In a shared PID namespace, only the shim kills the hook when the container exits, so
             // handle a lost shim.
             Ok(None) = node.runtime.wait(id) => {
@@ -60,10 +50,12 @@ pub(crate) async fn run(
         };
 
         let reason = match result {
-            Err(_) | Ok(Ok(ExecResult { timed_out: true, .. })) => "timed out".to_owned(),
-            Ok(Ok(result)) if result.exit_code == 0 => continue,
-            Ok(Ok(result)) => failure(result.exit_code, &node.payloads.redact(id, &result.output)),
-            Ok(Err(error)) => error.to_string(),
+            Ok(None) => "timed out".to_owned(),
+            Ok(Some(result)) if result.exit_code == 0 => continue,
+            Ok(Some(result)) => {
+                failure(result.exit_code, &node.payloads.redact(id, &result.output))
+            }
+            Err(error) => error.to_string(),
         };
         bail!("{name}: {reason}");
     }

@@ -65,7 +65,7 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
         let (runtime, id) = (node.runtime.clone(), id.to_owned());
         let signaled = blocking(move || {
             runtime.signal(&id, signal)?;
-            resume(&runtime, &id)
+            runtime.resume_for_stop(&id)
         });
         // The container can cause its shim to hang.
         let signaled = tokio::time::timeout(grace.max(SIGNAL_TIMEOUT), signaled).await;
@@ -81,17 +81,12 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
     }
 }
 
-/// Resumes the container if it is paused, so that it can run hooks and handle signals.
-fn resume(runtime: &Runtime, id: &str) -> Result<(), shoal_runtime::RuntimeError> {
-    if runtime.is_paused(id) { runtime.pause(id, false) } else { Ok(()) }
-}
-
 /// Keeps pauses from using up the grace period. A backup notices that, and repeats its last pass.
 async fn keep_resuming(runtime: &Runtime, id: &str) -> Infallible {
     loop {
         tokio::time::sleep(RESUME_INTERVAL).await;
         // This fails only if the container has been deleted.
-        let _ = resume(runtime, id);
+        let _ = runtime.resume_for_stop(id);
     }
 }
 

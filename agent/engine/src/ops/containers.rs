@@ -27,7 +27,6 @@ use tokio_stream::StreamExt;
 
 use super::{OpError, OpStream};
 use crate::Caller;
-use crate::container::backup_pause::stays_paused;
 use crate::node::{Node, TaskCommand};
 use crate::standalone::{StandaloneContainer, StandaloneContainers, Target, port_warning};
 
@@ -36,7 +35,6 @@ pub(crate) struct ContainerOps {
     pub(super) standalone: StandaloneContainers,
     execs: execs::Execs,
     exec_instances: exec_instances::ExecInstances,
-    commits: commit::CommitLocks,
     /// Serializes the creation of local networks, so that their names and subnets stay unique.
     network_creation: shoal_spawn::sync::Mutex<()>,
 }
@@ -47,7 +45,6 @@ impl ContainerOps {
             standalone,
             execs: execs::Execs::default(),
             exec_instances: Default::default(),
-            commits: commit::CommitLocks::default(),
             network_creation: Default::default(),
         }
     }
@@ -87,10 +84,7 @@ impl ContainerOps {
     }
 
     async fn set_paused(&self, name: &str, paused: bool) -> Result<ContainerResponse, OpError> {
-        let target = self.target(name)?;
-        // Wait for a backup's pause to end, because its end would also undo this pause.
-        stays_paused(&self.node().runtime, target.id()).await;
-        match target {
+        match self.target(name)? {
             Target::Standalone(container) => {
                 self.standalone.pause(&container, paused).await?;
                 self.persist_and_reply(&container).await
@@ -479,10 +473,7 @@ impl ContainerOps {
                 let _busy = container.lock_lifecycle().await;
                 commit::commit(self.node(), &target, request, &caller).await?
             }
-            Target::Task(task) => {
-                let _guard = self.commits.for_task(&task.id).lock_owned().await;
-                commit::commit(self.node(), &target, request, &caller).await?
-            }
+            Target::Task(_) => commit::commit(self.node(), &target, request, &caller).await?,
         };
 
         self.standalone.emit_target_event(

@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{
-    ContainerRecord, ContainerRestart, ContainerStateInfo, ContainerStatus, Health, Removal,
+    ContainerRecord, ContainerRestart, ContainerStateInfo, ContainerStatus, Health, ManualState,
+    Removal,
 };
 use shoal_runtime::ExitStatus;
 use tokio::sync::mpsc;
@@ -82,7 +83,6 @@ impl StandaloneContainers {
     pub fn resume(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let reattach_deadline = Instant::now() + REATTACH_GRACE_PERIOD;
-            self.unpause_interrupted();
             let all = self.all().into_iter();
             let mut adopted: JoinSet<Arc<StandaloneContainer>> =
                 all.map(|container| self.clone().adopt(container, reattach_deadline)).collect();
@@ -167,20 +167,18 @@ impl StandaloneContainers {
         }
     }
 
-    /// Unpauses containers left paused by an interrupted commit or backup. Task containers are never
-    /// paused for any other reason.
-    fn unpause_interrupted(&self) {
-        let runtime = &self.node().runtime;
-        let is_paused_by_user = |id: &String| {
-            let standalone = self.all().into_iter().find(|standalone| standalone.id == *id);
-            standalone
-                .is_some_and(|standalone| standalone.state().status() == ContainerStatus::Paused)
-        };
-        for id in runtime.list().unwrap_or_default() {
-            if runtime.is_paused(&id)
-                && !is_paused_by_user(&id)
-                && let Err(error) = runtime.pause(&id, false)
-            {
+    /// Ends the holds of interrupted commits and backups, in the containers of tasks too. Call this
+    /// before any request is served, because it would also end a new hold.
+    pub fn recover_pauses(&self) {
+        let node = self.node();
+        let mut paused = self.all();
+        paused.retain(|container| container.state().status() == ContainerStatus::Paused);
+
+        for id in node.runtime.list().unwrap_or_default() {
+            let task_state = node.statuses.status(&id).map(|status| status.manual_state());
+            let is_paused_by_user = task_state == Some(ManualState::Paused)
+                || paused.iter().any(|container| container.id == id);
+            if let Err(error) = node.runtime.recover_pause(&id, is_paused_by_user) {
                 tracing::warn!(container.id = id, %error, "cannot unpause the container");
             }
         }

@@ -14,7 +14,7 @@ use shoal_files::free_space::spare_bytes;
 use shoal_files::tree_sync::LocalSync;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{BackupPolicy, Mount, Task};
-use shoal_runtime::RuntimeError;
+use shoal_runtime::{RuntimeError, TimedPause};
 use tokio_util::sync::CancellationToken;
 
 use super::{Job, StepError};
@@ -240,10 +240,10 @@ pub(super) fn complete_paused(
             // A container started or stopped meanwhile, which may be why the pause failed.
             Err(_) if writers(job) != before => false,
             paused => {
-                let _pause = paused?;
+                let pause = paused?;
                 complete(pairs, limits, since)?;
                 // Stopping a container resumes it.
-                writers(job) == before && running.iter().all(|id| runtime.is_paused(id))
+                writers(job) == before && pause.as_ref().is_none_or(TimedPause::is_intact)
             }
         };
         spent = since.map_or(spent, |since| since.elapsed());

@@ -41,7 +41,7 @@ impl Runtime {
         let send = move || {
             runtime.signal(&name, signal)?;
             // A paused container cannot handle signals.
-            if runtime.is_paused(&name) { runtime.pause(&name, false) } else { Ok(()) }
+            runtime.resume_for_stop(&name)
         };
 
         let stop = async {

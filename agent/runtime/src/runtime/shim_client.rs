@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::Runtime;
+use crate::cgroup::PauseHolder;
 use crate::console::{self, ConsoleReader, ConsoleWriter};
 use crate::error::RuntimeError;
 use crate::exec::ExecProcess;
@@ -13,6 +14,9 @@ use crate::init_config::{ExecRequest, ExecResult};
 use crate::shim_protocol::{self, Request};
 use crate::shim_spawner::SETUP_TIMEOUT;
 use crate::sys::{self, Process};
+
+/// Extra time after the timeout of an exec for its result to arrive.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The options of an attach request, which are sent as one byte each.
 struct AttachFlags {
@@ -81,7 +85,8 @@ impl Runtime {
 
     /// Starts a process in the container and attaches to it. Dropping both streams without sending
     /// [`ConsoleInput::Detach`](crate::ConsoleInput::Detach) hangs up the process. A detached
-    /// process keeps running, and the streams close immediately.
+    /// process keeps running, and the streams close immediately. Waits for the pause of a backup or
+    /// a commit to end.
     ///
     /// # Errors
     ///
@@ -92,6 +97,11 @@ impl Runtime {
         id: &str,
         request: ExecRequest,
     ) -> Result<(ExecProcess, ConsoleReader, ConsoleWriter), RuntimeError> {
+        self.wait_for_brief_holds(id).await?;
+        if self.paused_by(id).contains(&PauseHolder::User) {
+            return Err(RuntimeError::State { id: id.to_owned(), state: "paused; unpause it" });
+        }
+
         let payload = serde_json::to_vec(&request).map_err(|error| {
             RuntimeError::Invalid(format!("cannot serialize exec request: {error}"))
         })?;
@@ -179,6 +189,32 @@ impl Runtime {
             }),
             (_, message) => Err(RuntimeError::Setup(message)),
         }
+    }
+
+    /// Runs a process like [`Self::exec`], once the pause of a backup or a commit has ended. The
+    /// request's timeout starts then. Returns `None` if the process has timed out.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::exec`], or if a commit keeps the container paused for two minutes.
+    pub async fn exec_to_end(
+        &self,
+        id: &str,
+        request: ExecRequest,
+    ) -> Result<Option<ExecResult>, RuntimeError> {
+        self.wait_for_brief_holds(id).await?;
+
+        // Enforce the timeout here too, because the container can stall the process that normally
+        // does.
+        let timeout = match request.timeout_ms {
+            0 => Duration::MAX,
+            millis => Duration::from_millis(millis).saturating_add(RESULT_TIMEOUT),
+        };
+        let runtime = self.clone();
+        let name = id.to_owned();
+        let running = blocking(move || runtime.exec(&name, &request));
+        let result = tokio::time::timeout(timeout, running).await.ok().transpose()?;
+        Ok(result.filter(|result| !result.timed_out))
     }
 
     pub(crate) fn request(

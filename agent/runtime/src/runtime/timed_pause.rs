@@ -8,58 +8,69 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use super::Runtime;
-use crate::cgroup::Freezer;
+use super::pause::PauseHold;
+use crate::cgroup::{Freezer, PauseHolder};
 use crate::error::RuntimeError;
 use crate::sys;
 
 /// The watchdog's `argv[0]`. Its arguments are the limit in milliseconds, followed by each
-/// freezer's control file and its container's directory.
+/// freezer's control file, its container's directory and the marker of the hold.
 const NAME: &str = "shoal-unpause";
 
 /// Keeps containers paused until it is dropped or its limit is reached.
 pub struct TimedPause {
-    freezers: Vec<Freezer>,
+    holds: Vec<PauseHold>,
     watchdog: Child,
 }
 
 impl Runtime {
-    /// Pauses the containers for at most `limit`. A container that is already paused stays paused.
+    /// Pauses the containers for a backup, for at most `limit`. Other holds are not affected.
     ///
     /// # Errors
     ///
     /// Fails like [`Self::pause`], or if the watchdog cannot be started. Nothing is paused then.
     pub fn pause_for(&self, ids: &[String], limit: Duration) -> Result<TimedPause, RuntimeError> {
         let started = Instant::now();
-        let mut freezers = ids.iter().map(|id| self.freezer(id)).collect::<Result<Vec<_>, _>>()?;
-        // A fence can end at any time, so it does not count as a pause.
-        if freezers.iter().any(Freezer::is_fenced) {
-            return Err(RuntimeError::Fenced);
+        let mut holds = Vec::new();
+        for id in ids {
+            let freezer = self.freezer(id)?;
+            // Refuse before any container has been interrupted.
+            if freezer.is_fenced() {
+                return Err(RuntimeError::Fenced);
+            }
+            holds.push(PauseHold::new(freezer, PauseHolder::Backup));
         }
-        freezers.retain(|freezer| !freezer.is_frozen());
+
         let mut command = Command::new(self.binary_path());
         command.arg0(NAME).env_clear().current_dir("/").process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         command.arg(limit.as_millis().to_string());
-        for Freezer { file, dir } in &freezers {
-            command.arg(file).arg(dir);
+        for PauseHold { freezer, marker } in &holds {
+            command.arg(&freezer.file).arg(&freezer.dir).arg(marker);
         }
         let what = "start the process that ends the pause";
         let watchdog = command.spawn().map_err(|source| RuntimeError::System { what, source })?;
-        let pause = TimedPause { freezers, watchdog };
-        for freezer in &pause.freezers {
-            freezer.pause(limit.saturating_sub(started.elapsed()))?;
+
+        let pause = TimedPause { holds, watchdog };
+        for hold in &pause.holds {
+            hold.begin(limit.saturating_sub(started.elapsed()))?;
         }
         Ok(pause)
     }
 }
 
+impl TimedPause {
+    /// Returns whether all containers have stayed paused. A stop or the limit ends a hold early.
+    #[must_use]
+    pub fn is_intact(&self) -> bool {
+        self.holds.iter().all(|hold| hold.freezer.is_held_by(&hold.marker))
+    }
+}
+
 impl Drop for TimedPause {
     fn drop(&mut self) {
-        for freezer in &self.freezers {
-            // This fails only if the container has been deleted.
-            let _ = freezer.thaw();
-        }
-        // A watchdog that was left running could end the next pause.
+        // Release first, so that the watchdog covers an agent that dies in between.
+        self.holds.clear();
         let _ = self.watchdog.kill();
         let _ = self.watchdog.wait();
     }
@@ -72,21 +83,22 @@ pub(crate) fn run_if_watchdog() {
         return;
     }
     let limit = arguments.next().and_then(|text| text.to_str()?.parse::<u64>().ok());
-    let freezers: Vec<OsString> = arguments.collect();
-    let for_timer = freezers.clone();
+    let holds: Vec<OsString> = arguments.collect();
+    let for_timer = holds.clone();
     let timer = thread::Builder::new().spawn(move || {
         thread::sleep(Duration::from_millis(limit.unwrap_or(u64::MAX)));
-        thaw(&for_timer);
+        release(&for_timer);
     });
     // The input ends when the agent exits.
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
-    thaw(&freezers);
+    release(&holds);
     sys::exit_now(timer.is_err().into())
 }
 
-fn thaw(freezers: &[OsString]) {
-    for pair in freezers.chunks_exact(2) {
+fn release(holds: &[OsString]) {
+    for hold in holds.chunks_exact(3) {
+        let freezer = Freezer { file: hold[0].clone().into(), dir: hold[1].clone().into() };
         // This fails only if the container has been deleted.
-        let _ = Freezer { file: pair[0].clone().into(), dir: pair[1].clone().into() }.thaw();
+        let _ = freezer.release(&hold[2].to_string_lossy());
     }
 }

@@ -659,7 +659,20 @@ fn pause_freezes_processes(fixture: &Fixture) {
     let ticks = || fixture.output("clock").lines().count();
     let before = until_stable(ticks);
     assert_eq!(ticks(), before);
+
+    // The commit's hold outlasts the user's, and an exec waits for it.
+    let commit = fixture.runtime.pause_for_commit("clock").unwrap();
     fixture.runtime.pause("clock", false).unwrap();
+    assert_eq!(fixture.runtime.paused_by("clock"), [shoal_runtime::PauseHolder::Commit]);
+    let request =
+        ExecRequest { args: vec!["true".to_owned()], timeout_ms: 5000, ..ExecRequest::default() };
+    fixture.tokio.block_on(async {
+        let mut exec = std::pin::pin!(fixture.runtime.exec_to_end("clock", request));
+        assert!(tokio::time::timeout(Duration::from_millis(50), &mut exec).await.is_err());
+        assert_eq!(ticks(), before);
+        drop(commit);
+        assert_eq!(exec.await.unwrap().unwrap().exit_code, 0);
+    });
     until("the container resumes", || ticks() > before);
     fixture.runtime.pause("clock", true).unwrap();
     fixture.runtime.delete("clock").unwrap();

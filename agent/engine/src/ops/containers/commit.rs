@@ -1,34 +1,15 @@
 //! Creates images from containers (`commit`).
 
-use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
 use shoal_image::{CommitOptions, Reference};
 use shoal_proto::v1::{CommitContainerRequest, ContainerSpec, PortSpec};
-use shoal_runtime::{Runtime, mount_points};
+use shoal_runtime::{PauseHold, Runtime, mount_points};
 
 use super::Target;
-use crate::container::backup_pause::stays_paused;
 use crate::node::Node;
 use crate::ops::OpError;
 use crate::{Caller, container, task};
-
-/// Per-task commit locks. Without them, one commit could unpause the container while another is
-/// still reading it.
-#[derive(Debug, Default)]
-pub(super) struct CommitLocks(Mutex<BTreeMap<String, Weak<shoal_spawn::sync::Mutex<()>>>>);
-
-impl CommitLocks {
-    pub(super) fn for_task(&self, task: &str) -> Arc<shoal_spawn::sync::Mutex<()>> {
-        let mut all = self.0.lock();
-        all.retain(|_, lock| lock.strong_count() > 0);
-        let lock = all.get(task).and_then(Weak::upgrade).unwrap_or_default();
-        all.insert(task.to_owned(), Arc::downgrade(&lock));
-        lock
-    }
-}
 
 /// Creates an image from a container's filesystem and returns its ID. Canceled if the client
 /// disconnects.
@@ -43,15 +24,15 @@ pub(super) async fn commit(
 
     let id = target.id();
     let is_up = container::may_run(&node.runtime, id).await;
-    let guard = match is_up && may_pause && !stays_paused(&node.runtime, id).await {
-        true => Some(PauseGuard::new(&node.runtime, id).await?),
+    let hold = match is_up && may_pause {
+        true => Some(pause(&node.runtime, id).await?),
         false => None,
     };
     let committed = tokio::select! {
         committed = node.images.commit(id, options) => committed,
         () = caller.disconnected() => return Err(OpError::Cancelled("commit canceled: the client disconnected".to_owned())),
     };
-    drop(guard);
+    drop(hold);
     let image = committed?;
 
     // Sync the image to disk. If the container is removed next, a power failure would otherwise
@@ -119,26 +100,10 @@ async fn configuration_of(
     })
 }
 
-/// Guard that keeps a container paused while its files are read.
-struct PauseGuard {
-    runtime: Runtime,
-    id: String,
-}
-
-impl PauseGuard {
-    async fn new(runtime: &Runtime, id: &str) -> Result<Self, OpError> {
-        let guard = Self { runtime: runtime.clone(), id: id.to_owned() };
-        let runtime = runtime.clone();
-        let id = id.to_owned();
-        let paused = container::blocking(move || runtime.pause(&id, true)).await;
-        paused.map(|()| guard).map_err(OpError::from)
-    }
-}
-
-impl Drop for PauseGuard {
-    fn drop(&mut self) {
-        if let Err(error) = self.runtime.pause(&self.id, false) {
-            tracing::warn!(container.id = self.id, %error, "cannot unpause the container after commit");
-        }
-    }
+/// Pauses a container while its files are read. If the caller is canceled, the hold ends as soon as
+/// the blocking call returns it.
+async fn pause(runtime: &Runtime, id: &str) -> Result<PauseHold, OpError> {
+    let runtime = runtime.clone();
+    let id = id.to_owned();
+    Ok(container::blocking(move || runtime.pause_for_commit(&id)).await?)
 }

@@ -31,12 +31,12 @@ const START_FAILED: i32 = 126;
 
 impl ContainerOps {
     /// Looks up the container of an exec, and checks that the exec can run there.
-    async fn exec_target(&self, exec: &v1::ExecHeader) -> Result<Target, OpError> {
+    fn exec_target(&self, exec: &v1::ExecHeader) -> Result<Target, OpError> {
         let target = self.target(&exec.container)?;
         if target.pid(self.node()) == 0 {
             return Err(StandaloneError::NotRunning(exec.container.clone()).into());
         }
-        streams::check_exec(self.node(), &target, exec).await?;
+        streams::check_exec(self.node(), &target, exec)?;
         Ok(target)
     }
 
@@ -48,7 +48,7 @@ impl ContainerOps {
         if exec.detach {
             return Err(OpError::Invalid("detach must be false for an exec instance".to_owned()));
         }
-        let target = self.exec_target(exec).await?;
+        let target = self.exec_target(exec)?;
         target.id().clone_into(&mut exec.container);
         let random = || random_bits().map_err(|error| OpError::Failed(error.to_string()));
         let id = format!("{:032x}{:032x}", random()?, random()?);
@@ -65,7 +65,7 @@ impl ContainerOps {
         let id = requests.next().await.transpose()?.unwrap_or_default().id;
         let instance = self.exec_instances.get(&id)?;
         let exec = instance.config.exec.clone().unwrap_or_default();
-        let target = self.exec_target(&exec).await?;
+        let target = self.exec_target(&exec)?;
         instance.claim()?;
         let action = format!("exec_start: {}", exec.command.join(" "));
         self.standalone.emit_target_event(&target, &action, &[("execID", id)]);

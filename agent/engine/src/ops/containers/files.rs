@@ -19,7 +19,6 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_stream::StreamExt;
 
 use super::{ContainerOps, Target};
-use crate::container::backup_pause::stays_paused;
 use crate::node::Node;
 use crate::ops::{OpError, OpStream};
 use crate::{Caller, container, task};
@@ -308,8 +307,6 @@ pub(super) async fn copy_to(
         owner: Some(header.owner).filter(|owner| !owner.is_empty()),
         must_be_dir: header.must_be_dir,
     };
-    // Wait for a backup's pause to end, because it would not stop the process that unpacks.
-    stays_paused(&api.node().runtime, target.id()).await;
     let (mut process, _guard) = start(api.node(), &target, &archive).await?;
 
     let input = process

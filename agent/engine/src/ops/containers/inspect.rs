@@ -8,8 +8,9 @@ use shoal_image::Image;
 use shoal_proto::v1::{
     ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord, ContainerSpec,
     ContainerStateInfo, ContainerStatus, ContainerSummary, InspectContainerResponse, InterfaceSpec,
-    ManualState, MountType, PortSpec, Task, TaskState, TaskStatus,
+    MountType, PortSpec, Task, TaskState, TaskStatus,
 };
+use shoal_runtime::PauseHolder;
 
 use crate::directory_size;
 use crate::node::{Node, is_ownership_label};
@@ -269,12 +270,8 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
 fn task_state(node: &Node, task: &Task, status: &TaskStatus) -> ContainerStateInfo {
     let is_running = status.pid != 0;
     // Clients skip or refuse paused containers, so the brief pause of a backup is not shown.
-    let is_paused_by_backup = || {
-        container::backup_pause::is_pausing()
-            && status.manual_state() != ManualState::Paused
-            && !node.runtime.is_fenced(&task.id)
-    };
-    let paused = is_running && !is_paused_by_backup() && node.runtime.is_paused(&task.id);
+    let is_shown = |holder: &PauseHolder| *holder != PauseHolder::Backup;
+    let paused = is_running && node.runtime.paused_by(&task.id).iter().any(is_shown);
     let container_status = match (is_running, paused) {
         (true, true) => ContainerStatus::Paused,
         (true, false) => ContainerStatus::Running,

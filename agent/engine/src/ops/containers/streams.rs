@@ -13,13 +13,12 @@ use shoal_proto::v1::{
 };
 use shoal_runtime::{
     ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecProcess, ExecRequest,
-    LogQuery, LogReader, RuntimeError,
+    LogQuery, LogReader, PauseHolder, RuntimeError,
 };
 use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt};
 
 use super::{ContainerOps, Target};
-use crate::container::backup_pause::stays_paused;
 use crate::container::dns_clients;
 use crate::node::Node;
 use crate::ops::{OpError, OpStream};
@@ -302,19 +301,17 @@ async fn attach_awaiting_start(
 }
 
 /// Rejects an exec without a command, or in a container that stays paused.
-pub(super) async fn check_exec(
-    node: &Node,
-    target: &Target,
-    exec: &ExecHeader,
-) -> Result<(), OpError> {
+pub(super) fn check_exec(node: &Node, target: &Target, exec: &ExecHeader) -> Result<(), OpError> {
     if exec.command.is_empty() {
         return Err(OpError::Invalid("no command to execute".to_owned()));
     }
-    if stays_paused(&node.runtime, target.id()).await {
-        return Err(match node.runtime.is_fenced(target.id()) {
-            true => shoal_runtime::RuntimeError::Fenced.into(),
-            false => OpError::Paused,
-        });
+
+    let holders = node.runtime.paused_by(target.id());
+    if holders.contains(&PauseHolder::Fence) {
+        return Err(RuntimeError::Fenced.into());
+    }
+    if holders.contains(&PauseHolder::User) {
+        return Err(OpError::Paused);
     }
     Ok(())
 }
@@ -352,7 +349,7 @@ pub(super) async fn exec(
         return Err(OpError::Invalid("the first exec message must be a header".to_owned()));
     };
     let target = api.target(&header.container)?;
-    check_exec(api.node(), &target, &header).await?;
+    check_exec(api.node(), &target, &header)?;
 
     let words = header.command.join(" ");
     let started = spawn_exec(api.node(), target.id(), header.clone()).await;

@@ -15,6 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use nix::sys::signal::Signal;
 use shoal_image::Image;
 use shoal_proto::v1::{Health, HostShutdownStep, ManualState, ManualStop, Task, TaskState};
+use shoal_runtime::PauseHolder;
 use tokio::sync::mpsc;
 
 use super::{StopReason, TaskError, Worker};
@@ -126,11 +127,8 @@ impl Worker {
     }
 
     async fn pause(&mut self, paused: bool) -> anyhow::Result<bool> {
-        // Unpause only what the user has paused. A backup or a commit ends its own pause.
-        let is_frozen = self.node.runtime.is_paused(&self.task.id)
-            && !self.node.runtime.is_fenced(&self.task.id);
         let is_unchanged = match paused {
-            true => is_frozen,
+            true => self.node.runtime.paused_by(&self.task.id).contains(&PauseHolder::User),
             false => self.status.manual_state() != ManualState::Paused,
         };
         if is_unchanged {

@@ -32,7 +32,6 @@ impl Worker {
             Ok(ContainerState::Running { pid, started_at }) => {
                 self.status.pid = pid;
                 self.status.set_host_shutdown(HostShutdownStep::Unspecified);
-                self.undo_interrupted_pause();
                 self.reclaim_ports().await;
 
                 // The shim knows which hooks have run, and does not repeat them.
@@ -53,16 +52,6 @@ impl Worker {
             }
             Ok(ContainerState::Created { .. } | ContainerState::Dead) => Ok(ended(None)),
             Err(error) => Err(TaskError::Failed(error.to_string(), 137)),
-        }
-    }
-
-    /// Unpauses a container that an interrupted commit or backup has left paused.
-    fn undo_interrupted_pause(&self) {
-        if self.node.runtime.is_paused(&self.task.id)
-            && self.status.manual_state() != ManualState::Paused
-            && let Err(error) = self.node.runtime.pause(&self.task.id, false)
-        {
-            tracing::warn!(task.id = self.task.id, %error, "cannot unpause the container");
         }
     }
 
