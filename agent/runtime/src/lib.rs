@@ -40,7 +40,9 @@ mod sys;
 pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, PathStat, StoppedFiles};
 pub use binfmt::protect_emulators;
 pub use cgroup::support::missing_controllers;
-pub use cgroup::{CgroupMode, DeviceUsage, PauseHolder, Usage, detach_from_service, service_cgroup};
+pub use cgroup::{
+    CgroupMode, DeviceUsage, PauseHolder, Usage, detach_from_service, service_cgroup,
+};
 pub use clock::uptime;
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
 pub use container_types::{
