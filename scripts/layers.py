@@ -27,7 +27,7 @@ LAYERS = {
     " < image_policy revision payload_version network_change cutover placement colocation"
     " < edge host_firewall network_path ingress floating_address",
     "manager/core/src/stack": "history < rollout < commit",
-    "manager/core/src/operation": "git_source image_update restore_point < stack_rollout"
+    "manager/core/src/operation": "admission < git_source image_update restore_point < stack_rollout"
     " < stack_clone stack_restore recovery",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver span"

@@ -13,6 +13,7 @@ pub mod git_source;
 pub mod grant;
 pub mod id;
 pub mod json;
+pub mod operation;
 mod recovery;
 pub(crate) mod redacted_debug;
 mod reservations;

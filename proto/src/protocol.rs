@@ -27,6 +27,9 @@ pub enum Feature {
     /// A stack's restore can start its revision on the present data. Any manager may have to
     /// complete it.
     RestoreOntoPresentData,
+    /// The records of operations name their author, their cancellation and the start of a wait, a
+    /// volume keeps the results of earlier operations, and a failed operation raises an alert.
+    OperationRecords,
 }
 
 impl Feature {
@@ -36,6 +39,7 @@ impl Feature {
         let since = match self {
             Self::DataTimes | Self::MirrorChecks => 11,
             Self::KeptAnonymousVolumes | Self::RestoreOntoPresentData => 11,
+            Self::OperationRecords => 11,
         };
         protocol >= since
     }

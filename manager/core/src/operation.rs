@@ -4,6 +4,7 @@
 //! This is the top layer. An operation may act on behalf of a user, so it may depend on
 //! [`crate::access`] and on every layer below it. No other module of this crate depends on it.
 
+pub mod admission;
 pub mod git_source;
 pub mod image_update;
 pub mod recovery;

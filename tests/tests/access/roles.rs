@@ -21,7 +21,7 @@ const VIEWER: &str = "
     GetNetwork GetNode GetNodeImpact GetNodeNetwork GetRouteTraffic GetSecret GetService GetStack
     GetUsage GetUsageHistory GetVolumeOperation GetVolumeProgress InspectContainer InspectImage
     InspectVolume ListBuildCache ListClusterVolumes ListConfigs ListContainers ListImages
-    ListImageUpdates
+    ListImageUpdates ListOperations
     ListMountChanges ListNetworks ListNodeNetworks ListNodes ListRoutes ListSecrets ListServices ListStackRevisions
     ListStacks ListTasks ListVolumes Logs WaitContainer Watch WatchHistory WatchNode WatchRollout
     AuthorizeCli CreateLoginLink EndLoginSessions ListLoginSessions WhoAmI";
@@ -37,7 +37,7 @@ const DEPLOYER: &str = "
     PlanStack PullImage PushImage RemoveClusterVolume RemoveConfig RemoveImage RemoveSecret
     RemoveService RemoveStack RemoveVolume ReplicateImage ResetVolume ResolveImage RestartContainer
     RestoreVolume RollbackService RollbackStack ScaleService SetMaintenance SetServiceRunState
-    PlanShutdown SetStackRunState ApplyImageUpdate CheckImageUpdates
+    CancelOperation PlanShutdown SetStackRunState ApplyImageUpdate CheckImageUpdates
     GetStackRestore RestoreStack StartContainer StartVolumeImport StopContainer
     TagImage TopContainer UpdateConfig UpdateSecret UpdateService ValidateProject";
 const NODE_SERVICES: [&str; 7] =

@@ -295,6 +295,9 @@ const STACKS: &[Method] = &[
     rpc("ReleaseReservations", Operator, Leader),
     rpc("CloneStack", Operator, Leader),
     rpc("PromoteStack", Operator, Leader),
+    // Only the leader knows the requests that wait.
+    rpc("ListOperations", Operator, Leader).viewer(),
+    rpc("CancelOperation", Operator, Leader).deployer(),
 ];
 
 const RECOVERY: &[Method] = &[rpc("StartRecovery", Operator, Leader)];

@@ -1,0 +1,208 @@
+//! Finds the operations that a change set starts, and asks the table of conflicts about them.
+//!
+//! The requests are derived from the written objects, so every command and client takes its turn
+//! without naming the table, and a change that disturbs nothing never waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use shoal_proto::v1::{NodeAvailability, RunState, VolumeOperationKind};
+
+use crate::consequence::Origin;
+use crate::orchestrator::activity::{self, Action, Request, Scope, Turn};
+use crate::rules::revision::replicas;
+use crate::store::{Change, Changes, Key, Node, Object, Service, Stack, Store, Volume};
+
+/// Judges `changes`. If they may proceed, they also come to expect the records in which a
+/// conflicting operation would start, so that only one of two concurrent commits succeeds.
+pub fn admit(store: &Store, origin: Origin, now: SystemTime, changes: &mut Changes) -> Turn {
+    let requests = requests(store, changes, origin);
+    let turn = activity::turn(store, &requests, now);
+    if turn == Turn::Proceed {
+        expect_unchanged(store, &requests, changes);
+    }
+    turn
+}
+
+/// Returns the operations that `changes` start, at most one for each action.
+#[must_use]
+pub fn requests(store: &Store, changes: &Changes, origin: Origin) -> Vec<Request> {
+    let written: Vec<&Object> = changes.as_slice().iter().filter_map(written_object).collect();
+    let restored = written.iter().find_map(|object| match object {
+        Object::Restore(restore) if restore.plan.is_some() => Some(&restore.status.stack),
+        _ => None,
+    });
+    if let Some(stack) = restored {
+        return vec![Request { action: Action::Restore, scope: Scope::of_stack(stack) }];
+    }
+
+    let mut finder = Finder { store, origin, written: &written, scopes: BTreeMap::new() };
+    for object in &written {
+        match object {
+            Object::Stack(stack) => finder.stack(stack),
+            Object::Service(service) => finder.service(service),
+            Object::Volume(volume) => finder.volume(volume),
+            Object::Node(node) => finder.node(node),
+            _ => {}
+        }
+    }
+    finder.scopes.into_iter().map(|(action, scope)| Request { action, scope }).collect()
+}
+
+fn written_object(change: &Change) -> Option<&Object> {
+    match change {
+        Change::Put { object, .. } => Some(object),
+        _ => None,
+    }
+}
+
+fn expect_unchanged(store: &Store, requests: &[Request], changes: &mut Changes) {
+    let mut covered: BTreeSet<Key> =
+        changes.as_slice().iter().filter_map(Change::changed).collect();
+    for Request { scope, .. } in requests {
+        let stacks = scope.stacks.iter().filter_map(|name| store.stack_by_name(name));
+        let stacks = stacks.map(|stack| Object::Stack(Arc::clone(stack)));
+        let volumes = scope.related_volumes(store).into_values();
+        let volumes = volumes.map(|volume| Object::Volume(Arc::clone(volume)));
+
+        for object in stacks.chain(volumes).filter(|object| covered.insert(object.key())) {
+            changes.expect(&object);
+        }
+    }
+}
+
+/// Collects the scope of each action in a change set.
+struct Finder<'a> {
+    store: &'a Store,
+    origin: Origin,
+    written: &'a [&'a Object],
+    scopes: BTreeMap<Action, Scope>,
+}
+
+impl Finder<'_> {
+    /// Returns the action of a change that replaces tasks.
+    fn update_action(&self) -> Action {
+        match self.origin {
+            Origin::Deploy => Action::Deploy,
+            Origin::GitSync => Action::Sync,
+            Origin::ImageUpdate => Action::ImageUpdate,
+            Origin::Rollback => Action::Rollback,
+            Origin::AutomaticRollback => Action::AutomaticRollback,
+            Origin::Restore => Action::VolumeRestore,
+            Origin::Edit | Origin::Clone => Action::Update,
+        }
+    }
+
+    fn scope(&mut self, action: Action) -> &mut Scope {
+        self.scopes.entry(action).or_default()
+    }
+
+    fn stack(&mut self, new: &Stack) {
+        let old = self.store.stack(new.id);
+        let name = new.spec.name.clone();
+        if new.removing && old.is_some_and(|old| !old.removing) {
+            let scope = self.scope(Action::Remove);
+            scope.stacks.insert(name);
+            scope.is_whole = true;
+        } else if old.is_none_or(|old| old.revision != new.revision || old.rollout != new.rollout) {
+            self.scope(self.update_action()).stacks.insert(name);
+        }
+    }
+
+    fn service(&mut self, new: &Service) {
+        let store = self.store;
+        let old = store.service(new.id);
+        let runs_anew = old.is_none_or(|old| {
+            (old.spec_version, old.job.iteration) != (new.spec_version, new.job.iteration)
+        });
+
+        // A migration changes the data of every service.
+        let migrated = self.stack_of(new).filter(|stack| activity::is_migration(stack, new));
+        let migrated = migrated.map(|stack| stack.spec.name.clone());
+        if let Some(stack) = migrated.filter(|_| runs_anew && !new.removing && !new.is_stopped()) {
+            let scope = self.scope(self.update_action());
+            scope.stacks.insert(stack);
+            scope.is_whole = true;
+        }
+
+        let Some(old) = old else { return };
+        if let Some(action) = self.service_action(old, new, runs_anew) {
+            self.scope(action).add_service(store, old);
+        }
+    }
+
+    fn service_action(&self, old: &Service, new: &Service, runs_anew: bool) -> Option<Action> {
+        let enters = |state: RunState| new.run.state() == state && old.run.state() != state;
+        let is_scaled_down = replicas(&new.spec) < replicas(&old.spec);
+        let is_emptied = is_scaled_down && replicas(&new.spec) == Some(0);
+        let is_removed = new.removing && !old.removing;
+        let ends = is_removed || is_emptied || enters(RunState::Stopped);
+
+        // A deploy that drops a service is no explicit request to interrupt its work.
+        if ends && self.origin == Origin::Edit {
+            Some(Action::Stop)
+        } else if ends || runs_anew || is_scaled_down || enters(RunState::Restarting) {
+            Some(self.update_action())
+        } else {
+            enters(RunState::Started).then_some(Action::Start)
+        }
+    }
+
+    /// Returns the service's stack as the change set leaves it.
+    fn stack_of(&self, service: &Service) -> Option<&Stack> {
+        let id = service.stack?;
+        let written = self.written.iter().rev().find_map(|object| match object {
+            Object::Stack(stack) if stack.id == id => Some(stack),
+            _ => None,
+        });
+        written.or_else(|| self.store.stack(id)).map(Arc::as_ref)
+    }
+
+    fn volume(&mut self, new: &Volume) {
+        use VolumeOperationKind as Kind;
+
+        let store = self.store;
+        let earlier = store.volume(new.id).and_then(|old| old.operation.as_ref());
+        let Some(operation) = new.running_operation() else { return };
+        if earlier.is_some_and(|earlier| earlier.id == operation.id) {
+            return;
+        }
+
+        match operation.kind() {
+            Kind::Backup | Kind::OfflineBackup => {
+                self.scope(Action::VolumeBackup).add_volume(store, new);
+            }
+            Kind::Move | Kind::Switch => self.scope(Action::Move).add_volume(store, new),
+            // A conversion is part of a rollout.
+            Kind::Convert => {
+                for service in new.services().filter_map(|name| store.service_by_name(name)) {
+                    self.scope(self.update_action()).add_service(store, service);
+                }
+            }
+            Kind::Import | Kind::Restore => {
+                self.scope(Action::VolumeRestore).add_volume(store, new);
+            }
+            Kind::Copy => {
+                let originals = operation.originals.values();
+                for original in originals.filter_map(|copy| store.volume_by_name(&copy.name)) {
+                    self.scope(Action::Clone).add_volume(store, original);
+                }
+            }
+            Kind::Unspecified => {}
+        }
+    }
+
+    fn node(&mut self, new: &Node) {
+        let store = self.store;
+        let is_drained = |node: &Node| node.spec.availability() == NodeAvailability::Drain;
+        if !is_drained(new) || store.node(new.id).is_none_or(|old| is_drained(old)) {
+            return;
+        }
+
+        let tasks = store.node_tasks(new.id).filter(|task| task.is_live() && !store.is_lost(task));
+        for service in tasks.filter_map(|task| store.service(task.service)) {
+            self.scope(Action::Drain).add_service(store, service);
+        }
+    }
+}

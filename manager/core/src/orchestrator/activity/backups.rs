@@ -1,0 +1,91 @@
+//! The activities of backup runs, and of scheduled backups that have not started.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::v1::{BackupRunPhase, Operation, OperationKind as Kind};
+
+use super::{Activity, Record, Scope, Stage, WAIT_TIMEOUT, describe, is_within};
+use crate::store::{BackupRun, Store, Volume};
+
+/// Time for which a backup lets further deploys go first.
+const DEPLOY_PRECEDENCE: Duration = Duration::from_secs(120);
+/// Time after a rollout in which a due backup starts, before any deploy that has waited with it.
+const HANDOVER_PERIOD: Duration = Duration::from_secs(5);
+
+/// Returns the unfinished runs, and the scheduled backups that wait.
+pub(super) fn all(store: &Store) -> Vec<Activity> {
+    let runs = store.backup_runs().filter(|record| !record.has_ended());
+    let mut found: Vec<_> = runs.map(|record| run(store, record)).collect();
+    found.extend(store.volumes().filter_map(|volume| scheduled(store, volume)));
+    found
+}
+
+/// Returns the backups that go before the next deploy of the named stack.
+pub(super) fn due(store: &Store, name: &str, now: SystemTime) -> Vec<Activity> {
+    let rollout = store.stack_by_name(name).and_then(|stack| stack.rollout.as_ref());
+    let is_delayed_by_rollout = rollout.is_some_and(|rollout| {
+        rollout.is_active() || is_within(rollout.ended_at, HANDOVER_PERIOD, now)
+    });
+    if !is_delayed_by_rollout {
+        return Vec::new();
+    }
+
+    let scope = Scope::of_stack(name);
+    let volumes = scope.related_volumes(store);
+    let mut waiting: Vec<_> =
+        volumes.values().filter_map(|volume| scheduled(store, volume)).collect();
+    let ids: BTreeSet<String> = volumes.keys().map(ToString::to_string).collect();
+    for record in store.backup_runs().filter(|record| !record.has_ended()) {
+        let mut pending = record.run.volumes.iter().filter(|entry| entry.is_pending());
+        if pending.any(|entry| entry.operation_id.is_empty() && ids.contains(&entry.volume_id)) {
+            waiting.push(run(store, record));
+        }
+    }
+
+    waiting.retain(|backup| {
+        let since = backup.operation.started_at;
+        !is_within(since, DEPLOY_PRECEDENCE, now) && is_within(since, WAIT_TIMEOUT, now)
+    });
+    for backup in &mut waiting {
+        backup.stage = Stage::DueBackup;
+        backup.scope = scope.clone();
+    }
+    waiting
+}
+
+fn run(store: &Store, record: &BackupRun) -> Activity {
+    let run = &record.run;
+    let total = run.volumes.iter().filter(|entry| !entry.skipped).count();
+    let pending = run.volumes.iter().filter(|entry| entry.is_pending()).count();
+    let progress = match run.phase() {
+        BackupRunPhase::Queued => "queued".to_owned(),
+        BackupRunPhase::State => "saving the state".to_owned(),
+        _ => format!("{} of {total} volumes", total - pending),
+    };
+    let (subject, scope) = match run.stack.as_str() {
+        "" => {
+            let stacks = store.stacks().map(|stack| stack.spec.name.clone()).collect();
+            ("the cluster".to_owned(), Scope { stacks, is_whole: true, ..Scope::default() })
+        }
+        stack => (format!("stack {stack}"), Scope::of_stack(stack)),
+    };
+
+    let operation = Operation {
+        author: run.author.clone(),
+        progress,
+        ..describe(Kind::Backup, &format!("{:.12}", run.id), subject, run.started_at)
+    };
+    Activity::new(Stage::QueuedBackup, scope, Record::BackupRun(record.id), operation)
+}
+
+fn scheduled(store: &Store, volume: &Volume) -> Option<Activity> {
+    let since = volume.backup.waiting_since?;
+    let key = format!("{:.12}", volume.id.to_string());
+    let operation = Operation {
+        progress: "queued".to_owned(),
+        ..describe(Kind::Backup, &key, format!("volume {}", volume.name), Some(since))
+    };
+    let scope = Scope::of_volumes(store, [volume]);
+    Some(Activity::new(Stage::QueuedBackup, scope, Record::BackupSchedule(volume.id), operation))
+}
