@@ -19,8 +19,9 @@ use crate::rootfs::root_dir::is_procfs;
 
 pub(crate) struct PathResolver {
     root: SafeDir,
-    /// Mount points, each with the subtrees that containers could write to.
-    writable: Vec<(PathBuf, WritableDirs)>,
+    /// Mount points, each with the subtrees that containers could write to. If those are unknown,
+    /// no symlink in the mount is followed.
+    writable: Vec<(PathBuf, Option<WritableDirs>)>,
     /// The mount points whose symlinks may point anywhere in the container.
     unconfined: Vec<PathBuf>,
 }
@@ -58,7 +59,7 @@ impl PathResolver {
     /// the mounts that symlinks may leave.
     pub(crate) fn with_mounts(
         self,
-        writable: Vec<(PathBuf, WritableDirs)>,
+        writable: Vec<(PathBuf, Option<WritableDirs>)>,
         unconfined: &[PathBuf],
     ) -> Self {
         let resolve =
@@ -77,12 +78,11 @@ impl PathResolver {
             Some((link.strip_prefix(mount).ok()?, mount, writable))
         });
         // The innermost mount leaves the shortest relative path.
-        enclosing_mounts.min_by_key(|(link, ..)| link.as_os_str().len()).is_some_and(
-            |(link, mount, writable)| {
-                self.unconfined.contains(mount)
-                    && writable.enclosing_dir(link).is_none_or(|dir| dir.as_os_str().is_empty())
-            },
-        )
+        let innermost = enclosing_mounts.min_by_key(|(link, ..)| link.as_os_str().len());
+        let Some((link, mount, Some(writable))) = innermost else { return false };
+
+        self.unconfined.contains(mount)
+            && writable.enclosing_dir(link).is_none_or(|dir| dir.as_os_str().is_empty())
     }
 
     /// Returns the symlink-free equivalent of `path`, or `None` unless all of its symlinks are in
@@ -187,7 +187,12 @@ impl PathResolver {
         });
         // The innermost mount leaves the shortest relative path.
         match enclosing_mounts.min_by_key(|(link, ..)| link.as_os_str().len()) {
-            Some((from, to, writable)) if !writable.allows_symlink(from, to) => {
+            Some((_, _, None)) => Err(io::Error::other(format!(
+                "cannot check symlink {}, because the source of its mount was moved or is \
+                 inaccessible on the host; if you created the symlink, specify its target directly",
+                link.display()
+            ))),
+            Some((from, to, Some(writable))) if !writable.allows_symlink(from, to) => {
                 Err(io::Error::other(format!(
                     "symlink {} points outside the directory that a container could write to; if \
                      you created the symlink, specify its target directly",
@@ -230,4 +235,26 @@ impl PathResolver {
 
 fn mount_of(opened: impl AsFd) -> io::Result<u64> {
     Ok(statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn symlinks_are_refused_only_in_mount_with_unknown_source() {
+        let dir = tempfile::tempdir().unwrap();
+        let (outer, inner) = (PathBuf::from("/app"), PathBuf::from("/app/data"));
+        let resolver = PathResolver {
+            root: SafeDir::from_path(dir.path()).unwrap(),
+            writable: vec![(outer.clone(), Some(WritableDirs::default())), (inner.clone(), None)],
+            unconfined: vec![outer.clone(), inner.clone()],
+        };
+
+        for (mount, is_followed) in [(outer, true), (inner, false)] {
+            let (link, target) = (mount.join("link"), mount.join("target"));
+            assert_eq!(resolver.is_unconfined(&link), is_followed, "{link:?}");
+            assert_eq!(resolver.check_subtree(&link, &target).is_ok(), is_followed, "{link:?}");
+        }
+    }
 }
