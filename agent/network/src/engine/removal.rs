@@ -50,11 +50,20 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// Returns the first failure.
+    /// Returns the first failure, after attempting the remaining steps.
     pub async fn close(&self) -> Result<(), NetworkError> {
-        if self.remove().await?.is_none() {
+        let removed = self.remove().await;
+        if matches!(removed, Ok(None)) {
             return Ok(());
         }
+
+        // Forwarding may also be enabled after a failure.
+        let restricted = self.restrict_kept_forwarding().await;
+        removed.and(restricted)
+    }
+
+    /// Applies only the rules that keep the host from routing for other machines.
+    async fn restrict_kept_forwarding(&self) -> Result<(), NetworkError> {
         let host = HostState {
             has_ipv6: self.shared.has_ipv6_firewall && sysctl::has_ipv6(),
             restricted_devices: self.restricted_devices().await?,
@@ -90,12 +99,7 @@ impl Engine {
         let tunnel = applied.tunnel.remove().await;
         self.withdraw().await;
         let table = self.clear_rules(&mut applied).await;
-        let mut devices = Ok(());
-        for (_, device) in link::devices(&self.shared.netlink).await? {
-            if self.shared.names.is_own(&device) {
-                devices = devices.and(link::delete(&self.shared.netlink, &device).await);
-            }
-        }
+        let devices = self.delete_own_devices().await;
         let forwarding = self.release_forwarding().await;
         let guard = self.ensure_guard(&mut applied).await;
 
@@ -103,23 +107,36 @@ impl Engine {
         table.and(guard).and(overlay).and(tunnel).and(devices).and(forwarding)
     }
 
+    /// Deletes the engine's interfaces. Returns the first failure, after attempting all of them.
+    async fn delete_own_devices(&self) -> Result<(), NetworkError> {
+        let Shared { netlink, names, .. } = &*self.shared;
+        let mut deleted = Ok(());
+        for (_, device) in link::devices(netlink).await? {
+            if names.is_own(&device) {
+                deleted = deleted.and(link::delete(netlink, &device).await);
+            }
+        }
+        deleted
+    }
+
     /// Restores the forwarding settings of each address family that no other program uses.
     async fn release_forwarding(&self) -> Result<Option<KeptForwarding>, NetworkError> {
         let state = &self.shared.config.state_dir;
         let mut kept = None;
+        let mut restored = Ok(());
         for family in [Family::V4, Family::V6] {
             if !sysctl::has_enabled_forwarding(state, family) {
                 continue;
             }
             match self.reason_to_forward(family).await {
-                None => sysctl::restore_forwarding(state, family)?,
+                None => restored = restored.and(sysctl::restore_forwarding(state, family)),
                 Some(reason) => {
                     let new = KeptForwarding { reason, families: Vec::new() };
                     kept.get_or_insert(new).families.push(family);
                 }
             }
         }
-        Ok(kept)
+        restored.map(|()| kept)
     }
 
     /// Returns why another program may have come to rely on forwarding. The kernel does not record
