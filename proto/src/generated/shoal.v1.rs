@@ -1475,7 +1475,7 @@ pub struct VolumeMirror {
     /// Why the last transition happened, for operators.
     #[prost(string, tag = "7")]
     pub reason: ::prost::alloc::string::String,
-    /// Grows whenever the standby must start over. A standby discards a copy from a lower count.
+    /// Grows whenever the standby must start over. A standby discards a copy from a different count.
     #[prost(uint32, tag = "8")]
     pub standby_count: u32,
     /// Whether an operator has accepted the primary's copy, whatever the other copy has.
