@@ -3647,6 +3647,8 @@ pub enum AlertCondition {
     MirrorDifferent = 195,
     /// The filesystem of a mirrored volume has errors, or cannot grow.
     MirrorFilesystem = 196,
+    /// A restore, move, import, conversion or clone has failed, and was not canceled.
+    OperationFailed = 203,
     /// A commit of a Git source could not be built or deployed.
     SyncFailed = 151,
     /// The branch or tag of a Git source has been unreadable for a long time.
@@ -3699,6 +3701,7 @@ impl AlertCondition {
             Self::MirrorWaiting => "ALERT_CONDITION_MIRROR_WAITING",
             Self::MirrorDifferent => "ALERT_CONDITION_MIRROR_DIFFERENT",
             Self::MirrorFilesystem => "ALERT_CONDITION_MIRROR_FILESYSTEM",
+            Self::OperationFailed => "ALERT_CONDITION_OPERATION_FAILED",
             Self::SyncFailed => "ALERT_CONDITION_SYNC_FAILED",
             Self::SourceUnreachable => "ALERT_CONDITION_SOURCE_UNREACHABLE",
             Self::ApprovalRequired => "ALERT_CONDITION_APPROVAL_REQUIRED",
@@ -3742,6 +3745,7 @@ impl AlertCondition {
             "ALERT_CONDITION_MIRROR_WAITING" => Some(Self::MirrorWaiting),
             "ALERT_CONDITION_MIRROR_DIFFERENT" => Some(Self::MirrorDifferent),
             "ALERT_CONDITION_MIRROR_FILESYSTEM" => Some(Self::MirrorFilesystem),
+            "ALERT_CONDITION_OPERATION_FAILED" => Some(Self::OperationFailed),
             "ALERT_CONDITION_SYNC_FAILED" => Some(Self::SyncFailed),
             "ALERT_CONDITION_SOURCE_UNREACHABLE" => Some(Self::SourceUnreachable),
             "ALERT_CONDITION_APPROVAL_REQUIRED" => Some(Self::ApprovalRequired),
