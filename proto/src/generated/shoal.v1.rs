@@ -16604,6 +16604,9 @@ pub struct GitSync {
     /// Whether the failed deploy was undone.
     #[prost(bool, tag = "14")]
     pub rolled_back: bool,
+    /// Since when the sync waits for another operation, which GitSource.hold names. It stays PENDING.
+    #[prost(message, optional, tag = "202")]
+    pub waiting_since: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for GitSync {
     const NAME: &'static str = "GitSync";
@@ -16758,6 +16761,10 @@ pub struct UpdateStatus {
     /// Whether this is an automatic rollback after a failed update or deploy.
     #[prost(bool, tag = "6")]
     pub after_failure: bool,
+    /// Set if a user has ended the update or the run, such as "canceled by ann". It then raises no alert,
+    /// and a job or one-shot service gets no new task until it is deployed or updated again.
+    #[prost(string, tag = "201")]
+    pub cancellation: ::prost::alloc::string::String,
 }
 impl ::prost::Name for UpdateStatus {
     const NAME: &'static str = "UpdateStatus";
