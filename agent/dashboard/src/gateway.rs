@@ -22,6 +22,7 @@ use serde::Deserialize;
 use serde_json::json;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::consequence::ACCEPT_KEY;
+use shoal_proto::api::operation::WAIT_KEY;
 use shoal_proto::panic_scope::catch_future;
 use shoal_rpc::client::{TARGET_NODE_KEY, Transport};
 use shoal_rpc::newer_client::PROTOCOL_KEY;
@@ -59,7 +60,7 @@ fn grpc_request(head: Parts, body: Body) -> Result<http::Request<Body>, Status> 
         .header(header::TE, "trailers")
         // An older leader must refuse an option such as "keep the secrets", not ignore it.
         .header(PROTOCOL_KEY, PROTOCOL_VERSION);
-    for key in [TARGET_NODE_KEY, ACCEPT_KEY, "shoal-read", "grpc-timeout"] {
+    for key in [TARGET_NODE_KEY, ACCEPT_KEY, WAIT_KEY, "shoal-read", "grpc-timeout"] {
         if let Some(value) = head.headers.get(key) {
             builder = builder.header(key, value);
         }

@@ -1,9 +1,9 @@
 // Saves every view in both themes and at phone width, and checks each with axe.
 
 import assert from "node:assert/strict";
-import { createToken } from "./cluster.ts";
+import { createToken, ctl, deploy } from "./cluster.ts";
 import { Dashboard, launchBrowser, SCREENSHOT_DIR } from "./dashboard.ts";
-import { deployShowcase, shop } from "./showcase.ts";
+import { deployShowcase, LEDGER, shop } from "./showcase.ts";
 
 const PATHS = [
   "alerts",
@@ -70,6 +70,31 @@ async function captureReadme(ui: Dashboard) {
   await ui.page.screenshot({ path: `${SCREENSHOT_DIR}/readme.png` });
 }
 
+async function captureOperations(ui: Dashboard) {
+  await deploy("ledger", LEDGER, "--detach");
+  const migration = ui.card("Operations").getByRole("row", { name: /^Migration of/ });
+  await ui.visit("/stacks/ledger");
+  await migration.waitFor();
+  await ui.capture("operations");
+
+  await ui.visit("/deploy/ledger");
+  await ui.edit(LEDGER.replace("sleep 86400", "echo abandoned"));
+  await ui.button("Review plan").click();
+  await ui.dialog.locator("button[type=submit]").click();
+  await ui.button("Stop waiting").waitFor();
+  await ui.capture("operation-wait");
+  await ui.button("Stop waiting").click();
+  await ui.sees("you ended its wait");
+
+  await ui.visit("/");
+  await migration.getByRole("button", { name: "Cancel" }).click();
+  await ui.confirm("Cancel operation");
+  await ui.sees("Canceled the migration of service ledger_migrate", ui.dialog);
+  await ui.capture("operation-canceled");
+  await migration.waitFor({ state: "detached" });
+  assert.doesNotMatch(await ctl("service", "inspect", "ledger_migrate"), /abandoned/);
+}
+
 const browser = await launchBrowser();
 try {
   const ui = await Dashboard.open(browser);
@@ -83,6 +108,7 @@ try {
   }
   await captureInteractions(ui);
   await captureReadme(ui);
+  await captureOperations(ui);
   assert.deepEqual(ui.errors, []);
 } finally {
   await browser.close();

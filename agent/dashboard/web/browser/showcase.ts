@@ -71,6 +71,16 @@ const BILLING = `services:
     x-shoal-ingress: mail.example.com:80
 `;
 
+/** A stack whose migration runs until it is canceled. */
+export const LEDGER = `services:
+  migrate: {image: "tools:3", init: true, command: sleep 86400}
+  web:
+    image: tools:3
+    init: true
+    command: sleep 86400
+    depends_on: {migrate: {condition: service_completed_successfully}}
+`;
+
 /** Sends a request through the ingress, so that the route has traffic to show. */
 function visitShop() {
   const { hostname } = new URL(setting("TEST_URL"));

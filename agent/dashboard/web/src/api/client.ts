@@ -23,6 +23,7 @@ import {
   Volumes,
 } from "@/generated";
 import { checkSession, sessionKey } from "./session";
+import { takingTurns } from "./turns";
 
 const CALL_TIMEOUT_MS = 120_000;
 
@@ -37,11 +38,13 @@ const authenticate: Interceptor = (next) => async (request) => {
   }
 };
 
-const transport = createGrpcWebTransport({
-  baseUrl: "/api",
-  interceptors: [authenticate],
-  defaultTimeoutMs: CALL_TIMEOUT_MS,
-});
+const transport = takingTurns(
+  createGrpcWebTransport({
+    baseUrl: "/api",
+    interceptors: [authenticate],
+    defaultTimeoutMs: CALL_TIMEOUT_MS,
+  }),
+);
 
 export const api = {
   alerts: createClient(Alerts, transport),

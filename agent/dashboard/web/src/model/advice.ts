@@ -46,6 +46,8 @@ const COMMANDS: [pattern: string, view: (name?: string) => View, button?: string
   ["status", page("Alerts")],
   ["alerts", page("Alerts", "/alerts/history")],
   ["events", page("Events")],
+  ["operation ls(?: \\S+)?", page("Overview", "/")],
+  ["operation cancel \\S+", page("Overview", "/"), "Cancel"],
   ["stats|node ls", page("Nodes")],
   ["notify rm NAME", page("Alerts"), "Remove"],
   ["notify unsilence", page("Alerts"), "End"],

@@ -1,11 +1,13 @@
 import type { CallOptions } from "@connectrpc/connect";
 import { signal } from "@preact/signals";
 import type { ComponentChildren, JSX } from "preact";
-import { useLayoutEffect, useRef } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useLocation } from "wouter-preact";
 import { errorMessage } from "@/api/errors";
 import { useAction } from "@/api/hooks";
+import { attend } from "@/api/turns";
 import type { Finding } from "@/model/consent";
+import { capitalize } from "@/model/format";
 import { Button, type ButtonStyle } from "./Button";
 import { useConsent } from "./consent";
 import { Notice } from "./states";
@@ -69,6 +71,7 @@ export type SubmitHandler = (
 interface FormDialogProps {
   title: string;
   submitLabel: string;
+  dismissLabel?: string;
   destructive?: boolean;
   disabled?: boolean;
   wide?: boolean;
@@ -80,11 +83,13 @@ interface FormDialogProps {
 
 /**
  * A dialog that confirms an action, and asks for consent to its consequences. If the action fails,
- * the dialog keeps the input and shows the error.
+ * the dialog keeps the input and shows the error. The action waits for other operations only while
+ * the dialog is open.
  */
 export function FormDialog({
   title,
   submitLabel,
+  dismissLabel = "Cancel",
   destructive,
   disabled,
   wide,
@@ -94,14 +99,16 @@ export function FormDialog({
 }: FormDialogProps) {
   const { busy, error, run } = useAction();
   const consent = useConsent(consequences);
+  const [wait, setWait] = useState("");
   const submit = (event: JSX.TargetedSubmitEvent<HTMLFormElement>) => {
     event.preventDefault();
     const form = new FormData(event.currentTarget);
     const dialog = activeDialog.peek();
     const isOpen = () => activeDialog.peek() === dialog;
+    const action = () => onSubmit((name) => String(form.get(name) ?? ""), consent.options);
     run(async () => {
       try {
-        const result = await onSubmit((name) => String(form.get(name) ?? ""), consent.options);
+        const result = await attend({ onWait: setWait, isPresent: isOpen }, action);
         if (typeof result === "string") showToast(result);
         else if (isOpen()) openDialog(result);
       } catch (failure) {
@@ -112,6 +119,7 @@ export function FormDialog({
       if (isOpen()) closeDialog();
     });
   };
+  const closeLabel = wait ? "Stop waiting" : "Close";
 
   return (
     <Dialog label={title} variant={wide ? "wide" : undefined}>
@@ -119,9 +127,10 @@ export function FormDialog({
         <h2>{title}</h2>
         {children}
         {consent.fields}
+        {wait && <Notice tone="busy">{capitalize(wait)}</Notice>}
         {error && <Notice tone="bad">{error}</Notice>}
         <footer>
-          <Button onClick={closeDialog}>{busy ? "Close" : "Cancel"}</Button>
+          <Button onClick={closeDialog}>{busy ? closeLabel : dismissLabel}</Button>
           <Button
             type="submit"
             variant={destructive || consent.isAsked ? "danger" : "primary"}

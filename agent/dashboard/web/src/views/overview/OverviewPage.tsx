@@ -16,6 +16,7 @@ import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
 import { AlertList } from "@/views/alerts/AlertList";
 import { DeployButton } from "@/views/deploy/DeployButton";
+import { Operations } from "@/views/operations/Operations";
 import { Capacity } from "@/views/usage/Capacity";
 import { NodeMap } from "./NodeMap";
 import { RecentDeploys } from "./RecentDeploys";
@@ -47,6 +48,7 @@ export function OverviewPage() {
           statuses={cluster.tasks.list.filter(isCurrent).map(taskStatus)}
         />
       </div>
+      <Operations />
       <div class="split">
         <div class="column">
           <Card

@@ -19,6 +19,7 @@ import { ImageUpdates } from "@/views/images/ImageUpdates";
 import { RequestedRouteCheck } from "@/views/ingress/actions";
 import { RouteCard } from "@/views/ingress/RouteTable";
 import { LogViewer } from "@/views/logs/LogViewer";
+import { Operations } from "@/views/operations/Operations";
 import { RunStateButton } from "@/views/services/RunStateButton";
 import { ServiceTable } from "@/views/services/ServiceTable";
 import { UsageCharts } from "@/views/usage/UsageCharts";
@@ -70,6 +71,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
     <>
       <GitNotice source={gitSource} />
       <Rollout stack={stack} />
+      <Operations stack={name} />
       <RequestedRouteCheck />
       {stack.spec?.cloneOrigin && (
         <Notice tone="neutral" title={`This stack is a clone of ${stack.spec.cloneOrigin.stack}`}>

@@ -1,0 +1,74 @@
+// Repeats a call while it waits for another operation. See `shoal-wait` in the API guide.
+
+import type { Transport } from "@connectrpc/connect";
+import { ErrorReason } from "@/generated";
+import { errorInfo, errorMessage } from "./errors";
+
+/** The leader holds most attempts for longer. This only prevents a busy loop. */
+const REPEAT_DELAY_MS = 250;
+const TICKET_BYTES = 6;
+
+/** The view that shows a wait to the user. */
+export interface Attendant {
+  /** Receives the leader's description of the wait, and an empty string when it is over. */
+  onWait: (message: string) => void;
+  /** Returns whether the user still wants the call to wait. */
+  isPresent: () => boolean;
+}
+
+let attendant: Attendant | undefined;
+
+/** Runs `action`, whose calls wait for their turn while `view` is present. */
+export async function attend<T>(view: Attendant, action: () => Promise<T>): Promise<T> {
+  attendant = view;
+  try {
+    return await action();
+  } finally {
+    if (attendant === view) attendant = undefined;
+  }
+}
+
+/**
+ * Repeats `attempt` with the same ticket until it no longer waits. An attempt is never aborted,
+ * because it may commit, and the user must then see its result.
+ */
+async function awaitTurn<T>(view: Attendant, attempt: (wait: string) => Promise<T>): Promise<T> {
+  const bytes = crypto.getRandomValues(new Uint8Array(TICKET_BYTES));
+  const ticket = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  const start = performance.now();
+
+  for (let isRepeat = false; ; isRepeat = true) {
+    const seconds = Math.floor((performance.now() - start) / 1000);
+    try {
+      const response = await attempt(`${ticket},${seconds}`);
+      if (isRepeat) view.onWait("");
+      return response;
+    } catch (error) {
+      if (errorInfo(error).reason !== ErrorReason.WAITING) {
+        if (isRepeat) view.onWait("");
+        throw error;
+      }
+      view.onWait(errorMessage(error));
+    }
+
+    await new Promise((resolve) => setTimeout(resolve, REPEAT_DELAY_MS));
+    if (!view.isPresent()) throw new Error("you ended its wait for another operation");
+  }
+}
+
+/** Wraps a transport. An interceptor would not do, because each attempt needs its own timeout. */
+export function takingTurns(transport: Transport): Transport {
+  return {
+    stream: transport.stream,
+    unary(method, signal, timeoutMs, header, input, values) {
+      const headers = new Headers(header);
+      const send = () => transport.unary(method, signal, timeoutMs, headers, input, values);
+      if (!attendant) return send();
+
+      return awaitTurn(attendant, (wait) => {
+        headers.set("shoal-wait", wait);
+        return send();
+      });
+    },
+  };
+}

@@ -1,0 +1,13 @@
+import { type Operation, OperationKind } from "@/generated";
+
+/** Names an operation, such as "image update of stack shop". */
+export function operationName({ kind, subject }: Pick<Operation, "kind" | "subject">): string {
+  const name = (kind && OperationKind[kind]) || "operation";
+  return `${name.toLowerCase().replaceAll("_", " ")} of ${subject}`;
+}
+
+/** Returns whether only an admin can start, and therefore cancel, an operation. */
+export function needsAdmin({ kind, stacks }: Pick<Operation, "kind" | "stacks">): boolean {
+  const adminKinds = [OperationKind.MOVE, OperationKind.CLONE, OperationKind.DRAIN];
+  return stacks.length === 0 || adminKinds.includes(kind);
+}
