@@ -4,6 +4,12 @@
 #
 #     curl -d 'Greetings from the sea' http://127.0.0.1:8080/
 #     curl http://127.0.0.1:8080/
+#
+# While the migration runs, another deploy, a backup or a move of the database waits for it. To see
+# what is running and what waits, or to end an operation:
+#
+#     ctl operation ls guestbook
+#     ctl operation cancel ID
 services:
   proxy:
     image: nginx

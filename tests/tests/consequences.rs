@@ -4,6 +4,5 @@ mod clients;
 mod deploys;
 mod going_back;
 mod prompts;
-mod reference;
 mod removal;
 mod restores;

@@ -5,6 +5,8 @@
 //! [`crate::access`] and on every layer below it. No other module of this crate depends on it.
 
 pub mod admission;
+#[cfg(test)]
+mod design_page_tests;
 pub mod git_source;
 pub mod image_update;
 pub mod recovery;
