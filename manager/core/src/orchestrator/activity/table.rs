@@ -461,10 +461,12 @@ fn during_build(action: Action) -> Decision {
     }
 }
 
-/// A newer spec takes over from the update.
+/// A newer spec takes over from the update. The update would stop the task that runs a dump.
 fn during_service_update(action: Action) -> Decision {
     match action {
-        Action::ImageUpdate | Action::Upgrade => Decision::Wait,
+        Action::ImageUpdate | Action::Backup | Action::VolumeBackup | Action::Upgrade => {
+            Decision::Wait
+        }
         Action::Deploy
         | Action::Sync
         | Action::Rollback
@@ -476,18 +478,16 @@ fn during_service_update(action: Action) -> Decision {
         | Action::TimeoutRollback
         | Action::Start
         | Action::VolumeRestore
-        | Action::Backup
-        | Action::VolumeBackup
         | Action::Move
         | Action::Clone
         | Action::Drain => Decision::Proceed,
     }
 }
 
-/// A sync would make the user's command fail.
+/// A sync would make the user's command fail, and a dump would find no running database.
 fn during_start(action: Action) -> Decision {
     match action {
-        Action::Sync => Decision::Wait,
+        Action::Sync | Action::Backup | Action::VolumeBackup => Decision::Wait,
         Action::Deploy
         | Action::ImageUpdate
         | Action::Rollback
@@ -499,8 +499,6 @@ fn during_start(action: Action) -> Decision {
         | Action::Remove
         | Action::Restore
         | Action::VolumeRestore
-        | Action::Backup
-        | Action::VolumeBackup
         | Action::Move
         | Action::Clone
         | Action::Drain
@@ -529,3 +527,6 @@ fn during_due_backup(action: Action) -> Decision {
         | Action::Upgrade => Decision::Proceed,
     }
 }
+
+#[cfg(test)]
+mod tests;
