@@ -1,7 +1,9 @@
 //! The operator's commands, and their effect on the model.
 //!
-//! A command may fail only during a fault, and must then succeed when it is repeated.
+//! A command may fail only during a fault or because of a second operator ([`overlap`]), and must
+//! then succeed when it is repeated.
 
+mod overlap;
 mod releases;
 
 use std::time::Duration;
@@ -109,6 +111,7 @@ impl Soak {
                 self.restore();
                 return Promise::STOPS_DATABASE;
             }
+            Operation::Overlap => return self.overlap(choice),
             Operation::Drill => self.drill(),
             Operation::RotateKeys => self.command("cluster rotate-network-keys"),
         }

@@ -31,14 +31,15 @@ pub(super) enum Operation {
     Restore,
     Drill,
     RotateKeys,
+    Overlap,
 }
 
 use Operation::{
-    Backup, BadDeploy, BadPush, CloneStack, Deploy, Drain, DrainDatabase, Drill, Move, Prune, Push,
-    Reboot, Restore, Rollback, RotateKeys, RotateSecret, Scale, Start, Stop,
+    Backup, BadDeploy, BadPush, CloneStack, Deploy, Drain, DrainDatabase, Drill, Move, Overlap,
+    Prune, Push, Reboot, Restore, Rollback, RotateKeys, RotateSecret, Scale, Start, Stop,
 };
 
-const OPERATIONS: [(&str, Operation); 19] = [
+const OPERATIONS: [(&str, Operation); 20] = [
     ("deploy", Deploy),
     ("bad-deploy", BadDeploy),
     ("push", Push),
@@ -58,13 +59,17 @@ const OPERATIONS: [(&str, Operation); 19] = [
     ("restore", Restore),
     ("drill", Drill),
     ("rotate-keys", RotateKeys),
+    ("overlap", Overlap),
 ];
-const ADMIN_ONLY: [Operation; 8] =
-    [Drain, DrainDatabase, Reboot, Move, Prune, CloneStack, Drill, RotateKeys];
+const ADMIN_ONLY: [Operation; 9] =
+    [Drain, DrainDatabase, Reboot, Move, Prune, CloneStack, Drill, RotateKeys, Overlap];
 const WHILE_STOPPED: [Operation; 8] =
     [Deploy, Rollback, RotateSecret, Scale, DrainDatabase, Reboot, Move, Backup];
-/// A reboot takes a node away by itself, and a drill runs outside the cluster.
-const WITHOUT_FAULT: [Operation; 3] = [Reboot, Drill, Prune];
+/// A reboot takes a node away by itself, and a drill runs outside the cluster. With two operators,
+/// a fault would excuse any failure.
+const WITHOUT_FAULT: [Operation; 4] = [Reboot, Drill, Prune, Overlap];
+/// Number of further steps with two operators in each round, because there are 12 such pairs.
+const EXTRA_OVERLAPS: usize = 3;
 
 const FAULTS: [(&str, FaultKind); 7] = [
     ("kill-agent", FaultKind::KillAgent),
@@ -99,6 +104,7 @@ pub(super) fn rounds(seed: u64) -> impl Iterator<Item = Vec<Step>> {
     std::iter::repeat_with(move || {
         let mut pending: Vec<_> =
             operations.clone().map(|operation| (Some(operation), None)).collect();
+        pending.extend(std::iter::repeat_n((Some(Overlap), None), EXTRA_OVERLAPS));
         for (_, fault) in FAULTS {
             if fault.is_long_outage() {
                 pending.push((None, Some((fault, "database"))));

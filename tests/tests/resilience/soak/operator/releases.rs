@@ -12,14 +12,14 @@ const DEFECTS: [&str; 3] = ["exit 1", "exec sleep 1000", "exec httpd -f -p 8000 
 
 impl Soak {
     /// Writes a new version of the project, and returns the release that it would become.
-    fn edit_project(&mut self, defect: &str) -> Release {
+    pub(super) fn edit_project(&mut self, defect: &str) -> Release {
         let version = self.model.next_number();
         self.lab.write_project(version, defect);
         // The project's secret never changes, so a rotated value must stay.
         Release { version, ..self.model.release }
     }
 
-    fn suspend_source(&mut self) {
+    pub(super) fn suspend_source(&mut self) {
         if std::mem::take(&mut self.model.follows_git) {
             self.prepare(|soak| soak.command("stack source suspend app"));
         }
