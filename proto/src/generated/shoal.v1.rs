@@ -4578,6 +4578,9 @@ pub struct BackupRunVolume {
     /// Name of the volume's node.
     #[prost(string, tag = "9")]
     pub node: ::prost::alloc::string::String,
+    /// Since when an operation other than a backup delays the volume's backup.
+    #[prost(message, optional, tag = "202")]
+    pub waiting_since: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for BackupRunVolume {
     const NAME: &'static str = "BackupRunVolume";
@@ -5110,7 +5113,8 @@ pub struct VolumeOperation {
         ::prost::alloc::string::String,
         BackupResult,
     >,
-    /// Whether an offline backup has its local copy. It is then online again, and uploads that copy.
+    /// Whether a backup has its local copy or dump, and only uploads it. An offline backup is then online
+    /// again.
     #[prost(bool, tag = "30")]
     pub captured: bool,
     /// The original of each volume of a copy, by the new volume's name.
@@ -5203,6 +5207,9 @@ pub struct VolumeStep {
         ::prost::alloc::string::String,
         BackupSecrets,
     >,
+    /// Whether the leader accepts ReportVolumeStepRequest.captured.
+    #[prost(bool, tag = "200")]
+    pub report_capture: bool,
 }
 impl ::prost::Name for VolumeStep {
     const NAME: &'static str = "VolumeStep";
@@ -5247,6 +5254,10 @@ pub struct ReportVolumeStepRequest {
         ::prost::alloc::string::String,
         BackupResult,
     >,
+    /// If set, the step of an online backup continues, and only reports whether it has its local copy or
+    /// dump. False means that a restart of the agent has lost it.
+    #[prost(bool, optional, tag = "200")]
+    pub captured: ::core::option::Option<bool>,
 }
 impl ::prost::Name for ReportVolumeStepRequest {
     const NAME: &'static str = "ReportVolumeStepRequest";
@@ -5820,6 +5831,10 @@ pub struct ClusterVolume {
     /// Set only in responses, if `mirror_bytes` or `mirror` is set.
     #[prost(message, optional, tag = "130")]
     pub mirror_status: ::core::option::Option<MirrorStatus>,
+    /// The last few operations before `operation`, newest first and without their parameters. Not set in
+    /// responses; see GetVolumeOperation.
+    #[prost(message, repeated, tag = "200")]
+    pub earlier_operations: ::prost::alloc::vec::Vec<VolumeOperation>,
 }
 impl ::prost::Name for ClusterVolume {
     const NAME: &'static str = "ClusterVolume";
