@@ -43,6 +43,8 @@ impl DockerApi {
             .fallback(unknown_endpoint)
             .method_not_allowed_fallback(unknown_endpoint);
         let client = Client::new(transport.with_metadata(EXACT_CONTAINER_KEY, "1"));
+        // A disconnect drops the handler, which ends the wait.
+        let client = client.on_wait(|_| std::ops::ControlFlow::Continue(()));
         Self { router: router.with_state(Api { client }), buildkit: None }
     }
 

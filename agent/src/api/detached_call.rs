@@ -9,6 +9,7 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use shoal_engine::Caller;
 use shoal_proto::panic_scope::catch_future;
+use shoal_rpc::client::Presence;
 use shoal_rpc::method::Method;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -52,6 +53,9 @@ where
         // The caller counts as disconnected if its request body fails or it drops the future.
         let disconnected = CancellationToken::new();
         request.extensions_mut().insert(Caller::new(disconnected.clone()));
+        let (presence, presence_guard) = Presence::with_guard();
+        request.extensions_mut().insert(presence);
+
         let on_body_error = disconnected.clone();
         let request = request.map(|body| {
             Body::new(body.map_err(move |error| {
@@ -64,6 +68,7 @@ where
         Box::pin(async move {
             let response = work.await;
             cancel_on_drop.disarm();
+            drop(presence_guard);
 
             let failure = match response {
                 Ok(Ok(response)) => return response,
@@ -89,10 +94,13 @@ mod tests {
         let service = tower::service_fn(move |request: Request<Body>| {
             let steps = steps.clone();
             let caller = request.extensions().get::<Caller>().unwrap().clone();
+            let presence = request.extensions().get::<Presence>().unwrap().clone();
             async move {
+                assert!(!presence.has_ended());
                 steps.send("begun").unwrap();
                 caller.disconnected().await;
                 tokio::task::yield_now().await;
+                assert!(presence.has_ended());
                 steps.send("done").unwrap();
                 Ok::<_, Infallible>(Response::new(Body::empty()))
             }

@@ -104,6 +104,11 @@ pub enum Event {
         /// The registry's host name.
         registry: String,
     },
+    /// The deploy had to wait for another operation.
+    Waited {
+        /// The leader's message, which names the operation.
+        message: String,
+    },
 }
 
 /// A statement about a group of mounts.
@@ -167,6 +172,7 @@ impl Event {
             Self::Seeding { .. }
             | Self::FilesChanged { .. }
             | Self::LocalImageKept { .. }
+            | Self::Waited { .. }
             | Self::PullingPrivateImage { .. } => false,
             _ => true,
         }
@@ -233,6 +239,7 @@ impl fmt::Display for Event {
                  its tag; to use that image everywhere, run \"ctl pull {image}@{digest} && ctl tag \
                  {image}@{digest} {image}\" here and deploy again"
             ),
+            Self::Waited { message } => write!(f, "The deploy was delayed: {message}"),
             Self::PullingPrivateImage { image } => write!(f, "pulling {image} with your login"),
             Self::PrivatePullFailed { image, reason } => write!(
                 f,

@@ -9,6 +9,9 @@ mod load;
 mod source;
 pub mod trial;
 
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use shoal_compose::Diagnostic;
 use shoal_proto::v1::projects_server::Projects;
@@ -17,7 +20,8 @@ use shoal_proto::v1::{
     PlanProjectResponse, ProjectDiagnostic, ProjectOptions, ValidateProjectRequest,
     ValidateProjectResponse, VolumeReplicas,
 };
-use shoal_rpc::client::Client;
+use shoal_rpc::client::{Client, Presence, Wait};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Request, Response, Status};
 
 use crate::pin_images::ResolvePolicy;
@@ -111,10 +115,15 @@ impl Projects for ProjectService {
         &self,
         request: Request<DeployProjectRequest>,
     ) -> Reply<DeployProjectResponse> {
-        let mut client = Client::of_caller(&request)?;
+        let client = Client::of_caller(&request)?;
+        let caller = request.extensions().get::<Presence>().cloned();
         let DeployProjectRequest { stack, project, options } = request.into_inner();
         let mut loader = Loader::new(self, project).await?;
-        let notes = Notes::default();
+
+        let notes = Arc::new(Notes::default());
+        let active = Mutex::new(loader.active.take());
+        let waiter = Waiter { caller, active, notes: Arc::clone(&notes) };
+        let mut client = client.on_wait(move |wait| waiter.observe(wait));
 
         let loaded = loader.load(&client, stack).await;
         let Loaded { upload, mut stack, state } =
@@ -160,6 +169,28 @@ pub(crate) fn deploy_options(
     }
 }
 
+/// Follows the waits of a deploy whose caller has sent no ticket. A caller with a ticket gets the
+/// leader's `WAITING` response instead, and repeats the upload.
+struct Waiter {
+    caller: Option<Presence>,
+    /// Released at the first wait, so that the wait does not delay the uploads of other stacks.
+    active: Mutex<Option<OwnedSemaphorePermit>>,
+    notes: Arc<Notes>,
+}
+
+impl Waiter {
+    /// Notes the wait, and ends it if the caller has disconnected.
+    fn observe(&self, wait: Wait<'_>) -> ControlFlow<()> {
+        if self.caller.as_ref().is_some_and(Presence::has_ended) {
+            return ControlFlow::Break(());
+        }
+
+        *self.active.lock() = None;
+        self.notes.add_once(Event::Waited { message: wait.message.to_owned() });
+        ControlFlow::Continue(())
+    }
+}
+
 /// Collects events as the warnings and notes of a response.
 #[derive(Default)]
 struct Notes(Mutex<Vec<Event>>);
@@ -167,6 +198,13 @@ struct Notes(Mutex<Vec<Event>>);
 impl Notes {
     fn add(&self, event: Event) {
         self.0.lock().push(event);
+    }
+
+    fn add_once(&self, event: Event) {
+        let mut events = self.0.lock();
+        if !events.contains(&event) {
+            events.push(event);
+        }
     }
 
     fn report(&self, loader: &Loader, warnings: &mut Vec<String>, notes: &mut Vec<String>) {

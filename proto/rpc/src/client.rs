@@ -10,9 +10,14 @@ mod paging;
 mod ssh;
 mod tls;
 mod transport;
+mod wait;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::consequence::{ACCEPT_KEY, Consent};
+use shoal_proto::api::operation::WAIT_KEY;
 use shoal_proto::v1::builds_client::BuildsClient;
 use shoal_proto::v1::configs_client::ConfigsClient;
 use shoal_proto::v1::containers_client::ContainersClient;
@@ -35,6 +40,7 @@ pub use self::paging::PagedRequest;
 pub use self::ssh::{InvalidSshUrl, SshTarget};
 pub use self::tls::{API_SERVER_NAME, pin_protocol};
 pub use self::transport::Transport;
+pub use self::wait::{Presence, Wait};
 use crate::newer_client::PROTOCOL_KEY;
 
 /// Metadata key that selects, by name or ID, the node that serves a per-node call.
@@ -112,15 +118,21 @@ impl Client {
         }
     }
 
-    /// Returns an in-process client with the permissions and consent of the sender of `request`.
+    /// Returns an in-process client with the permissions, consent and wait ticket of the sender of
+    /// `request`.
     ///
     /// # Errors
     /// Fails if the request came from another node instead of directly from a user.
     pub fn of_caller<T>(request: &Request<T>) -> Result<Self, Status> {
         let transport = request.extensions().get::<Transport>().cloned();
-        let transport = transport.ok_or_else(|| {
+        let mut transport = transport.ok_or_else(|| {
             Status::failed_precondition("this call cannot be forwarded between nodes")
         })?;
+
+        if let Some(ticket) = request.metadata().get(WAIT_KEY) {
+            let ticket = String::from_utf8_lossy(ticket.as_bytes());
+            transport = transport.with_metadata(WAIT_KEY, &ticket);
+        }
 
         let values = request.metadata().get_all(ACCEPT_KEY);
         let lists: Vec<_> =
@@ -135,6 +147,20 @@ impl Client {
     #[must_use]
     pub fn accepting(&self, consent: Consent) -> Self {
         let transport = self.transport.with_metadata(ACCEPT_KEY, &consent.to_string());
+        Self { is_remote: self.is_remote, is_proxied: self.is_proxied, ..Self::new(transport) }
+    }
+
+    /// Returns a client whose calls wait for conflicting operations, for as long as the leader
+    /// allows. Other clients' calls fail after a minute.
+    ///
+    /// `callback` runs between two attempts, at least every few seconds. If it breaks, the call fails
+    /// without having changed anything.
+    #[must_use]
+    pub fn on_wait(
+        &self,
+        callback: impl Fn(Wait<'_>) -> ControlFlow<()> + Send + Sync + 'static,
+    ) -> Self {
+        let transport = wait::repeating(self.transport.clone(), Arc::new(callback));
         Self { is_remote: self.is_remote, is_proxied: self.is_proxied, ..Self::new(transport) }
     }
 

@@ -34,7 +34,9 @@ pub(super) struct Loader {
     /// The source of the deployed stack, once its name is known.
     deployed: StackSource,
     parser_limit: trial::ParserLimit,
-    _permits: [OwnedSemaphorePermit; 2],
+    _admitted: OwnedSemaphorePermit,
+    /// The permit to be processed, which a deploy gives up while it waits for another operation.
+    pub(super) active: Option<OwnedSemaphorePermit>,
 }
 
 impl Loader {
@@ -46,11 +48,14 @@ impl Loader {
         let project =
             project.ok_or_else(|| Status::invalid_argument("the project has no files"))?;
         limits::check_project(&project)?;
+
+        let [admitted, active] = service.admission.enter().await?;
         Ok(Self {
             project,
             deployed: StackSource { directory: DIRECTORY.to_owned(), ..StackSource::default() },
             parser_limit: service.parser_limit.clone(),
-            _permits: service.admission.enter().await?,
+            _admitted: admitted,
+            active: Some(active),
         })
     }
 
