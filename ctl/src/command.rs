@@ -24,6 +24,7 @@ mod network;
 mod node;
 mod notify;
 mod oidc;
+mod operation;
 mod port_forward;
 mod provision;
 mod prune;
@@ -55,7 +56,7 @@ use crate::cli::{
 };
 use crate::client::{Client, ReadConsistency};
 pub(crate) use crate::ui::listing::{ListArgs, Listing};
-use crate::ui::output;
+use crate::ui::{output, waits};
 
 /// The most common commands, shown above the full command list.
 const COMMON_COMMANDS: &str = "Examples:
@@ -148,6 +149,9 @@ enum Command {
     /// Manage services
     #[command(subcommand)]
     Service(LazyArgs<service::Command>),
+    /// List and cancel deploys, backups and other operations in progress
+    #[command(subcommand)]
+    Operation(LazyArgs<operation::Command>),
     /// Manage secrets
     #[command(subcommand)]
     Secret(LazyArgs<secret::Command>),
@@ -312,6 +316,11 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
     };
 
+    // The dashboard only forwards calls. The browser shows their waits.
+    if !matches!(cli.command, Command::Dashboard(_)) {
+        client = client.on_wait(waits::report_call);
+    }
+
     let mut is_deploy_rejected = false;
     let result = match dispatch(&mut client, &cli.connection, cli.command, loaded_stack).await {
         // Print the error before the suggestion.
@@ -363,6 +372,7 @@ async fn dispatch(
         Command::Stack(command) => stack::run(client, *command.0, loaded_stack).await,
         Command::Migrate(args) => Box::pin(migrate::run(client, *args.0)).await,
         Command::Service(command) => service::run(client, *command.0).await,
+        Command::Operation(command) => operation::run(client, *command.0).await,
         Command::Secret(command) => secret::run(client, *command.0).await,
         Command::Config(command) => config::run(client, *command.0).await,
         Command::Network(command) => network::run(client, *command.0).await,

@@ -12,3 +12,4 @@ pub(crate) mod output;
 pub(crate) mod port_conflicts;
 pub(crate) mod rollout_progress;
 pub(crate) mod time;
+pub(crate) mod waits;

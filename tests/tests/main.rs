@@ -24,6 +24,7 @@ mod migration;
 mod mirror;
 mod monitoring;
 mod network;
+mod operations;
 mod public_api;
 mod resilience;
 mod upgrade;

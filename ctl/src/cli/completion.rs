@@ -19,7 +19,7 @@ use crate::cli::connection::ConnectionArgs;
 use crate::client::{Client, ReadConsistency};
 use crate::command::Cli;
 use crate::command::volume::locate;
-use crate::ui::output;
+use crate::ui::{output, waits};
 pub(crate) use scripts::Completion;
 
 /// Timeout for fetching names from the agent. It is short because completion is interactive.
@@ -245,7 +245,7 @@ fn candidates_by_name(arg: &Arg, name: &str) -> Candidates {
         "CONTAINER" | "SERVICE" | "STACK" | "NODE" | "NETWORK" | "VOLUME" | "IMAGE" | "NAME" => {
             Candidates::Names(kind.to_owned())
         }
-        "NOTIFIER" => Candidates::Names(kind.to_owned()),
+        "NOTIFIER" | "OPERATION" => Candidates::Names(kind.to_owned()),
         "PASSWORD-SECRET" | "CREDENTIALS-SECRET" => Candidates::Names("SECRET".to_owned()),
         "VOLUMES-FROM" | "LINK" => Candidates::Names("CONTAINER".to_owned()),
         "SERVICE=REPLICA" => Candidates::Names(SERVICE_SCALE.to_owned()),
@@ -336,6 +336,11 @@ pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Resul
             };
             let payloads = found.into_iter().map(|summary| summary.payload.unwrap_or_default());
             payloads.map(|payload| payload.spec.unwrap_or_default().name).collect()
+        }
+        "OPERATION" => {
+            let found = waits::operations(client, "").await?;
+            let cancelable = found.into_iter().filter(|operation| operation.cancelable);
+            cancelable.map(|operation| operation.id).collect()
         }
         "TOKEN" => {
             let mut tokens = TokensClient::new(client.transport());
@@ -442,6 +447,7 @@ mod tests {
             ("stack ps ", "STACK"),
             ("token revoke ", "TOKEN"),
             ("notify test ", "NOTIFIER"),
+            ("operation cancel ", "OPERATION"),
             ("ingress renew ", "HOST"),
             ("volume move data --to ", "NODE"),
             ("volume restore data --node a ", "SNAPSHOTS OF data"),

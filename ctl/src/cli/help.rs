@@ -12,8 +12,21 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Cluster Commands",
         &[
-            "alerts", "backup", "cluster", "config", "ingress", "node", "notify", "oidc",
-            "registry", "secret", "service", "status", "token", "user",
+            "alerts",
+            "backup",
+            "cluster",
+            "config",
+            "ingress",
+            "node",
+            "notify",
+            "oidc",
+            "operation",
+            "registry",
+            "secret",
+            "service",
+            "status",
+            "token",
+            "user",
         ],
     ),
     (

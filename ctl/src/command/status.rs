@@ -8,9 +8,10 @@ use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
     Alert, ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount,
-    MirrorStatus, VolumeProtection,
+    MirrorStatus, Operation, VolumeProtection,
 };
 
+use super::operation;
 use super::volume::records;
 use crate::client::Client;
 use crate::ui::{output, time};
@@ -25,12 +26,23 @@ pub(crate) struct Status {
 pub(super) async fn run(client: &Client, args: &Status) -> anyhow::Result<ExitCode> {
     let mut alerts = AlertsClient::new(client.transport());
     let status = alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
+    let operations =
+        if status.leader.is_empty() { Vec::new() } else { operation::for_status(client).await };
+
     match args.format.as_str() {
-        "json" => output::document(&output::api(&status))?,
-        _ => print(client, &status).await?,
+        "json" => print_json(&status, &operations)?,
+        _ => print(client, &status, &operations).await?,
     }
     let is_paused = status.recovery.as_ref().is_some_and(|recovery| recovery.is_paused());
     Ok(if status.alerts.is_empty() && !is_paused { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn print_json(status: &GetClusterStatusResponse, operations: &[Operation]) -> anyhow::Result<()> {
+    let mut document = output::api(status);
+    if !operations.is_empty() {
+        document["operations"] = operations.iter().map(output::api).collect();
+    }
+    output::document(&document)
 }
 
 fn describe_versions(versions: &ClusterVersions) -> String {
@@ -71,7 +83,11 @@ fn print_mirrors(mirrors: &BTreeMap<String, MirrorStatus>, outdated: &str) -> an
     Ok(())
 }
 
-async fn print(client: &Client, status: &GetClusterStatusResponse) -> anyhow::Result<()> {
+async fn print(
+    client: &Client,
+    status: &GetClusterStatusResponse,
+    operations: &[Operation],
+) -> anyhow::Result<()> {
     let is_paused = status.recovery.as_ref().is_some_and(|recovery| recovery.is_paused());
     let outdated = if status.leader.is_empty() { " (last known)" } else { "" };
 
@@ -83,6 +99,7 @@ async fn print(client: &Client, status: &GetClusterStatusResponse) -> anyhow::Re
     if !status.leader.is_empty() {
         super::stack::print_git_status(client).await?;
     }
+    operation::print_status(operations)?;
 
     if let Some(versions) = &status.versions {
         print_versions(versions)?;

@@ -14,8 +14,9 @@ use shoal_proto::Timestamp;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::watch_event::Object;
 use shoal_proto::v1::{
-    AwaitedService, RolloutState, RolloutStatus, Service, ServiceProgress, Stack, StackRollout,
-    StackRolloutState, TaskState, UpdateState, WatchKind, WatchRequest, WatchRolloutRequest,
+    AwaitedService, Operation, RolloutState, RolloutStatus, Service, ServiceProgress, Stack,
+    StackRollout, StackRolloutState, TaskState, UpdateState, WatchKind, WatchRequest,
+    WatchRolloutRequest,
 };
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
@@ -23,12 +24,11 @@ use tonic::{Code, Status, Streaming};
 
 use crate::client::Client;
 use crate::stream_resume::{RETRY_INTERVAL, should_reconnect, with_retry};
+use crate::ui::waits::{self, EXIT_INTERRUPTED};
 use crate::ui::{output, port_conflicts};
 
 /// How long a blocking reason must persist before it is printed.
 const BLOCKED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Exit code after Ctrl-C (128 + SIGINT).
-const EXIT_INTERRUPTED: u8 = 130;
 const NOT_CONVERGED: &str = "services failed to converge";
 
 /// The error for a rollout that failed or timed out, as opposed to a failure to watch it.
@@ -103,6 +103,9 @@ pub(crate) async fn watch_rollout(
         tokio::select! {
             _ = blocked_timer.tick() => {
                 notices.print_persistent_reasons(&display, &last.reasons);
+                if !options.quiet {
+                    print_blockers(client, &display, stack_name, last.rollout.as_ref()).await;
+                }
                 continue;
             }
             report = reports.next(client) => last = report?,
@@ -118,6 +121,11 @@ pub(crate) async fn watch_rollout(
             }
         }
         notices.print_warnings(&display, &last.services);
+
+        if let Some(error) = cancellation_error(stack_name, &last) {
+            display.finish();
+            return Err(error);
+        }
 
         // Explain the failure once, and then show the rollback's progress on a new display.
         let failed_rollout =
@@ -150,6 +158,36 @@ pub(crate) async fn watch_rollout(
             }
         }
     }
+}
+
+/// Prints the operation that `rollout` waits for, such as its migration.
+async fn print_blockers(
+    client: &Client,
+    display: &Display,
+    stack: &str,
+    rollout: Option<&StackRollout>,
+) {
+    let Some(rollout) = rollout else { return };
+    // Without an ID, the rollout waits for a task, which its reasons already name.
+    let is_blocked_rollout = |operation: &Operation| {
+        operation.started_at == rollout.started_at && !operation.waiting_for_id.is_empty()
+    };
+    for line in waits::new_blockers(client, stack, is_blocked_rollout).await {
+        display.print(line);
+    }
+}
+
+/// Returns the error for a rollout that a user has canceled, or that another request has replaced.
+fn cancellation_error(stack: &str, status: &RolloutStatus) -> Option<anyhow::Error> {
+    let cancellation = &status.rollout.as_ref()?.cancellation;
+    if status.state() != RolloutState::Failed || cancellation.is_empty() {
+        return None;
+    }
+
+    let mut reasons = status.reasons.clone();
+    reasons.retain(|reason| reason != cancellation);
+    let what = format!("the rollout of stack {stack} was {}", output::sanitize(cancellation));
+    Some(failure(&what, &reasons))
 }
 
 /// Prints each warning and each blocking reason of a rollout once.

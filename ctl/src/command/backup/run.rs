@@ -9,7 +9,8 @@ use clap::Args;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::backup_runs_client::BackupRunsClient;
 use shoal_proto::v1::{
-    BackupRun, BackupRunPhase as Phase, BackupRunVolume, GetBackupRunRequest, StartBackupRunRequest,
+    BackupRun, BackupRunPhase as Phase, BackupRunVolume, GetBackupRunRequest, Operation,
+    StartBackupRunRequest,
 };
 use shoal_rpc::client::{MAX_MESSAGE, Transport};
 
@@ -17,7 +18,7 @@ use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::stream_resume::with_retry;
 use crate::ui::consent::with_consent;
-use crate::ui::output;
+use crate::ui::{output, waits};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -61,12 +62,15 @@ pub(super) fn runs(client: &Client) -> BackupRunsClient<Transport> {
 /// Fails if any part of the backup fails, and on Ctrl-C, after which the run continues.
 async fn wait(client: &Client, id: &str) -> anyhow::Result<()> {
     let short = output::short(id, false);
+    let is_this_run = |operation: &Operation| operation.id.ends_with(&*short);
     let run = tokio::select! {
         run = follow(client, id) => run?,
+        never = waits::report_blockers(client, "", is_this_run, output::note) => match never {},
         _ = tokio::signal::ctrl_c() => bail!("interrupted; backup {short} continues, see \"ctl backup ls\""),
     };
     match (run.phase(), &run.saved) {
         (Phase::Succeeded, _) => Ok(()),
+        _ if !run.cancellation.is_empty() => bail!("backup {short} was {}", run.cancellation),
         (_, Some(_)) => bail!("backup {short} is incomplete: {}", run.error),
         (_, None) => bail!("backup {short} failed: {}", run.error),
     }
@@ -88,17 +92,9 @@ async fn follow(client: &Client, id: &str) -> anyhow::Result<BackupRun> {
 /// Describes everything that a run has done so far.
 fn describe(run: &BackupRun) -> Vec<String> {
     let mut lines: Vec<String> = run.volumes.iter().flat_map(describe_volume).collect();
-    let is_active =
-        |volume: &BackupRunVolume| volume.is_pending() && !volume.operation_id.is_empty();
-    match (run.phase(), run.volumes.iter().find(|volume| volume.is_pending())) {
-        (Phase::Queued, _) => lines.push("Waiting for an earlier backup".to_owned()),
-        (Phase::Volumes, Some(next)) if !run.volumes.iter().any(is_active) => {
-            lines.push(format!(
-                "Waiting for a deploy or another volume operation before {}",
-                next.name
-            ));
-        }
-        (Phase::State, _) => lines.push("Saving the state and the images".to_owned()),
+    match run.phase() {
+        Phase::Queued => lines.push("Waiting for an earlier backup".to_owned()),
+        Phase::State => lines.push("Saving the state and the images".to_owned()),
         _ => {}
     }
 

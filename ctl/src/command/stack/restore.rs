@@ -152,6 +152,9 @@ async fn wait_for_commit(
     loop {
         match restore.state() {
             StackRestoreState::Committed => return Ok(restore),
+            StackRestoreState::Failed if !restore.cancellation.is_empty() => {
+                bail!("the restore of {name} was {}; no data was changed", restore.cancellation)
+            }
             StackRestoreState::Failed => {
                 bail!("the restore of {name} failed, and no data was changed: {}", restore.error)
             }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use indicatif::{ProgressBar, ProgressStyle};
 use shoal_proto::v1::{
-    ClusterVolume, GetServiceRequest, ListVolumesRequest, VolumeOperation,
+    ClusterVolume, GetServiceRequest, ListVolumesRequest, Operation, VolumeOperation,
     VolumeOperationKind as Kind, VolumeOperationRequest, VolumeOperationStatus, VolumePhase,
 };
 use tokio::signal::ctrl_c;
@@ -15,8 +15,8 @@ use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::stream_resume::with_retry;
-use crate::ui::output;
 use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
+use crate::ui::{output, waits};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -43,9 +43,12 @@ pub(crate) async fn follow(
         _ => set_total(&bar, total_bytes),
     }
 
+    let is_followed = |listed: &Operation| listed.volume_operation_id == operation.id;
+    let print = |line: String| bar.suspend(|| output::note(line));
     let ended = tokio::select! {
         ended = wait(client.clone(), started.clone(), &bar) => Some(ended),
         Ok(never) = count_bytes(client, &started, &bar), if !bar.is_hidden() => match never {},
+        never = waits::report_blockers(client, "", is_followed, print) => match never {},
         _ = ctrl_c() => None,
     };
     bar.finish_and_clear();
@@ -88,6 +91,12 @@ async fn wait(
         let operation = status.operation.clone().unwrap_or_default();
         match operation.phase() {
             VolumePhase::Succeeded => return Ok(status),
+            VolumePhase::Failed if !operation.cancellation.is_empty() => bail!(
+                "the {} of {} was {}; no data was changed",
+                operation.kind(),
+                status.volumes.join(", "),
+                operation.cancellation
+            ),
             VolumePhase::Failed => bail!(
                 "the {} of {} failed, and no data was changed: {}",
                 operation.kind(),

@@ -2,22 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use shoal_proto::StatusExt as _;
 use shoal_proto::v1::{
-    ClusterVolume, GetNodeImpactRequest, MoveVolumeRequest, VolumeOperationKind as Kind,
-    VolumeOperationStatus, VolumeState,
+    ClusterVolume, ErrorReason, GetNodeImpactRequest, MoveVolumeRequest, VolumeOperation,
+    VolumeOperationKind as Kind, VolumeOperationStatus, VolumeState,
 };
 use tonic::Code;
 
 use super::operation::{follow, wait_for_users};
 use crate::client::Client;
 use crate::ui::output;
-
-const BACKUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options for `ctl volume move`.
 #[derive(Debug, Args)]
@@ -66,27 +64,16 @@ async fn finish(client: &mut Client, started: VolumeOperationStatus) -> anyhow::
 }
 
 /// Moves a node's volumes to other nodes, one group at a time, and warns about those that cannot
-/// move. Stops at the first move that fails or whose services do not start again.
+/// move. Each move waits for its turn on the leader. Stops at the first move that fails or whose
+/// services do not start again.
 pub(in crate::command) async fn empty_node(
     client: &mut Client,
     node: &str,
     force: bool,
 ) -> anyhow::Result<ExitCode> {
     let mut tried = BTreeSet::new();
-    let mut has_waited = false;
     loop {
         let volumes = node_volumes(client, node).await?;
-        if volumes.iter().any(is_backing_up) {
-            if !has_waited {
-                has_waited = true;
-                output::note(format!(
-                    "Waiting for the backups on {node}; \"ctl volume cancel VOLUME\" ends a backup"
-                ));
-            }
-            tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
-            continue;
-        }
-
         let mut movable = volumes.into_iter().filter(|volume| {
             volume.state() == VolumeState::Ready
                 && !volume.per_node
@@ -99,10 +86,11 @@ pub(in crate::command) async fn empty_node(
         let request = MoveVolumeRequest { name: volume.id.clone(), to: String::new(), force };
         match client.control.move_volume(request).await {
             Err(status) if status.code() == Code::FailedPrecondition => {
-                // A backup may have started since the volumes were listed.
-                if node_volumes(client, node).await?.iter().any(is_backing_up) {
-                    tried.remove(&volume.id);
-                    continue;
+                // Release 0.2 neither waits for the volume's operation nor gives a reason.
+                let is_conflict = status.reason() == ErrorReason::OperationConflict
+                    || is_busy(&node_volumes(client, node).await?, &volume.id);
+                if is_conflict {
+                    bail!("node {node} was not drained: {}", output::sanitize(status.message()));
                 }
                 output::note(format!("warning: cannot move {}: {}", volume.name, status.message()));
             }
@@ -123,8 +111,8 @@ async fn node_volumes(client: &mut Client, node: &str) -> anyhow::Result<Vec<Clu
     Ok(client.control.get_node_impact(request).await?.into_inner().volumes)
 }
 
-fn is_backing_up(volume: &ClusterVolume) -> bool {
-    volume.operation.as_ref().is_some_and(|operation| {
-        operation.is_running() && matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup)
-    })
+/// Returns whether an operation runs on the volume with the given ID.
+fn is_busy(volumes: &[ClusterVolume], id: &str) -> bool {
+    let volume = volumes.iter().find(|volume| volume.id == id);
+    volume.and_then(|volume| volume.operation.as_ref()).is_some_and(VolumeOperation::is_running)
 }

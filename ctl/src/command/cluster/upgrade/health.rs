@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     AlertCondition, ClusterVolume, GetClusterStatusResponse, ManagerState, Node, NodeCondition,
-    NodeRole, NodeState, Service, ServiceCounts, ServiceSummary, StackSummary, Task, TaskState,
-    UpdateState,
+    NodeRole, NodeState, Operation, OperationKind, Service, ServiceCounts, ServiceSummary,
+    StackSummary, Task, TaskState, UpdateState,
 };
 
 use super::{VERSION, plan};
@@ -28,6 +28,8 @@ pub(super) struct Snapshot {
     pub(super) services: Vec<ServiceSummary>,
     pub(super) stacks: Vec<StackSummary>,
     pub(super) volumes: Vec<ClusterVolume>,
+    /// `None` if the leader cannot list its operations.
+    pub(super) operations: Option<Vec<Operation>>,
 }
 
 impl Snapshot {
@@ -110,7 +112,7 @@ impl Expectation {
         problems.extend(quorum_problem(&cluster.status));
         problems.extend(self.service_problems(cluster));
         problems.extend(self.alert_problems(&cluster.status));
-        problems.extend(self.running_operations(cluster));
+        problems.extend(self.operation_problems(cluster));
 
         problems.retain(|problem| {
             problem.subject.as_ref().is_none_or(|id| !self.tolerated.contains(id))
@@ -119,7 +121,7 @@ impl Expectation {
     }
 
     fn service_problems(&self, cluster: &Snapshot) -> Vec<Problem> {
-        use ProblemKind::{Busy, Unhealthy};
+        use ProblemKind::Unhealthy;
 
         let mut problems = Vec::new();
         for (service, ServiceCounts { running, desired, .. }) in cluster.services() {
@@ -131,14 +133,6 @@ impl Expectation {
                     Some(min) if running < *min => Problem::new(Unhealthy, text),
                     _ => Problem::about(&service.id, Unhealthy, text),
                 });
-            }
-
-            let update = service.update.as_ref().map(|update| update.state());
-            let is_updating =
-                matches!(update, Some(UpdateState::Updating | UpdateState::RollingBack));
-            if is_updating && !service.is_stopped() {
-                let text = format!("service {name} is updating");
-                problems.push(Problem::about(&service.id, Busy, text));
             }
         }
         problems
@@ -157,28 +151,67 @@ impl Expectation {
         problems
     }
 
-    /// Returns the deploys and volume operations that are in progress.
-    fn running_operations(&self, cluster: &Snapshot) -> Vec<Problem> {
+    fn operation_problems(&self, cluster: &Snapshot) -> Vec<Problem> {
+        let operations =
+            cluster.operations.clone().unwrap_or_else(|| self.operations_of_release_0_2(cluster));
+
+        // The update of a broken service may never finish.
+        let broken_services: BTreeSet<String> = cluster
+            .services()
+            .filter(|(service, _)| self.tolerated.contains(&service.id))
+            .map(|(service, _)| format!("service {}", service.spec().name))
+            .collect();
+
         let mut problems = Vec::new();
-        for stack in cluster.stacks.iter().filter_map(|summary| summary.stack.as_ref()) {
-            // The rollout of a broken service may never finish.
-            let is_broken = cluster.services().any(|(service, _)| {
-                service.stack_id == stack.id && self.tolerated.contains(&service.id)
-            });
-            if stack.rollout.as_ref().is_some_and(|rollout| rollout.is_active()) && !is_broken {
-                let name = stack.spec.as_ref().map_or("", |spec| &spec.name);
-                let text = format!("stack {name} is being deployed");
+        for operation in &operations {
+            let is_tolerated = operation.kind() == OperationKind::Update
+                && broken_services.contains(&operation.subject);
+            if operation.delays_upgrade && !is_tolerated {
+                let text = format!("in progress: {}", operation.title_with_remedy());
                 problems.push(Problem::new(ProblemKind::Busy, text));
+            }
+        }
+        problems
+    }
+
+    /// Derives the operations that delay an upgrade, for a leader without `ListOperations`. Remove
+    /// this function when upgrades from release 0.2 are no longer supported.
+    fn operations_of_release_0_2(&self, cluster: &Snapshot) -> Vec<Operation> {
+        let mut running = Vec::new();
+        // The rollout or update of a broken service may never finish.
+        let mut broken_stacks = BTreeSet::new();
+        for (service, _) in cluster.services() {
+            let update = service.update.as_ref().map(|update| update.state());
+            let is_updating =
+                matches!(update, Some(UpdateState::Updating | UpdateState::RollingBack));
+            if self.tolerated.contains(&service.id) {
+                broken_stacks.insert(&service.stack_id);
+            } else if is_updating && !service.is_stopped() {
+                running.push((OperationKind::Update, format!("service {}", service.spec().name)));
+            }
+        }
+
+        for stack in cluster.stacks.iter().filter_map(|summary| summary.stack.as_ref()) {
+            let is_deploying = stack.rollout.as_ref().is_some_and(|rollout| rollout.is_active());
+            if is_deploying && !broken_stacks.contains(&stack.id) {
+                let name = stack.spec.as_ref().map_or("", |spec| &spec.name);
+                running.push((OperationKind::Deploy, format!("stack {name}")));
             }
         }
 
         for volume in &cluster.volumes {
             if volume.operation.as_ref().is_some_and(|operation| operation.is_running()) {
-                let text = format!("volume {} is being moved, backed up or restored", volume.name);
-                problems.push(Problem::new(ProblemKind::Busy, text));
+                running.push((OperationKind::Unspecified, format!("volume {}", volume.name)));
             }
         }
-        problems
+
+        let operations = running.into_iter().map(|(kind, subject)| Operation {
+            kind: kind.into(),
+            subject,
+            delays_upgrade: true,
+            ..Operation::default()
+        });
+        operations.collect()
     }
 
     fn node_problem(&self, node: &Node) -> Option<Problem> {

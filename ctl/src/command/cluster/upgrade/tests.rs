@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{
-    Alert, AlertCondition, ClusterVolume, Node, NodeRole, NodeState, Service, ServiceCounts,
-    ServiceSummary, Task, TaskState, UpdateState, VolumePhase,
+    Alert, AlertCondition, ClusterVolume, Node, NodeRole, NodeState, Operation, Service,
+    ServiceCounts, ServiceSummary, Task, TaskState, UpdateState, VolumePhase,
 };
 
 use super::health::ProblemKind::{self, Busy, Unavailable, Unhealthy};
@@ -113,6 +113,24 @@ fn waits_for_the_new_version_and_for_operations() {
     let mut expected = Expectation { upgraded: ["w1".into()].into(), ..Default::default() };
     expected.tolerate(&cluster);
     assert_eq!(kinds(&expected, &cluster), [Unavailable, Busy, Busy]);
+}
+
+#[test]
+fn leader_decides_which_operations_delay_the_upgrade() {
+    let operation = |id: &str, delays_upgrade| Operation {
+        id: id.into(),
+        cancelable: true,
+        delays_upgrade,
+        ..Default::default()
+    };
+    let operations = Some(vec![operation("backup-1", false), operation("move-2", true)]);
+    let mut cluster = Snapshot { operations, ..cluster() };
+    let web = cluster.services[0].service.get_or_insert_default();
+    web.update.get_or_insert_default().set_state(UpdateState::Updating);
+
+    let problems = Expectation::default().problems(&cluster);
+    assert_eq!(problems.len(), 1, "{problems:?}");
+    assert!(problems[0].text.contains("ctl operation cancel move-2"), "{problems:?}");
 }
 
 #[test]

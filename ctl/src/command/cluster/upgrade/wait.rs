@@ -7,15 +7,15 @@ use anyhow::{anyhow, bail};
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
     GetClusterStatusRequest, ListClusterVolumesRequest, ListNodesRequest, ListServicesRequest,
-    ListStacksRequest, ListTasksRequest, Node, Task,
+    ListStacksRequest, ListTasksRequest, Node, Operation, Task,
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::Upgrade;
 use super::health::{Expectation, Problem, ProblemKind, Snapshot};
 use crate::client::Client;
 use crate::stream_resume::with_retry;
-use crate::ui::output;
+use crate::ui::{output, waits};
 
 /// Time for which the cluster must stay healthy after an agent has restarted.
 pub(super) const MONITOR_PERIOD: Duration = Duration::from_secs(10);
@@ -28,8 +28,12 @@ impl Snapshot {
     pub(super) async fn load(client: &Client) -> Result<Self, Status> {
         let mut alerts = AlertsClient::new(client.transport());
         let load = async {
+            let status = alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
+            let operations =
+                if status.leader.is_empty() { None } else { list_operations(client).await? };
             Ok(Self {
-                status: alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner(),
+                status,
+                operations,
                 nodes: client.list(ListNodesRequest::default()).await?,
                 services: client.list(ListServicesRequest::default()).await?,
                 stacks: client.list(ListStacksRequest::default()).await?,
@@ -38,6 +42,14 @@ impl Snapshot {
         };
         let loaded = tokio::time::timeout(LOAD_TIMEOUT, Box::pin(load)).await;
         loaded.unwrap_or_else(|_| Err(Status::unavailable("the manager does not respond")))
+    }
+}
+
+/// Returns `None` if the leader or the connected manager runs release 0.2.
+async fn list_operations(client: &Client) -> Result<Option<Vec<Operation>>, Status> {
+    match waits::operations(client, "").await {
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        listed => listed.map(Some),
     }
 }
 

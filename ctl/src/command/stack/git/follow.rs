@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use clap::Args;
 use shoal_proto::v1::{
     AwaitedService, GitSource, GitSourceState, GitSync, ListRoutesRequest, ListStacksRequest,
-    WatchGitSyncRequest, WatchGitSyncResponse,
+    Operation, OperationKind, WatchGitSyncRequest, WatchGitSyncResponse,
 };
 use tonic::{Status, Streaming};
 
@@ -15,8 +15,8 @@ use super::{get, review, show, sources};
 use crate::client::Client;
 use crate::command::ingress::report_routes;
 use crate::stream_resume::{should_reconnect, with_retry};
-use crate::ui::output;
 use crate::ui::rollout_progress::{RolloutFailed, WaitOptions, interrupted, watch_rollout};
+use crate::ui::{output, waits};
 
 pub(super) const EXIT_CODES_HELP: &str = "Exits with 0 once the commit is deployed, with 2 if it waits for approval, and otherwise with 1.";
 /// The exit code of `ctl stack plan --exit-code` for changes that are not deployed.
@@ -40,10 +40,15 @@ impl FollowArgs {
         if self.detach {
             return Ok(ExitCode::SUCCESS);
         }
+
+        let observer = client.clone();
+        let is_sync = |operation: &Operation| operation.kind() == OperationKind::Sync;
+        let blockers = waits::report_blockers(&observer, stack, is_sync, output::note);
         tokio::select! {
             biased;
             _ = tokio::signal::ctrl_c() => Ok(interrupted()),
             result = Box::pin(self.follow(client, stack)) => result,
+            never = Box::pin(blockers), if !self.quiet => match never {},
         }
     }
 

@@ -1,0 +1,146 @@
+//! Tells the user which operation a command waits for.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use shoal_proto::v1::{ListOperationsRequest, Operation};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tonic::Status;
+
+use crate::client::{Client, Wait};
+use crate::ui::output;
+
+/// Exit code after Ctrl-C (128 + SIGINT).
+pub(crate) const EXIT_INTERRUPTED: u8 = 130;
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Timeout for a list of operations that only adds to a command's output.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The lines about waits that this process has printed.
+static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+/// The ticket of the latest call that has waited, and the interrupts since its wait began.
+static INTERRUPTS: Mutex<Option<(String, Signal)>> = Mutex::new(None);
+
+/// Prints what a call waits for, and ends the process after Ctrl-C.
+///
+/// Ctrl-C takes effect only here, between two attempts, because an attempt in flight may commit.
+pub(crate) fn report_call(wait: Wait<'_>) -> ControlFlow<()> {
+    if is_interrupted(wait.ticket) {
+        output::note("stopped waiting; the request was withdrawn, and has changed nothing");
+        std::process::exit(EXIT_INTERRUPTED.into());
+    }
+
+    let line = output::capitalized(wait.message);
+    if is_new(&line) {
+        output::note(line);
+    }
+    ControlFlow::Continue(())
+}
+
+/// Returns whether the user has pressed Ctrl-C since the first call with `ticket`.
+fn is_interrupted(ticket: &str) -> bool {
+    let mut latest = INTERRUPTS.lock();
+    if let Some((known, interrupts)) = latest.as_mut()
+        && known.as_str() == ticket
+    {
+        return interrupts.poll_recv(&mut Context::from_waker(Waker::noop())).is_ready();
+    }
+
+    let interrupts = signal(SignalKind::interrupt()).ok();
+    *latest = interrupts.map(|interrupts| (ticket.to_owned(), interrupts));
+    false
+}
+
+fn is_new(line: &str) -> bool {
+    PRINTED.lock().insert(line.to_owned())
+}
+
+/// Lists the operations of `stack`, or all operations if it is empty.
+///
+/// # Errors
+///
+/// Fails without a leader, and with `UNIMPLEMENTED` on release 0.2.
+pub(crate) async fn operations(client: &Client, stack: &str) -> Result<Vec<Operation>, Status> {
+    let request = ListOperationsRequest { stack: stack.to_owned() };
+    let mut stacks = client.stacks.clone();
+    Ok(stacks.list_operations(request).await?.into_inner().operations)
+}
+
+/// Lists like [`operations`], but returns none if the leader does not list them promptly.
+pub(crate) async fn known_operations(client: &Client, stack: &str) -> Vec<Operation> {
+    let listed = tokio::time::timeout(LOOKUP_TIMEOUT, operations(client, stack)).await;
+    listed.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+/// Returns a line for each operation that a followed operation waits for, unless it was printed.
+pub(crate) async fn new_blockers(
+    client: &Client,
+    stack: &str,
+    is_followed: impl Fn(&Operation) -> bool,
+) -> Vec<String> {
+    let listed = known_operations(client, stack).await;
+    let followed = listed.iter().filter(|operation| is_followed(operation));
+    let lines = followed.filter_map(|operation| describe_wait(operation, &listed));
+    lines.filter(|line| is_new(line)).collect()
+}
+
+/// Passes the lines of [`new_blockers`] to `print` until this future is dropped.
+pub(crate) async fn report_blockers(
+    client: &Client,
+    stack: &str,
+    is_followed: impl Fn(&Operation) -> bool,
+    print: impl Fn(String),
+) -> Infallible {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        for line in new_blockers(client, stack, &is_followed).await {
+            print(line);
+        }
+    }
+}
+
+fn describe_wait(waiter: &Operation, listed: &[Operation]) -> Option<String> {
+    if waiter.waiting_for.is_empty() {
+        return None;
+    }
+    let blocker = listed.iter().find(|operation| operation.id == waiter.waiting_for_id);
+    let title = blocker.map_or_else(|| waiter.waiting_for.clone(), Operation::title_with_remedy);
+    Some(format!("Waiting for {title}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::OperationKind;
+
+    use super::*;
+
+    #[test]
+    fn wait_names_the_cancel_command_only_of_a_visible_blocker() {
+        let listed = [Operation {
+            id: "migration-1".into(),
+            kind: OperationKind::Migration.into(),
+            subject: "service db".into(),
+            cancelable: true,
+            ..Default::default()
+        }];
+        let visible = "Waiting for the migration of service db (to cancel it, run \"ctl operation \
+                       cancel migration-1\")";
+
+        for (title, id, expected) in [
+            ("", "", None),
+            ("the migration of service db", "migration-1", Some(visible)),
+            ("an operation", "", Some("Waiting for an operation")),
+        ] {
+            let waiter = Operation {
+                waiting_for: title.into(),
+                waiting_for_id: id.into(),
+                ..Default::default()
+            };
+            assert_eq!(describe_wait(&waiter, &listed).as_deref(), expected);
+        }
+    }
+}

@@ -1,0 +1,3 @@
+//! Operations take turns, and can be seen and canceled.
+
+mod clients;
