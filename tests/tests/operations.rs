@@ -1,3 +1,4 @@
 //! Operations take turns, and can be seen and canceled.
 
+mod backups;
 mod clients;

@@ -319,7 +319,9 @@ impl Control {
         };
 
         let mirror_at = mirror_delay.map(|delay| context.now + delay);
-        let wake_at = self.wake_at(&[retry_at, mirror_at, move_at, backup_at], context.now);
+        let turn_at = volume_operation::recheck_at(&view.store, context.now);
+        let deadlines = [retry_at, mirror_at, move_at, backup_at, turn_at];
+        let wake_at = self.wake_at(&deadlines, context.now);
         Pass { changes: merge(store, view.decided), wake_at }
     }
 
@@ -528,6 +530,7 @@ fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
     // Drop preconditions on nodes whose task assignments were deferred.
     let expected = expected.into_iter().filter_map(|(key, version)| match key {
         Key::Network(id) => Some((key, committed.network(id)?.meta.version)),
+        Key::Stack(id) => Some((key, committed.stack(id)?.meta.version)),
         _ => nodes.contains(&key).then_some((key, version)),
     });
     merged.extend(expected.map(|(key, version)| Change::Expect { version, key }));

@@ -17,6 +17,7 @@ mod request;
 pub mod restore;
 pub mod steps;
 mod switch;
+mod turn;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use shoal_proto::v1::{
     BackupResult, ReportVolumeStepRequest, VolumeOperation, VolumeOperationKind,
     VolumeOperationStatus, VolumePhase,
 };
-use shoal_proto::{NodeId, VolumeId};
+use shoal_proto::{Feature, NodeId, VolumeId};
 
 pub(crate) use batch::Batch;
 pub use convert::{needs_conversion, start_conversion};
@@ -33,10 +34,11 @@ pub use copy::start_copy;
 pub use error::OperationError;
 pub(crate) use machine::reconcile;
 pub use request::{start_import, start_move};
+pub(crate) use turn::recheck_at;
 
 use crate::clock_random::Context;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
-use crate::store::{Changes, Store, Volume};
+use crate::store::{Changes, Object, Store, Volume, cluster_protocol};
 use crate::volume::ready_node;
 
 /// Maximum number of warnings in a stored result.
@@ -79,6 +81,9 @@ pub fn start(
 }
 
 /// Starts `operation` on volumes that are all on the same node.
+///
+/// A move, import or restore overwrites a running backup, so that admission sees the request and
+/// makes it wait or replace the backup. A loop, which is not admitted, must check the volumes itself.
 fn start_group(
     store: &Store,
     volumes: &[Arc<Volume>],
@@ -87,12 +92,7 @@ fn start_group(
     changes: &mut Changes,
 ) -> Result<(), OperationError> {
     for volume in volumes {
-        let name = volume.name.clone();
-        volume.check_idle(store)?;
-        // An operation that still runs is stuck. Its copy is only staged, and cannot be read.
-        if volume.running_operation().is_some() && machine::reads_volume(operation.kind()) {
-            return Err(OperationError::NoData(name));
-        }
+        check_available(store, volume, operation.kind())?;
         group::check_storage(volume, operation)?;
     }
 
@@ -107,10 +107,76 @@ fn start_group(
     operation.mirrors = mirrored::new_devices(store, volumes, (operation.kind(), target), context)?;
 
     for volume in volumes {
-        let volume = Volume { operation: Some(operation.clone()), ..(**volume).clone() };
+        let mut volume = (**volume).clone();
+        let previous = volume.operation.replace(operation.clone());
+        if let Some(previous) = previous.filter(|_| has_operation_records(store)) {
+            volume.keep_result(ended_by(previous, operation.kind()));
+        }
         changes.put(context, volume);
     }
     Ok(())
+}
+
+/// Checks that an operation of this kind may take the place of the volume's current operation.
+fn check_available(
+    store: &Store,
+    volume: &Volume,
+    kind: VolumeOperationKind,
+) -> Result<(), OperationError> {
+    use VolumeOperationKind::{Import, Move, Restore, Switch};
+
+    let Some(running) = volume.running_operation() else { return Ok(()) };
+    if running.is_backup() && matches!(kind, Move | Switch | Import | Restore) {
+        return Ok(());
+    }
+
+    volume.check_idle(store)?;
+    // The operation is stuck. Its copy is only staged, and cannot be read.
+    if machine::reads_volume(kind) {
+        return Err(OperationError::NoData(volume.name.clone()));
+    }
+    Ok(())
+}
+
+/// Returns the final state of an operation whose place an operation of kind `successor` takes.
+fn ended_by(mut previous: VolumeOperation, successor: VolumeOperationKind) -> VolumeOperation {
+    if previous.is_running() {
+        previous.set_phase(VolumePhase::Failed);
+        previous.cancellation = format!("replaced by a later {successor} of the volume");
+        previous.error.clone_from(&previous.cancellation);
+    }
+    previous
+}
+
+/// Returns whether all managers store authors, cancellations, waits and earlier results.
+fn has_operation_records(store: &Store) -> bool {
+    Feature::OperationRecords.is_in(cluster_protocol(store))
+}
+
+/// Names the user `author` in the volume operations and backup runs that `changes` start.
+pub fn record_author(store: &Store, author: &str, changes: &mut Changes) {
+    if !has_operation_records(store) {
+        return;
+    }
+
+    for object in changes.objects_mut() {
+        match object {
+            Object::Volume(volume) if starts_operation(store, volume) => {
+                if let Some(operation) = &mut Arc::make_mut(volume).operation {
+                    author.clone_into(&mut operation.author);
+                }
+            }
+            Object::BackupRun(record) if store.backup_run(&record.run.id).is_none() => {
+                author.clone_into(&mut Arc::make_mut(record).run.author);
+            }
+            _ => {}
+        }
+    }
+}
+
+fn starts_operation(store: &Store, written: &Volume) -> bool {
+    let Some(operation) = written.running_operation() else { return false };
+    store.volume(written.id).is_none_or(|stored| stored.operation_by_id(&operation.id).is_none())
 }
 
 /// Records the result of a step. Ignores a report that is late, repeated or from the wrong node.
@@ -129,11 +195,20 @@ pub fn report(
             continue;
         }
 
+        if let Some(captured) = report.captured {
+            let new = turn::with_capture(store, old, captured, context.now);
+            if new != *old {
+                changes.update(context, Volume { operation: Some(new), ..(**volume).clone() });
+            }
+            continue;
+        }
+
         let mut new = old.clone();
         let results = report.results.iter().filter(|(name, _)| old.jobs.contains_key(*name));
         new.results.extend(results.map(|(name, result)| (name.clone(), bounded(result))));
         // This repeats the report of the first online step.
-        if old.captured && new.results.is_empty() && report.error.is_empty() {
+        let is_uploading = old.captured && old.kind() == VolumeOperationKind::OfflineBackup;
+        if is_uploading && new.results.is_empty() && report.error.is_empty() {
             continue;
         }
 
@@ -163,7 +238,8 @@ fn bounded(result: &BackupResult) -> BackupResult {
 }
 
 /// Abandons an operation with its batch. The volumes keep their data, and their users start again.
-/// An operation that only waits for the standby of its new copies succeeds instead.
+/// An operation that only waits for the standby of its new copies succeeds instead. `reason` is a
+/// sentence such as "canceled by ann".
 ///
 /// # Errors
 ///
@@ -171,6 +247,7 @@ fn bounded(result: &BackupResult) -> BackupResult {
 pub fn cancel(
     store: &Store,
     id: &str,
+    reason: &str,
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), OperationError> {
@@ -187,16 +264,36 @@ pub fn cancel(
             return Err(OperationError::Committed(operation.kind()));
         }
         VolumePhase::Failed => {}
-        _ => Batch::find(store, batch::id(operation)).abandon(
-            &OperationError::Canceled,
-            context,
-            changes,
-        ),
+        _ => {
+            let error = OperationError::Cancellation(reason.to_owned());
+            Batch::find(store, batch::id(operation)).abandon(&error, context, changes);
+        }
     }
     Ok(())
 }
 
-/// Describes an operation. It remains available until the next operation on its volumes.
+/// Cancels a backup, or the copy for a clone, in favor of a request that replaces it. A backup of a
+/// run or a schedule is repeated afterwards. Does nothing if the operation has ended.
+pub fn yield_backup(
+    store: &Store,
+    id: &str,
+    reason: &str,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let Ok((operation, volumes)) = find(store, id) else { return };
+    // A copy that has committed no longer reads its originals.
+    if !operation.is_running() || cancel(store, id, reason, context, changes).is_err() {
+        return;
+    }
+
+    if operation.is_backup() {
+        backup::repeat(store, operation, &volumes, context, changes);
+    }
+}
+
+/// Describes an operation. Its result remains available during the next few operations on its
+/// volumes.
 ///
 /// # Errors
 ///
@@ -230,11 +327,16 @@ fn by_operation<'a>(volumes: impl Iterator<Item = &'a Arc<Volume>>) -> Vec<Group
     groups.into_values().collect()
 }
 
+/// Finds a running or ended operation.
 fn find<'a>(store: &'a Store, id: &str) -> Result<Group<'a>, OperationError> {
-    let has_id = |volume: &&Arc<Volume>| {
-        volume.operation.as_ref().is_some_and(|operation| operation.id == id)
-    };
-    by_operation(store.volumes().filter(has_id)).pop().ok_or(OperationError::Unknown)
+    let mut running = by_operation(store.busy_volumes()).into_iter();
+    if let Some(group) = running.find(|(operation, _)| operation.id == id) {
+        return Ok(group);
+    }
+
+    let ended = store.volumes().find_map(|volume| volume.operation_by_id(id));
+    let volumes = store.volumes().filter(|volume| volume.operation_by_id(id).is_some());
+    Ok((ended.ok_or(OperationError::Unknown)?, volumes.cloned().collect()))
 }
 
 pub(crate) fn node_name(store: &Store, id: &str) -> String {

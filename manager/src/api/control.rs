@@ -528,8 +528,10 @@ impl Control for Api {
         request: Request<VolumeOperationRequest>,
     ) -> Result<Response<VolumeOperationStatus>, Status> {
         let id = request.into_inner().operation_id;
+        let user = self.author().map(|author| author.user.as_str()).filter(|user| !user.is_empty());
+        let reason = format!("canceled by {}", user.unwrap_or("the user"));
         self.change_operation(|store, context, changes| {
-            volume_operation::cancel(store, &id, context, changes).map(|()| id.clone())
+            volume_operation::cancel(store, &id, &reason, context, changes).map(|()| id.clone())
         })
         .await
     }

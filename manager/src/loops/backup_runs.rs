@@ -103,7 +103,7 @@ impl Loop for BackupRunLoop {
 
     fn observe(&mut self, commit: &Commit) -> bool {
         commit.touches(|object| match object {
-            Object::Volume(_) => self.has_runs,
+            Object::Volume(_) | Object::Stack(_) => self.has_runs,
             other => matches!(other, Object::BackupRun(_) | Object::Cluster(_)),
         })
     }

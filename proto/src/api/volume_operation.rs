@@ -14,6 +14,12 @@ impl VolumeOperation {
         self.phase() == VolumePhase::Online || self.holds_volume()
     }
 
+    /// Returns whether the operation is an online or offline backup.
+    #[must_use]
+    pub fn is_backup(&self) -> bool {
+        matches!(self.kind(), VolumeOperationKind::Backup | VolumeOperationKind::OfflineBackup)
+    }
+
     /// Returns whether containers must not mount the operation's volumes.
     #[must_use]
     pub fn holds_volume(&self) -> bool {

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::{std_duration, timestamp};
 use shoal_proto::v1::{BackupJob, BackupPolicy, BackupResult, BackupSecrets, VolumeSnapshot};
 use shoal_proto::volume::RESTORE_DIR_PREFIX;
-use tokio::sync::OnceCell;
+use tokio::sync::{Notify, OnceCell};
 
 use super::restic::Restic;
 use super::{
@@ -106,13 +106,19 @@ impl<'a> Backup<'a> {
     }
 
     /// Creates a snapshot of the output of the policy's dump command, and applies the retention rules.
-    pub(crate) async fn save_dump(&self, volume: &str) -> Result<BackupResult, BackupError> {
+    /// Signals `dumped` when the command has ended.
+    pub(crate) async fn save_dump(
+        &self,
+        volume: &str,
+        dumped: &Notify,
+    ) -> Result<BackupResult, BackupError> {
         let save = async {
             self.prepare().await?;
             // Use a file, because restic would save a truncated dump from a pipe as a snapshot.
             let spool = self.restic.scratch.subdir("dump")?;
             let command = self.policy.dump.clone().unwrap_or_default();
             dump::write(self.restic.node, volume, &command, &spool.join("dump")).await?;
+            dumped.notify_one();
             self.snapshot(Source::new(&spool), DUMP_DIR).await
         };
         let (snapshot, result) = self.with_timeout(save).await?;

@@ -31,6 +31,8 @@ pub(super) struct OperationState {
     pub(super) upload_arrived: Notify,
     /// The captures from the previous step of an offline backup.
     pub(super) contents: Mutex<Option<Contents>>,
+    /// Signals that an online backup has its local copy or dump.
+    pub(super) captured: Notify,
     /// Keeps the offline copies of mirrors mounted until the operation ends, by volume name.
     pub(super) offline_copies: parking_lot::Mutex<BTreeMap<String, ReadGuard>>,
     /// The results for the next report, by volume name.

@@ -44,6 +44,7 @@ async fn work(job: &Job) -> Result<String, StepError> {
     match job.operation.kind() {
         VolumeOperationKind::Move => target::copy(job).await.map(|()| String::new()),
         VolumeOperationKind::Import => archive::extract(job).await.map(|()| String::new()),
+        VolumeOperationKind::Backup if job.step.report_capture => back_up_online(job).await,
         VolumeOperationKind::Backup | VolumeOperationKind::OfflineBackup => {
             save::back_up(job).await
         }
@@ -54,6 +55,35 @@ async fn work(job: &Job) -> Result<String, StepError> {
             Err(StepError::NotAssigned)
         }
     }
+}
+
+/// Runs an online backup, and tells the leader when it no longer needs the volumes' users. The upload
+/// does not wait for that report.
+async fn back_up_online(job: &Job) -> Result<String, StepError> {
+    // A restart of the agent has lost the capture that it had reported.
+    if job.operation.captured {
+        report_capture(job, false).await;
+    }
+
+    let reporting = async {
+        job.state.captured.notified().await;
+        report_capture(job, true).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        outcome = Box::pin(save::back_up(job)) => outcome,
+        never = reporting => never,
+    }
+}
+
+async fn report_capture(job: &Job, captured: bool) {
+    let request = ReportVolumeStepRequest {
+        operation_id: job.operation.id.clone(),
+        phase: job.operation.phase,
+        captured: Some(captured),
+        ..ReportVolumeStepRequest::default()
+    };
+    send(job.node(), request).await;
 }
 
 /// Waits until nothing has the volumes mounted. The volume store already refuses new mounts.
@@ -95,7 +125,7 @@ fn install(job: &Job) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Reports a result, retrying until a leader has recorded it.
+/// Reports the result of the step.
 async fn report(job: &Job, result: Result<String, StepError>) {
     let node = job.node();
     let (outcome, error) = match result {
@@ -105,8 +135,13 @@ async fn report(job: &Job, result: Result<String, StepError>) {
     let operation_id = job.operation.id.clone();
     let phase = job.operation.phase;
     let results = std::mem::take(&mut *job.state.results.lock());
-    let request = ReportVolumeStepRequest { operation_id, phase, error, outcome, results };
+    let request =
+        ReportVolumeStepRequest { operation_id, phase, error, outcome, results, captured: None };
+    send(node, request).await;
+}
 
+/// Sends a report, retrying until a leader has recorded it.
+async fn send(node: &Node, request: ReportVolumeStepRequest) {
     loop {
         if let Some(mut leader) = node.leader_client.leader(REPORT_TIMEOUT).await
             && let Ok(Ok(_)) =

@@ -96,11 +96,13 @@ pub(super) async fn back_up(job: &Job) -> Result<String, StepError> {
     let contents = match (operation.kind(), operation.phase()) {
         // A plain backup has a single step. It copies the volume only if it may pause the users.
         (Kind::Backup, _) if policy(job, job.volume())?.pause => {
-            update_copies(job, None, |job, pairs, limits| {
+            let contents = update_copies(job, None, |job, pairs, limits| {
                 approach(job, pairs, limits)?;
                 capture::complete_paused(job, pairs, limits)
             })
-            .await?
+            .await?;
+            job.state.captured.notify_one();
+            contents
         }
         (Kind::Backup, _) => Contents::default(),
         // A leader with protocol version 9 has no step after the services have started again.
@@ -247,7 +249,7 @@ async fn save(job: &Job, name: &str, contents: &Contents) -> Result<BackupResult
     let volume = name.to_owned();
     let dir = job.blocking(move |job| job.current_dir(&volume)).await?;
     if policy(job, name)?.dump.is_some() {
-        return Ok(backup.save_dump(name).await?);
+        return Ok(backup.save_dump(name, &job.state.captured).await?);
     }
     let is_live = !job.operation.holds_volume();
     Ok(backup.save(Source { is_live, inconsistency, delivered_files, ..Source::new(&dir) }).await?)

@@ -16,6 +16,8 @@ use crate::clock_random::Context;
 
 /// Number of former users that a record remembers.
 const MAX_FORMER_USERS: usize = 32;
+/// Number of earlier operations whose results a record keeps.
+const MAX_EARLIER_OPERATIONS: usize = 3;
 /// How long the record of a volume that was never filled is kept, so that clients can read the error.
 const RESULT_RETENTION: Duration = Duration::from_secs(30);
 
@@ -55,6 +57,8 @@ pub struct Volume {
     pub backup: v1::BackupStatus,
     /// The running or most recent operation. See [`crate::volume_operation`].
     pub operation: Option<VolumeOperation>,
+    /// The last few operations before `operation`, newest first and without their parameters.
+    pub earlier_operations: Vec<VolumeOperation>,
     /// Size that `x-shoal-mirror` asks for, or 0 if the volume is not to be mirrored.
     pub mirror_bytes: u64,
     /// Set if the current copy is on a replicated block device. See [`crate::mirror`].
@@ -87,6 +91,7 @@ impl Volume {
             storage: v1::VolumeStorage::default(),
             backup: v1::BackupStatus::default(),
             operation: None,
+            earlier_operations: Vec::new(),
             mirror_bytes: 0,
             mirror: None,
         }
@@ -272,6 +277,28 @@ impl Volume {
         self.operation.as_ref().filter(|operation| operation.is_running())
     }
 
+    /// Returns the operations that the record knows, newest first.
+    pub fn operations(&self) -> impl Iterator<Item = &VolumeOperation> {
+        self.operation.iter().chain(&self.earlier_operations)
+    }
+
+    /// Returns the running or ended operation with this ID, if the record still knows it.
+    #[must_use]
+    pub fn operation_by_id(&self, id: &str) -> Option<&VolumeOperation> {
+        self.operations().find(|operation| operation.id == id)
+    }
+
+    /// Keeps the result of an operation that has ended, for the clients and loops that await it.
+    pub(crate) fn keep_result(&mut self, mut ended: VolumeOperation) {
+        ended.backup = None;
+        ended.jobs.clear();
+        ended.originals.clear();
+        ended.mirrors.clear();
+
+        self.earlier_operations.insert(0, ended);
+        self.earlier_operations.truncate(MAX_EARLIER_OPERATIONS);
+    }
+
     /// Returns the operation that keeps tasks off the volume, if any. A volume without data is held
     /// from the start, so that no task initializes it while it is being filled.
     #[must_use]
@@ -284,6 +311,7 @@ impl Volume {
     #[must_use]
     pub fn without_secret(&self) -> v1::ClusterVolume {
         let mut shown = v1::ClusterVolume::from(self);
+        shown.earlier_operations.clear();
         for standby in shown.mirror.iter_mut().flat_map(|mirror| &mut mirror.standby) {
             standby.secret.clear();
         }
@@ -324,6 +352,7 @@ impl From<&Volume> for v1::ClusterVolume {
                 .filter(|own| *own != v1::VolumeStorage::default()),
             backup: Some(volume.backup.clone()),
             operation: volume.operation.clone(),
+            earlier_operations: volume.earlier_operations.clone(),
             mirror_bytes: volume.mirror_bytes,
             mirror: volume.mirror.clone(),
             mirror_status: None,
@@ -352,6 +381,7 @@ impl TryFrom<v1::ClusterVolume> for Volume {
             storage: volume.storage.unwrap_or_default(),
             backup: volume.backup.unwrap_or_default(),
             operation: volume.operation,
+            earlier_operations: volume.earlier_operations,
             mirror_bytes: volume.mirror_bytes,
             mirror: volume.mirror,
         })

@@ -15,13 +15,15 @@ use std::sync::Arc;
 use shoal_proto::spec::volume::is_valid_name;
 use shoal_proto::v1::{
     BackUpVolumeRequest, BackupRepository, BackupSource, BackupStatus, NodeState,
-    ReadSnapshotsRequest,
+    ReadSnapshotsRequest, VolumeOperation,
 };
 
 pub(crate) use begin::begin;
 pub use policy::PolicyError;
 pub(crate) use policy::{check_stack, repositories_using, secret_users, secrets};
+pub use run::cancel_run;
 pub(crate) use schedule::BackupScheduler;
+pub use schedule::skip_scheduled;
 
 pub(super) use history::record_result;
 
@@ -95,6 +97,33 @@ pub(super) fn reading_node<'a, 'v>(
         ("", None) => lookup::node(store, &source.default_node),
         (name, _) => lookup::node(store, name),
     }
+}
+
+/// Makes the run or schedule of a backup repeat it. `changes` must already cancel the backup.
+pub(super) fn repeat(
+    store: &Store,
+    operation: &VolumeOperation,
+    volumes: &[Arc<Volume>],
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    if let Some(job) = operation.jobs.values().find(|job| !job.run_id.is_empty()) {
+        run::repeat(store, &job.run_id, &operation.id, context, changes);
+        return;
+    }
+
+    for volume in volumes {
+        if let Some(mut written) = changes.take_volume(volume.id) {
+            make_due_again(&mut written.backup);
+            changes.update(context, written);
+        }
+    }
+}
+
+/// Makes a volume's schedule disregard the times since the last backup that has ended by itself.
+pub(super) fn make_due_again(status: &mut BackupStatus) {
+    let previous = status.attempted_at.unwrap_or_default();
+    status.scheduled_at = status.scheduled_at.map(|_| previous);
 }
 
 fn record_attempt(status: &mut BackupStatus, error: String, context: &Context<'_>) {

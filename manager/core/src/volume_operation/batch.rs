@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 
 use shoal_proto::v1::{VolumeOperation, VolumePhase};
 
-use super::{Group, OperationError, by_operation, machine};
+use super::{Group, OperationError, by_operation, has_operation_records, machine};
 use crate::clock_random::Context;
 use crate::store::{Changes, Store};
 
 /// Running operations that have not committed. An operation without a batch ID is a batch by itself.
 #[derive(Default)]
-pub(crate) struct Batch<'a>(Vec<Group<'a>>);
+pub(crate) struct Batch<'a> {
+    groups: Vec<Group<'a>>,
+    /// Whether the cluster can store a cancellation apart from the error.
+    records_cancellation: bool,
+}
 
 /// Returns the ID of an operation's batch.
 pub(super) fn id(operation: &VolumeOperation) -> &str {
@@ -23,7 +27,9 @@ impl<'a> Batch<'a> {
         let mut batches = BTreeMap::<_, Self>::new();
         for (operation, volumes) in by_operation(store.busy_volumes()) {
             if operation.phase() != VolumePhase::Committed {
-                batches.entry(id(operation)).or_default().0.push((operation, volumes));
+                let batch = batches.entry(id(operation)).or_default();
+                batch.records_cancellation = has_operation_records(store);
+                batch.groups.push((operation, volumes));
             }
         }
         batches
@@ -35,7 +41,7 @@ impl<'a> Batch<'a> {
     }
 
     pub(crate) fn operations(&self) -> impl Iterator<Item = &'a VolumeOperation> {
-        self.0.iter().map(|(operation, _)| *operation)
+        self.groups.iter().map(|(operation, _)| *operation)
     }
 
     /// Returns whether all operations have finished their phase, or why they must be abandoned.
@@ -47,7 +53,7 @@ impl<'a> Batch<'a> {
         changes: &mut Changes,
     ) -> Result<bool, OperationError> {
         let mut is_done = true;
-        for (operation, volumes) in &self.0 {
+        for (operation, volumes) in &self.groups {
             let written = changes.as_slice().len();
             is_done &= machine::poll(store, volumes, operation, context, changes)?;
             // One task may use the volumes of two operations, but can be written only once.
@@ -65,7 +71,7 @@ impl<'a> Batch<'a> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) -> Result<(), OperationError> {
-        let mut all = self.0.iter();
+        let mut all = self.groups.iter();
         all.try_for_each(|(operation, volumes)| {
             machine::advance(store, volumes, operation, context, changes)
         })
@@ -78,8 +84,19 @@ impl<'a> Batch<'a> {
         context: &Context<'_>,
         changes: &mut Changes,
     ) {
-        for (operation, volumes) in &self.0 {
-            machine::abandon(volumes, operation, error, context, changes);
+        let cancellation = match error {
+            OperationError::Cancellation(reason) if self.records_cancellation => reason.as_str(),
+            _ => "",
+        };
+        for (operation, volumes) in &self.groups {
+            let failed = VolumeOperation {
+                phase: VolumePhase::Failed.into(),
+                error: error.to_string(),
+                cancellation: cancellation.to_owned(),
+                waiting_since: None,
+                ..(*operation).clone()
+            };
+            machine::abandon(volumes, &failed, error, context, changes);
         }
     }
 }

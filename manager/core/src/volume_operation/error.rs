@@ -15,7 +15,7 @@ pub enum OperationError {
     Backup(#[from] super::backup::PolicyError),
     #[error(transparent)]
     Paused(#[from] crate::store::PausedError),
-    #[error("no such volume operation; a newer operation may have replaced it")]
+    #[error("no such volume operation; newer operations may have replaced it")]
     Unknown,
     #[error(
         "invalid volume name {0:?}: expected a letter or digit followed by letters, digits, \
@@ -30,6 +30,13 @@ pub enum OperationError {
     SharedWithOriginal(String),
     #[error("canceled by the user")]
     Canceled,
+    /// A user or another request has ended the operation, such as "canceled by ann".
+    #[error("{0}")]
+    Cancellation(String),
+    #[error("timed out waiting for {0}")]
+    WaitExpired(String),
+    #[error("the agent restarted during the upload, and {0} has begun since; try again")]
+    CaptureLost(String),
     #[error("the cluster was restored from a backup")]
     ClusterRestored,
     /// A node reported that its step failed.

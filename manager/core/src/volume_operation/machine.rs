@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::VolumePhase::{self, Committed, Failed, Offline, Online, Stopping, Succeeded};
+use shoal_proto::v1::VolumePhase::{self, Committed, Offline, Online, Stopping, Succeeded};
 use shoal_proto::v1::{
     MirrorState, TaskState, VolumeOperation, VolumeOperationKind as Kind, VolumeState,
 };
 
+use super::turn::{self, Readiness};
 use super::{
     Batch, OperationError, by_operation, epoch, group, mirrored, node_name, ready_node, switch,
 };
@@ -97,7 +98,31 @@ pub(super) fn poll(
         return Ok(true);
     }
     // Services and nodes may have changed since the operation started.
-    group::check_target(store, volumes, target).map(|()| true)
+    group::check_target(store, volumes, target)?;
+    take_turn(store, volumes, operation, context, changes)
+}
+
+/// Returns whether no other operation delays the next phase. Otherwise records the wait.
+fn take_turn(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<bool, OperationError> {
+    let waiting_since = match turn::step_readiness(store, volumes, operation, context.now) {
+        Readiness::Ready => return Ok(true),
+        Readiness::Expired(error) => return Err(error),
+        Readiness::Waiting(since) => since,
+    };
+
+    if waiting_since != operation.waiting_since {
+        let waiting = VolumeOperation { waiting_since, ..operation.clone() };
+        for volume in volumes {
+            record((**volume).clone(), waiting.clone(), context, changes);
+        }
+    }
+    Ok(false)
 }
 
 /// Checks that no takeover, failed step, cluster restore or host shutdown has ended the operation.
@@ -106,7 +131,7 @@ fn check_not_interrupted(
     volumes: &[Arc<Volume>],
     operation: &VolumeOperation,
 ) -> Result<(), OperationError> {
-    let is_backup = matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup);
+    let is_backup = operation.is_backup();
     if is_backup
         && let Some(volume) =
             volumes.iter().find(|volume| mirrored::is_changing_primary(store, volume))
@@ -150,10 +175,15 @@ pub(super) fn advance(
     let phase = next_phase(operation.kind(), operation.phase());
     let next = VolumeOperation { phase: phase.into(), step_done: false, ..operation.clone() };
     let mut next = super::backup::begin::reroute(next);
+    next.waiting_since = None;
     next.awaits_protection = phase == Committed
         && volumes.iter().any(|volume| mirrored::state(volume) == MirrorState::Protected);
 
     for volume in volumes {
+        if turn::outage_action(operation).is_some() {
+            turn::expect_stacks(store, volume, changes);
+        }
+
         let mut volume = (**volume).clone();
         if phase == Committed {
             super::backup::history::commit_copy(&mut volume, target, operation.kind(), context);
@@ -200,24 +230,30 @@ pub(super) fn complete(
     }
 }
 
+/// Writes the operation `failed`, which `error` has ended.
 pub(super) fn abandon(
     volumes: &[Arc<Volume>],
-    operation: &VolumeOperation,
+    failed: &VolumeOperation,
     error: &OperationError,
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let failed =
-        VolumeOperation { phase: Failed.into(), error: error.to_string(), ..operation.clone() };
+    let is_repeated =
+        matches!(error, OperationError::HostShutdown(_) | OperationError::Takeover(_));
+    let is_canceled = matches!(error, OperationError::Cancellation(_));
+
     for volume in volumes {
         let mut volume = (**volume).clone();
-        if let Some(mirror) = volume.mirror.as_mut().filter(|_| operation.kind() == Kind::Switch) {
+        if let Some(mirror) = volume.mirror.as_mut().filter(|_| failed.kind() == Kind::Switch) {
             mirror.next_standby_id.clear();
         }
-        if matches!(error, OperationError::HostShutdown(_) | OperationError::Takeover(_)) {
-            // The attempt does not count, so a scheduled backup is due again.
-            let previous = volume.backup.attempted_at.unwrap_or_default();
-            volume.backup.scheduled_at = volume.backup.scheduled_at.map(|_| previous);
+        if is_repeated {
+            super::backup::make_due_again(&mut volume.backup);
+        }
+
+        let is_withdrawn = is_canceled && failed.result(&volume.name).is_none();
+        if is_repeated || is_withdrawn {
+            // This does not count as an attempt to back up the volume.
             changes.update(context, Volume { operation: Some(failed.clone()), ..volume });
         } else {
             record(volume, failed.clone(), context, changes);

@@ -71,11 +71,11 @@ pub(crate) fn fill_batch(
     Ok(())
 }
 
-/// Returns the result of a batch, or `None` while it is running. It remains available until the next
-/// operation on its volumes.
+/// Returns the result of a batch, or `None` while it is running. It remains available during the
+/// next few operations on its volumes.
 #[must_use]
 pub fn outcome(store: &Store, batch: &str) -> Option<Result<(), OperationError>> {
-    let all = store.volumes().filter_map(|volume| volume.operation.as_ref());
+    let all = store.volumes().flat_map(|volume| volume.operations());
     match all.filter(|operation| operation.batch == batch).min_by_key(|operation| operation.phase) {
         None => Some(Err(OperationError::Unknown)),
         Some(operation) if operation.phase() == VolumePhase::Failed => {

@@ -6,7 +6,7 @@ use shoal_proto::v1::{
 };
 
 use super::backup::policy;
-use super::{by_operation, group, ready_node};
+use super::{by_operation, group, has_operation_records, ready_node};
 use crate::store::Store;
 
 /// Returns the running operations of which `node` is the source or the target.
@@ -46,6 +46,7 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
                 (operation, &volumes),
                 &node.to_string(),
             ),
+            report_capture: has_operation_records(store),
             images: pulled.map(|service| service.image_to_prefetch()).collect(),
         }
     });

@@ -163,9 +163,9 @@ fn fault_at_any_step_abandons_a_move_only_before_its_commit() {
                 "error" if operation.step_done => continue,
                 "error" => world.report_step("disk full"),
                 _ => {
-                    let result = world
-                        .0
-                        .commit(|store, context, changes| cancel(store, &id, context, changes));
+                    let result = world.0.commit(|store, context, changes| {
+                        cancel(store, &id, "canceled by ann", context, changes)
+                    });
                     assert_eq!(result.is_err(), is_committed);
                 }
             }

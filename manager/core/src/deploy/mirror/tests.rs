@@ -171,7 +171,7 @@ fn unchanged_file_converts_the_volume_once_its_node_is_capable() {
     assert_eq!(state(&cluster), RolloutState::InProgress);
     let id = record(&cluster).operation.unwrap().id;
     cluster.commit(|store, context, changes| {
-        volume_operation::cancel(store, &id, context, changes).unwrap()
+        volume_operation::cancel(store, &id, "canceled by ann", context, changes).unwrap()
     });
     assert_eq!(state(&cluster), RolloutState::Failed);
 }

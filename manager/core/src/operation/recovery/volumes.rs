@@ -403,6 +403,10 @@ fn begin_restore(
         volume = existing.unwrap_or_else(|| Volume::new(&name, context));
     }
 
+    if let Err(busy) = volume.check_idle(store) {
+        return fail(entry, &busy.to_string());
+    }
+
     let job = BackupJob {
         load_as: old.source.clone(),
         policy: Some(policy),

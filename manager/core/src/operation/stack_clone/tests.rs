@@ -212,7 +212,7 @@ fn no_slot_starts_without_its_data() {
     assert!(obstacle(&cluster, 1).contains("waiting for"));
     cluster
         .commit(|store, context, changes| {
-            volume_operation::cancel(store, &operations[0], context, changes)
+            volume_operation::cancel(store, &operations[0], "canceled by ann", context, changes)
         })
         .unwrap();
     assert!(obstacle(&cluster, 1).contains("stage_v0 did not receive"));

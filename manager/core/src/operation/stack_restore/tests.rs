@@ -224,9 +224,9 @@ fn fault_at_any_step_restores_everything_or_nothing() {
             assert!(state != StackRestoreState::Downloading || site.running().len() == 2, "{case}");
             match fault {
                 "node" => site.set_state(node, NodeState::Down),
-                "cancel" => drop(
-                    site.0.commit(|store, context, changes| cancel(store, &id, context, changes)),
-                ),
+                "cancel" => drop(site.0.commit(|store, context, changes| {
+                    cancel(store, &id, "canceled by ann", context, changes)
+                })),
                 _ if site.run_agent("app_files", "disk full") => {}
                 _ => continue,
             }

@@ -1,8 +1,10 @@
 //! The activities of backup runs, and of scheduled backups that have not started.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{BackupRunPhase, Operation, OperationKind as Kind};
 
 use super::{Activity, Record, Scope, Stage, WAIT_TIMEOUT, describe, is_within};
@@ -15,8 +17,7 @@ const HANDOVER_PERIOD: Duration = Duration::from_secs(5);
 
 /// Returns the unfinished runs, and the scheduled backups that wait.
 pub(super) fn all(store: &Store) -> Vec<Activity> {
-    let runs = store.backup_runs().filter(|record| !record.has_ended());
-    let mut found: Vec<_> = runs.map(|record| run(store, record)).collect();
+    let mut found: Vec<_> = unfinished_runs(store).map(|record| run(store, record)).collect();
     found.extend(store.volumes().filter_map(|volume| scheduled(store, volume)));
     found
 }
@@ -33,25 +34,33 @@ pub(super) fn due(store: &Store, name: &str, now: SystemTime) -> Vec<Activity> {
 
     let scope = Scope::of_stack(name);
     let volumes = scope.related_volumes(store);
-    let mut waiting: Vec<_> =
-        volumes.values().filter_map(|volume| scheduled(store, volume)).collect();
+    let is_due =
+        |since| !is_within(since, DEPLOY_PRECEDENCE, now) && is_within(since, WAIT_TIMEOUT, now);
+    let overdue = volumes.values().filter(|volume| is_due(volume.backup.waiting_since));
+    let mut waiting: Vec<_> = overdue.filter_map(|volume| scheduled(store, volume)).collect();
+
     let ids: BTreeSet<String> = volumes.keys().map(ToString::to_string).collect();
-    for record in store.backup_runs().filter(|record| !record.has_ended()) {
-        let mut pending = record.run.volumes.iter().filter(|entry| entry.is_pending());
-        if pending.any(|entry| entry.operation_id.is_empty() && ids.contains(&entry.volume_id)) {
+    for record in unfinished_runs(store) {
+        let pending = record.run.volumes.iter().filter(|entry| entry.is_pending());
+        let unstarted =
+            pending.filter(|entry| entry.operation_id.is_empty() && ids.contains(&entry.volume_id));
+        let waits = unstarted.filter_map(|entry| entry.waiting_since.or(record.run.started_at));
+        if is_due(waits.min_by_key(system_time)) {
             waiting.push(run(store, record));
         }
     }
 
-    waiting.retain(|backup| {
-        let since = backup.operation.started_at;
-        !is_within(since, DEPLOY_PRECEDENCE, now) && is_within(since, WAIT_TIMEOUT, now)
-    });
     for backup in &mut waiting {
         backup.stage = Stage::DueBackup;
         backup.scope = scope.clone();
     }
     waiting
+}
+
+/// Runs that came with a restored store never continue.
+fn unfinished_runs(store: &Store) -> impl Iterator<Item = &Arc<BackupRun>> {
+    let runs = store.backup_runs();
+    runs.filter(|record| !record.has_ended() && record.run.instance == store.instance())
 }
 
 fn run(store: &Store, record: &BackupRun) -> Activity {

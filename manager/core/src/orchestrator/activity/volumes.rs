@@ -1,6 +1,6 @@
 //! The activities of volume operations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::v1::{
@@ -16,13 +16,39 @@ pub(super) fn operations<'a>(
     volumes: impl Iterator<Item = &'a Arc<Volume>>,
 ) -> Vec<Activity> {
     let mut groups: BTreeMap<&str, (&VolumeOperation, Vec<&Volume>)> = BTreeMap::new();
+    let mut names = BTreeSet::new();
     for volume in volumes {
+        names.insert(volume.name.as_str());
         let Some(operation) = volume.running_operation() else { continue };
         if store.restore_plan(&operation.batch).is_none() {
             groups.entry(&operation.id).or_insert((operation, Vec::new())).1.push(volume);
         }
     }
-    groups.into_values().map(|(operation, volumes)| activity(store, operation, &volumes)).collect()
+
+    let mut found = captures_for_clones(store, &names);
+    for (operation, volumes) in groups.into_values() {
+        found.push(activity(store, operation, &volumes));
+    }
+    found
+}
+
+/// Returns the copies that are reading any of the named volumes. Only the new volumes record them.
+fn captures_for_clones(store: &Store, names: &BTreeSet<&str>) -> Vec<Activity> {
+    let mut found = BTreeMap::new();
+    for volume in store.busy_volumes() {
+        let Some(copy) = volume.running_operation() else { continue };
+        let is_reading = copy.phase() == VolumePhase::Online && !copy.step_done;
+        let originals = || copy.originals.values().map(|original| original.name.as_str());
+        if !is_reading || !originals().any(|name| names.contains(name)) {
+            continue;
+        }
+
+        let records = originals().filter_map(|name| store.volume_by_name(name));
+        let scope = Scope::of_volumes(store, records.map(Arc::as_ref));
+        let Activity { record, operation, .. } = activity(store, copy, &[volume.as_ref()]);
+        found.insert(&copy.id, Activity::new(Stage::Capture, scope, record, operation));
+    }
+    found.into_values().collect()
 }
 
 fn activity(store: &Store, running: &VolumeOperation, volumes: &[&Volume]) -> Activity {
@@ -52,6 +78,7 @@ fn stage(operation: &VolumeOperation, is_stuck: bool) -> (Stage, &'static str) {
         Kind::Backup | Kind::OfflineBackup => backup_stage(operation),
         _ if is_stuck => (Stage::StuckTransfer, "waiting for its node"),
         _ if operation.holds_volume() => (Stage::Outage, "its services are stopped"),
+        _ if operation.waiting_since.is_some() => (Stage::Transfer, "ready to stop its services"),
         _ => (Stage::Transfer, "copying"),
     }
 }

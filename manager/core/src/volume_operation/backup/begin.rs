@@ -14,7 +14,7 @@ use crate::clock_random::Context;
 use crate::store::{Change, Changes, Object, Store, Volume};
 use crate::volume::offline;
 use crate::volume::placement::newer_copy;
-use crate::volume_operation::{OperationError, new, start_group};
+use crate::volume_operation::{OperationError, new, start_group, turn};
 
 /// A backup that has started.
 pub(crate) struct Started {
@@ -50,6 +50,9 @@ pub(crate) fn begin(
     }
 
     start_group(store, &volumes, &operation, context, changes)?;
+    for volume in &volumes {
+        turn::expect_stacks(store, volume, changes);
+    }
     Ok(Started { id: operation.id, volumes: volumes.iter().map(|volume| volume.id).collect() })
 }
 
@@ -128,6 +131,7 @@ fn group(
                 let mut other = (**other).clone();
                 if is_scheduled {
                     other.backup.scheduled_at = first.backup.scheduled_at;
+                    other.backup.waiting_since = None;
                 }
                 group.push((other, volume_policy));
             }

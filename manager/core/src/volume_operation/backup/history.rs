@@ -71,7 +71,7 @@ pub(crate) fn record_result(
     operation: &VolumeOperation,
     context: &Context<'_>,
 ) {
-    if !matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup) || operation.is_running() {
+    if !operation.is_backup() || operation.is_running() {
         return;
     }
     let status = &mut volume.backup;

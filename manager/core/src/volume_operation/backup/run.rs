@@ -16,13 +16,14 @@ use shoal_proto::BackupId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{self, BackupJob, BackupRunPhase as Phase, BackupStatus, SavedState};
 
-pub(crate) use volumes::{awaited, covered, is_in_scope, uncovered};
+pub(crate) use volumes::{covered, is_in_scope, uncovered};
 
 use super::policy;
 use crate::clock_random::{Context, earliest};
 use crate::rules::lookup::{self, LookupError};
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{BackupRun, Changes, Meta, Object, PausedError, Store};
+use crate::volume_operation::{cancel, has_operation_records};
 
 /// Number of earlier runs to keep per stack, so that their clients can read the results.
 const MAX_ENDED_RUNS: usize = 2;
@@ -127,7 +128,8 @@ pub fn running(store: &Store) -> Option<&v1::BackupRun> {
 /// Summarizes the backups of the whole cluster.
 #[must_use]
 pub fn status(store: &Store) -> BackupStatus {
-    let ended = runs_of(store, WHOLE_CLUSTER).find(|run| run.ended_at.is_some());
+    let ended = runs_of(store, WHOLE_CLUSTER)
+        .find(|run| run.ended_at.is_some() && run.cancellation.is_empty());
     let succeeded = runs_of(store, WHOLE_CLUSTER).find(|run| run.phase() == Phase::Succeeded);
     let result = succeeded.and_then(|run| run.saved.as_ref()?.result.clone());
     BackupStatus {
@@ -165,7 +167,7 @@ pub fn reconcile(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
-    // A volume has the result of only one operation, so read all results before starting more.
+    // A volume keeps the results of only a few operations, so read all results before starting more.
     for record in unfinished(store).filter(|record| record.run.phase() == Phase::Volumes) {
         let mut run = record.run.clone();
         volumes::collect(store, &mut run);
@@ -228,9 +230,10 @@ fn advance(
             volumes::start_next(store, &mut run, context, changes);
         }
         Phase::Volumes => {
-            let warnings =
-                Vec::from_iter(store.stacks().filter_map(|stack| deploys::warning(&run, stack)));
-            run.warnings.extend(warnings);
+            for stack in store.stacks() {
+                let warning = deploys::warning(&run, stack);
+                deploys::add_warning(&mut run.warnings, warning);
+            }
             run.set_phase(Phase::State);
             if policy::cluster_policy(store).is_none() {
                 run.warnings.push(VOLUMES_ONLY.to_owned());
@@ -281,17 +284,84 @@ pub fn finish(
     update(store, record, run, context, changes);
 }
 
+/// Ends a run and its volumes' backups. `reason` is a sentence such as "canceled by ann". The
+/// cluster's schedule continues with its next time. Does nothing if the run has ended.
+pub fn cancel_run(
+    store: &Store,
+    id: BackupId,
+    reason: &str,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let Some(record) = unfinished(store).find(|record| record.id == id) else { return };
+    let mut run = record.run.clone();
+    volumes::collect(store, &mut run);
+
+    let mut operations = BTreeSet::new();
+    for entry in run.volumes.iter_mut().filter(|entry| entry.is_pending()) {
+        operations.insert(entry.operation_id.clone());
+        reason.clone_into(&mut entry.error);
+        entry.waiting_since = None;
+    }
+    for operation in operations.iter().filter(|id| !id.is_empty()) {
+        // A backup never commits, so this fails only if it has already ended.
+        let _ = cancel(store, operation, reason, context, changes);
+    }
+
+    run.set_phase(Phase::Failed);
+    run.ended_at = Some(context.stamp());
+    reason.clone_into(&mut run.error);
+    if has_operation_records(store) {
+        reason.clone_into(&mut run.cancellation);
+    }
+    update(store, record, run, context, changes);
+}
+
+/// Makes a run back up the volumes of one of its operations again.
+pub(super) fn repeat(
+    store: &Store,
+    id: &str,
+    operation_id: &str,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let Some(stored) = store.backup_run(id).filter(|record| !record.has_ended()) else { return };
+    // One request may replace several backups of the run.
+    let written = changes.objects_mut().find_map(|object| match object {
+        Object::BackupRun(written) if written.id == stored.id => Some(Arc::clone(written)),
+        _ => None,
+    });
+    changes.withdraw(|object| matches!(object, Object::BackupRun(other) if other.id == stored.id));
+
+    let mut record = BackupRun::clone(written.as_ref().unwrap_or(stored));
+    for entry in record.run.volumes.iter_mut().filter(|entry| entry.operation_id == operation_id) {
+        entry.operation_id.clear();
+        entry.started_at = None;
+    }
+    changes.update(context, record);
+}
+
 /// Sets the final phase and the error summary. `error` is the failure to save the state, if any.
 fn end(run: &mut v1::BackupRun, error: Option<&RunError>, context: &Context<'_>) {
     let mut problems = Vec::from_iter(error.map(|why| format!("cannot save the state: {why}")));
     // Viewers can read the summary in an alert, and a volume's error may quote a command's output.
     let failed = run.volumes.iter().filter(|entry| !entry.error.is_empty());
+    let failed = failed.filter(|entry| entry.error != run.cancellation);
     let failed: Vec<&str> = failed.map(|entry| entry.name.as_str()).collect();
     if !failed.is_empty() {
         problems.push(format!("cannot back up {}", failed.join(", ")));
     }
     let images = run.saved.iter().flat_map(|saved| &saved.missing_images);
     problems.extend(images.map(|(name, why)| format!("cannot save image {name}: {why}")));
+
+    // A run counts as canceled only if nothing else went wrong.
+    let has_failed = !problems.is_empty();
+    if !run.cancellation.is_empty() {
+        problems.push(format!("the backup of a volume was {}", run.cancellation));
+    }
+    if has_failed {
+        run.cancellation.clear();
+    }
 
     run.set_phase(if problems.is_empty() { Phase::Succeeded } else { Phase::Failed });
     run.error = truncate(&problems.join("; "), MAX_TEXT_LEN);
@@ -332,7 +402,8 @@ fn prune(store: &Store, changes: &mut Changes) {
 
         let count = counts.entry(&run.stack).or_insert(0);
         *count += 1;
-        let is_latest_outcome = outcomes.insert((&run.stack, run.phase, run.saved.is_some()));
+        let outcome = (run.phase, run.saved.is_some(), run.cancellation.is_empty());
+        let is_latest_outcome = outcomes.insert((&run.stack, outcome));
         let exists = run.stack.is_empty() || store.stack_by_name(&run.stack).is_some();
         let is_relevant = is_latest_outcome || *count <= MAX_ENDED_RUNS;
         let is_kept = is_own && exists && is_relevant;

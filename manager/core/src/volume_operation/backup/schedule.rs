@@ -2,19 +2,22 @@
 //! starts a [run](super::run) instead.
 //!
 //! Times that were missed, because there was no leader or the volume was busy, result in one backup.
-//! A backup that cannot start is recorded as failed.
+//! A backup that cannot start, or whose wait for another operation expires, is recorded as failed.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::BackupPolicy;
+use shoal_proto::{Timestamp, VolumeId};
 
-use super::{PolicyError, begin, policy, record_attempt, run};
+use super::{PolicyError, begin, policy, record_attempt};
 use crate::clock_random::{Context, earliest};
+use crate::orchestrator::activity::RECHECK_INTERVAL;
 use crate::orchestrator::manual_stop;
 use crate::store::{Changes, Event, Object, Store, Volume};
 use crate::volume::copy_id;
+use crate::volume_operation::turn::{PendingBackup, Readiness};
 use crate::volume_operation::{OperationError, mirrored};
 
 /// Interval between checks of whether a postponed dump can run.
@@ -25,18 +28,16 @@ const START_PERIOD: Duration = Duration::from_secs(120);
 /// Remembers when the next backup is due, so that most passes do no work.
 #[derive(Debug, Default)]
 pub(crate) struct BackupScheduler {
-    /// Whether no policy, volume or run has changed since `next_at` was computed.
+    /// Whether no policy or volume has changed since `next_at` was computed.
     is_current: bool,
     next_at: Option<SystemTime>,
 }
 
 impl BackupScheduler {
     pub(crate) fn observe(&mut self, event: &Event) {
-        use Object::{BackupRun, Cluster, Stack, Volume};
-        self.is_current &= !matches!(
-            event,
-            Event::Put { new: Stack(_) | Volume(_) | Cluster(_) | BackupRun(_), .. }
-        );
+        use Object::{Cluster, Stack, Volume};
+        self.is_current &=
+            !matches!(event, Event::Put { new: Stack(_) | Volume(_) | Cluster(_), .. });
     }
 
     /// Starts the backups that are due. Returns when to run again.
@@ -98,57 +99,135 @@ pub(super) fn record_failure(
     changes.update(context, volume);
 }
 
+/// Skips the backup that the volume's own schedule has made due. The next one starts as scheduled.
+pub fn skip_scheduled(store: &Store, id: VolumeId, context: &Context<'_>, changes: &mut Changes) {
+    if let Some(volume) = store.volume(id) {
+        changes.update(context, rescheduled(volume, context));
+    }
+}
+
+/// Returns the record with a schedule that counts from now.
+fn rescheduled(volume: &Volume, context: &Context<'_>) -> Volume {
+    let mut updated = volume.clone();
+    updated.backup.scheduled_at = Some(context.stamp());
+    updated.backup.waiting_since = None;
+    updated
+}
+
+/// What a volume's own schedule asks for.
+enum Demand {
+    /// No backup, at least until the given time.
+    Idle(Option<SystemTime>),
+    /// The schedule begins now, because the policy is new or the clock was set back.
+    Begin,
+    /// A backup, which became due at the given time.
+    Due(SystemTime),
+}
+
+fn demand(store: &Store, volume: &Volume, now: SystemTime) -> Demand {
+    let Some((stack, declared)) = policy::declared_for(store, volume) else {
+        return Demand::Idle(None);
+    };
+    let is_backing_up = volume.running_operation().is_some_and(|running| running.is_backup());
+    if declared.schedule.is_empty() || volume.is_unwritten() || is_backing_up {
+        return Demand::Idle(None);
+    }
+
+    let effective = policy::effective(store, volume, None);
+    if matches!(effective, Err(PolicyError::Missing(_) | PolicyError::Excluded { .. })) {
+        return Demand::Idle(None);
+    }
+    let Ok(Some(schedule)) = policy::schedule(effective.as_ref().unwrap_or(declared)) else {
+        return Demand::Idle(None);
+    };
+
+    let last = volume.backup.scheduled_at.as_ref().map(system_time);
+    let Some(last) = last.filter(|last| *last <= now) else { return Demand::Begin };
+    match schedule.after(last.max(system_time(&stack.meta.created_at))) {
+        Some(due) if due <= now && awaits_start(store, volume, declared, now) => {
+            Demand::Idle(Some(now + START_CHECK_INTERVAL))
+        }
+        Some(due) if due <= now => Demand::Due(due),
+        later => Demand::Idle(later),
+    }
+}
+
 fn reconcile(
     store: &Store,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
-    if store.is_paused() || policy::all(store).all(|(.., declared)| declared.schedule.is_empty()) {
-        return None;
-    }
+    let now = context.now;
+    let has_schedules = !store.is_paused()
+        && policy::all(store).any(|(.., declared)| !declared.schedule.is_empty());
 
-    // A new operation would replace a result that a run has not read yet.
-    let mut taken: BTreeSet<_> = run::awaited(store);
+    let mut started = BTreeSet::new();
     let mut next_at = None;
-    for volume in store.volumes().filter(|volume| !volume.is_unwritten()) {
-        let Some((stack, declared)) = policy::declared_for(store, volume) else { continue };
-        if declared.schedule.is_empty()
-            || volume.running_operation().is_some()
-            || taken.contains(&volume.id)
-        {
+    for volume in store.volumes() {
+        if started.contains(&volume.id) {
             continue;
         }
 
-        let effective = policy::effective(store, volume, None);
-        if matches!(effective, Err(PolicyError::Missing(_) | PolicyError::Excluded { .. })) {
-            continue;
-        }
-        let Ok(Some(schedule)) = policy::schedule(effective.as_ref().unwrap_or(declared)) else {
-            continue;
+        let demand = if has_schedules { demand(store, volume, now) } else { Demand::Idle(None) };
+        let due_at = match demand {
+            Demand::Idle(until) => {
+                next_at = earliest(next_at, until);
+                record_wait(volume, None, context, changes);
+                continue;
+            }
+            Demand::Begin => {
+                changes.update(context, rescheduled(volume, context));
+                continue;
+            }
+            Demand::Due(due_at) => due_at,
         };
 
-        let mut updated = (**volume).clone();
-        updated.backup.scheduled_at = Some(context.stamp());
-        // The schedule begins now if the policy is new or the clock was set back.
-        let last = volume.backup.scheduled_at.as_ref().map(system_time);
-        let Some(last) = last.filter(|last| *last <= context.now) else {
-            changes.update(context, updated);
-            continue;
-        };
-
-        let due = schedule.after(last.max(system_time(&stack.meta.created_at)));
-        if due.is_none_or(|due| due > context.now) {
-            next_at = earliest(next_at, due);
-        } else if awaits_start(store, volume, declared, context.now) {
-            next_at = earliest(next_at, Some(context.now + START_CHECK_INTERVAL));
-        } else {
-            let no_run_id = "";
-            let start = |policy| begin(store, updated.clone(), policy, no_run_id, context, changes);
-            match effective.map_err(OperationError::from).and_then(start) {
-                Ok(started) => taken.extend(started.volumes),
-                Err(error) => record_failure(updated, &error, context, changes),
+        let pending = PendingBackup { volume, due_at, waiting_since: volume.backup.waiting_since };
+        match pending.readiness(store, now) {
+            Readiness::Ready => started.extend(start(store, volume, context, changes)),
+            Readiness::Waiting(since) => {
+                next_at = earliest(next_at, Some(now + RECHECK_INTERVAL));
+                record_wait(volume, since, context, changes);
+            }
+            Readiness::Expired(error) => {
+                record_failure(rescheduled(volume, context), &error, context, changes);
             }
         }
     }
     next_at
+}
+
+/// Starts a due backup, or records why it cannot start. Returns the volumes that it includes.
+fn start(
+    store: &Store,
+    volume: &Volume,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Vec<VolumeId> {
+    let updated = rescheduled(volume, context);
+    let no_run_id = "";
+    let begun = policy::effective(store, volume, None)
+        .map_err(OperationError::from)
+        .and_then(|policy| begin(store, updated.clone(), policy, no_run_id, context, changes));
+
+    match begun {
+        Ok(started) => started.volumes,
+        Err(error) => {
+            record_failure(updated, &error, context, changes);
+            Vec::new()
+        }
+    }
+}
+
+fn record_wait(
+    volume: &Volume,
+    since: Option<Timestamp>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    if volume.backup.waiting_since != since {
+        let mut updated = volume.clone();
+        updated.backup.waiting_since = since;
+        changes.update(context, updated);
+    }
 }

@@ -9,9 +9,10 @@ use shoal_proto::v1::{
 };
 
 use super::*;
+use crate::orchestrator::activity::WAIT_TIMEOUT;
 use crate::secrets_configs;
 use crate::testing::{Cluster, node, stack, stack_spec};
-use crate::volume_operation::{cancel, steps};
+use crate::volume_operation::{cancel, steps, yield_backup};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -94,10 +95,12 @@ fn missed_times_start_one_backup_and_failures_are_recorded() {
     assert_eq!(after(&mut cluster, HOUR).operation, None);
     let operation = after(&mut cluster, 5 * HOUR).operation.unwrap();
     assert_eq!((operation.kind(), operation.phase()), (Kind::OfflineBackup, VolumePhase::Online));
-    cluster
-        .commit(|store, context, changes| cancel(store, &operation.id, context, changes).unwrap());
+    cluster.commit(|store, context, changes| {
+        cancel(store, &operation.id, "canceled by ann", context, changes).unwrap()
+    });
     let volume = after(&mut cluster, Duration::ZERO);
-    assert!(volume.running_operation().is_none() && volume.backup.error.contains("canceled"));
+    assert!(volume.running_operation().is_none() && volume.backup.attempted_at.is_none());
+    assert_eq!(volume.operation.unwrap().error, "canceled by ann");
 
     let mut down = node(1);
     down.status.set_state(NodeState::Down);
@@ -157,5 +160,61 @@ fn backup_is_repeated_after_a_host_shutdown() {
     let volume = after(&mut cluster, Duration::ZERO);
     assert!(volume.running_operation().is_none() && volume.backup.error.is_empty());
     cluster.put(node(1));
-    assert!(after(&mut cluster, Duration::ZERO).running_operation().is_some());
+    assert!(after(&mut cluster, Duration::from_secs(5)).running_operation().is_some());
+}
+
+fn activate_features(cluster: &mut Cluster) {
+    let protocol = shoal_proto::PROTOCOL_VERSION;
+    let state = shoal_proto::v1::ClusterState { protocol, ..Default::default() };
+    cluster.put(crate::store::Cluster { meta: crate::store::Meta::default(), state });
+}
+
+#[test]
+fn replaced_backup_is_repeated_once_its_result_is_safe() {
+    for keeps_results in [false, true] {
+        let mut cluster = cluster();
+        if keeps_results {
+            activate_features(&mut cluster);
+        }
+        after(&mut cluster, HOUR);
+        let id = after(&mut cluster, HOUR).operation.unwrap().id;
+        cluster.commit(|store, context, changes| {
+            yield_backup(store, &id, "replaced by a restore", context, changes);
+        });
+
+        let volume = after(&mut cluster, Duration::ZERO);
+        assert_eq!(volume.running_operation().is_some(), keeps_results);
+        let status = crate::volume_operation::status(&cluster.store, &id).unwrap();
+        assert_eq!(status.operation.unwrap().error, "replaced by a restore");
+
+        let volume = after(&mut cluster, Duration::from_secs(5));
+        assert!(volume.running_operation().is_some() && volume.backup.error.is_empty());
+    }
+}
+
+#[test]
+fn scheduled_wait_ends_with_a_skip_or_its_time_limit() {
+    for is_skipped in [false, true] {
+        let mut cluster = cluster();
+        activate_features(&mut cluster);
+        let volume = after(&mut cluster, HOUR);
+        let id = volume.id;
+        let operation = Some(VolumeOperation {
+            id: "move".into(),
+            kind: Kind::Move.into(),
+            phase: VolumePhase::Online.into(),
+            ..VolumeOperation::default()
+        });
+        cluster.put(Volume { operation, ..volume });
+        assert!(after(&mut cluster, HOUR).backup.waiting_since.is_some());
+
+        let status = if is_skipped {
+            cluster.commit(|store, context, changes| skip_scheduled(store, id, context, changes));
+            after(&mut cluster, Duration::ZERO).backup
+        } else {
+            after(&mut cluster, WAIT_TIMEOUT).backup
+        };
+        assert_eq!(status.waiting_since, None);
+        assert_eq!(status.error.contains("waiting for the move of volume data"), !is_skipped);
+    }
 }

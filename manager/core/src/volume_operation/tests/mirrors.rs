@@ -95,7 +95,9 @@ fn restore_holds_the_users_until_the_new_device_is_protected() {
             "standby lost" => world.set_state(TARGET, NodeState::Down),
             "canceled" => world
                 .0
-                .commit(|store, context, changes| cancel(store, &id, context, changes))
+                .commit(|store, context, changes| {
+                    cancel(store, &id, "canceled by ann", context, changes)
+                })
                 .unwrap(),
             _ => {}
         }

@@ -1,26 +1,40 @@
 //! Keeps a run from silently saving data that a deploy has only partly migrated.
 
-use std::time::{Duration, SystemTime};
-
-use shoal_proto::api::time::{abs_diff, system_time};
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::BackupRun;
-use shoal_proto::v1::StackRolloutState::{InProgress, RolledBack, RollingBack, Succeeded};
+use shoal_proto::v1::StackRolloutState::{RolledBack, Succeeded};
 
-use crate::store::Stack;
+use crate::orchestrator::activity;
+use crate::store::{Stack, Store};
 
-/// Age of a deploy after which it no longer delays a backup.
-const DEPLOY_TIMEOUT: Duration = Duration::from_secs(600);
+/// Returns a warning if a deploy of `stack` may now migrate data that a backup is still reading.
+pub(super) fn warning_while_reading(store: &Store, stack: &Stack) -> Option<String> {
+    let is_deploying = stack.rollout.as_ref().is_some_and(|rollout| rollout.is_active());
+    let mut services = store.stack_services(stack.id);
+    let may_migrate =
+        is_deploying && services.any(|service| activity::is_migration(stack, service));
+    may_migrate.then(|| partly_migrated(stack))
+}
 
-/// Returns whether the backups of a stack's volumes wait for its deploy.
-pub(super) fn is_awaited(stack: &Stack, now: SystemTime) -> bool {
-    stack.rollout.as_ref().is_some_and(|rollout| {
-        matches!(rollout.state(), InProgress | RollingBack)
-            && rollout.started_at.is_some_and(|at| abs_diff(now, system_time(&at)) < DEPLOY_TIMEOUT)
-    })
+fn partly_migrated(stack: &Stack) -> String {
+    let name = &stack.spec.name;
+    format!("a deploy of {name} had not completed, so the saved data may be partly migrated")
+}
+
+/// Adds `warning` to the run, unless it is already there.
+pub(super) fn add_warning(warnings: &mut Vec<String>, warning: Option<String>) {
+    if let Some(warning) = warning.filter(|warning| !warnings.contains(warning)) {
+        warnings.push(warning);
+    }
 }
 
 /// Returns a warning if `run` saved a volume of `stack` during a deploy, or after a failed deploy.
 pub(crate) fn warning(run: &BackupRun, stack: &Stack) -> Option<String> {
+    let warning = partly_migrated(stack);
+    if run.warnings.contains(&warning) {
+        return Some(warning);
+    }
+
     let rollout = stack.rollout.as_ref()?;
     let name = &stack.spec.name;
     let began = system_time(&rollout.started_at?);
@@ -28,7 +42,7 @@ pub(crate) fn warning(run: &BackupRun, stack: &Stack) -> Option<String> {
 
     let own = run.volumes.iter().filter(|entry| entry.revisions.contains_key(name));
     let mut times = own.filter_map(|entry| entry.started_at.as_ref().map(system_time));
-    times.any(|at| at >= began && completed.is_none_or(|end| at < system_time(&end))).then(|| {
-        format!("a deploy of {name} had not completed, so the saved data may be partly migrated")
-    })
+    let is_affected =
+        times.any(|at| at >= began && completed.is_none_or(|end| at < system_time(&end)));
+    is_affected.then_some(warning)
 }

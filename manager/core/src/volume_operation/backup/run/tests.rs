@@ -9,6 +9,7 @@ use shoal_proto::{PROTOCOL_VERSION, StackId};
 
 use super::*;
 use crate::operation::restore_point::RestorePoint;
+use crate::orchestrator::activity::{self, Scope, Stage, WAIT_TIMEOUT};
 use crate::stack::history;
 use crate::store::{self, Volume};
 use crate::testing::{Cluster, node, placed, service, stack, task, task_spec_of};
@@ -262,12 +263,11 @@ fn a_run_waits_for_a_deploy_and_warns_if_it_does_not_complete() {
 fn an_unavailable_location_ends_the_run_once_a_node_has_failed_too() {
     let (mut cluster, error) = (cluster(None), RunError::Save("no response".into()));
     request(&mut cluster, "");
-    let id = settle(&mut cluster)[0].operation.clone().unwrap().id;
+    let volume = settle(&mut cluster).remove(0);
     cluster.commit(|store, context, changes| abandon_location(store, &error, context, changes));
     assert!(running(&cluster.store).is_some());
-    cluster
-        .commit(|store, context, changes| volume_operation::cancel(store, &id, context, changes))
-        .unwrap();
+    send(&mut cluster, &volume, |report| report.error = "no response".into());
+    cluster.commit(volume_operation::reconcile);
     settle(&mut cluster);
     cluster.commit(|store, context, changes| abandon_location(store, &error, context, changes));
     assert!(status(&cluster.store).error.ends_with("no response; cannot back up a, b, c, d"));
@@ -285,4 +285,154 @@ fn scheduled_run_continues_after_a_host_shutdown() {
     assert!(settle(&mut cluster).iter().all(|volume| volume.name != "d"));
     cluster.put(host);
     assert!(back_up_volumes(&mut cluster).volumes.iter().all(|entry| entry.result.is_some()));
+}
+
+/// Sends a report about the running step of the volume's operation.
+fn send(cluster: &mut Cluster, volume: &Volume, edit: fn(&mut ReportVolumeStepRequest)) {
+    let operation = volume.operation.clone().unwrap();
+    let mut report = ReportVolumeStepRequest {
+        operation_id: operation.id,
+        phase: operation.phase,
+        ..Default::default()
+    };
+    edit(&mut report);
+    cluster.commit(|store, context, changes| {
+        volume_operation::report(store, volume.node.unwrap(), &report, context, changes);
+    });
+}
+
+fn start_move(cluster: &mut Cluster, volume: &str) -> String {
+    let request = v1::MoveVolumeRequest { name: volume.into(), to: "node-2".into(), force: false };
+    let started = cluster.commit(|store, context, changes| {
+        volume_operation::start_move(store, &request, context, changes)
+    });
+    started.unwrap()
+}
+
+fn volume_named(cluster: &Cluster, name: &str) -> Arc<Volume> {
+    Arc::clone(cluster.store.volume_by_name(name).unwrap())
+}
+
+#[test]
+fn reported_capture_turns_a_dump_into_an_upload() {
+    let dump = Some(BackupDump { service: "a".into(), ..BackupDump::default() });
+    let mut cluster = cluster(Some(BackupPolicy { dump, ..BackupPolicy::default() }));
+    request(&mut cluster, "app");
+    settle(&mut cluster);
+    let volume = volume_named(&cluster, "a");
+    let stage = |cluster: &Cluster| {
+        let scope = Scope::of_volumes(&cluster.store, [&*volume]);
+        activity::overlapping(&cluster.store, &scope, cluster.now)[0].stage
+    };
+    assert_eq!(stage(&cluster), Stage::Dump);
+
+    send(&mut cluster, &volume, |report| report.captured = Some(true));
+    cluster.commit(volume_operation::reconcile);
+    assert_eq!(stage(&cluster), Stage::Upload);
+
+    send(&mut cluster, &volume, |report| report.captured = Some(false));
+    assert_eq!(stage(&cluster), Stage::Dump);
+}
+
+#[test]
+fn canceled_run_or_volume_records_no_failure() {
+    for cancels_run in [false, true] {
+        let mut cluster = cluster(None);
+        let id = request(&mut cluster, "");
+        let operation = settle(&mut cluster)[0].operation.clone().unwrap().id;
+        let reason = "canceled by ann";
+        if cancels_run {
+            let run_id = id.parse().unwrap();
+            cluster.commit(|store, context, changes| {
+                cancel_run(store, run_id, reason, context, changes);
+            });
+        } else {
+            cluster.commit(|store, context, changes| {
+                cancel(store, &operation, reason, context, changes).unwrap();
+            });
+            back_up_volumes(&mut cluster);
+            let saved = Ok(SavedState::default());
+            cluster.commit(|store, context, changes| finish(store, &id, &saved, context, changes));
+        }
+
+        assert!(settle(&mut cluster).is_empty());
+        let run = &cluster.store.backup_run(&id).unwrap().run;
+        assert_eq!((run.phase(), run.cancellation.as_str()), (Phase::Failed, reason));
+        assert_eq!(status(&cluster.store).error, "");
+        assert!(cluster.store.volumes().all(|volume| volume.backup.error.is_empty()));
+    }
+}
+
+#[test]
+fn run_repeats_the_backups_that_a_request_replaces() {
+    let mut cluster = cluster(None);
+    request(&mut cluster, "app");
+    let busy = settle(&mut cluster);
+    cluster.commit(|store, context, changes| {
+        for operation in busy.iter().filter_map(|volume| volume.running_operation()) {
+            volume_operation::yield_backup(store, &operation.id, "replaced", context, changes);
+        }
+    });
+    assert_eq!(cluster.store.busy_volumes().count(), 0);
+    assert!(back_up_volumes(&mut cluster).volumes.iter().all(|entry| entry.result.is_some()));
+}
+
+#[test]
+fn expired_wait_fails_only_its_volume() {
+    let mut cluster = cluster(None);
+    start_move(&mut cluster, "a");
+    request(&mut cluster, "app");
+    settle(&mut cluster);
+    for name in ["b", "c"] {
+        let volume = volume_named(&cluster, name);
+        send(&mut cluster, &volume, |report| report.outcome = "snapshot".into());
+    }
+    cluster.commit(volume_operation::reconcile);
+    settle(&mut cluster);
+
+    cluster.now += WAIT_TIMEOUT;
+    settle(&mut cluster);
+    let entries = &running(&cluster.store).unwrap().volumes;
+    assert!(entries[0].error.contains("waiting for the move of volume a"), "{entries:?}");
+    assert!(entries[1..].iter().all(|entry| entry.result.is_some()), "{entries:?}");
+}
+
+#[test]
+fn result_of_a_move_outlives_the_backup_that_waited_for_it() {
+    let mut cluster = cluster(None);
+    let id = start_move(&mut cluster, "a");
+    request(&mut cluster, "app");
+    settle(&mut cluster);
+    cluster.commit(|store, context, changes| {
+        cancel(store, &id, "canceled by ann", context, changes).unwrap();
+    });
+    back_up_volumes(&mut cluster);
+
+    assert!(volume_named(&cluster, "a").operation.as_ref().unwrap().is_backup());
+    let status = volume_operation::status(&cluster.store, &id).unwrap();
+    assert_eq!(status.volumes, ["a"]);
+    assert_eq!(status.operation.unwrap().cancellation, "canceled by ann");
+}
+
+#[test]
+fn move_does_not_stop_its_users_during_a_rollout() {
+    let mut cluster = cluster(None);
+    start_move(&mut cluster, "a");
+    let (state, started_at) = (v1::StackRolloutState::InProgress.into(), Some(cluster.now.into()));
+    let rollout = Some(v1::StackRollout { state, started_at, ..Default::default() });
+    cluster.put(store::Stack { rollout, ..stack(1, "app") });
+
+    let operation = volume_named(&cluster, "a").operation.clone();
+    let operation = operation.map(|running| v1::VolumeOperation { step_done: true, ..running });
+    cluster.put(Volume { operation, ..Volume::clone(&volume_named(&cluster, "a")) });
+    let advance_move = |cluster: &mut Cluster| {
+        cluster.commit(volume_operation::reconcile);
+        let operation = volume_named(cluster, "a").operation.clone().unwrap();
+        (operation.phase(), operation.waiting_since.is_some())
+    };
+    assert_eq!(advance_move(&mut cluster), (v1::VolumePhase::Online, true));
+    assert!(volume_operation::recheck_at(&cluster.store, cluster.now).is_some());
+
+    cluster.put(stack(1, "app"));
+    assert_eq!(advance_move(&mut cluster), (v1::VolumePhase::Stopping, false));
 }

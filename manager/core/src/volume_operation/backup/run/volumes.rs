@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{
-    BackupPolicy, BackupRun, BackupRunVolume, VolumeOperation, VolumeOperationKind as Kind,
-};
+use shoal_proto::v1::{BackupPolicy, BackupRun, BackupRunVolume};
 use shoal_proto::{NodeId, VolumeId};
 
 use super::deploys;
@@ -17,10 +15,11 @@ use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Stack, Store, Volume};
 use crate::volume_operation::backup::{begin, policy, schedule};
 use crate::volume_operation::mirrored;
+use crate::volume_operation::turn::{PendingBackup, Readiness};
 
 /// Number of backups on a node at which a run starts no further backup there.
 const MAX_BACKUPS_PER_NODE: usize = 2;
-/// How long a run waits for a move, a restore or a restart before it tries the volume anyway.
+/// How long a scheduled run waits for a node or database to start before it tries the volume anyway.
 const POSTPONE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Returns the stacks whose backups include the volume. A stack that only borrows the volume of
@@ -78,15 +77,6 @@ pub(crate) fn uncovered(store: &Store, stack: &str) -> Option<String> {
     (!names.is_empty()).then(|| truncate(&warning, MAX_TEXT_LEN))
 }
 
-/// Returns the volumes for which a run is waiting.
-pub(crate) fn awaited(store: &Store) -> BTreeSet<VolumeId> {
-    let entries = super::unfinished(store).flat_map(|record| &record.run.volumes);
-    entries
-        .filter(|entry| entry.is_pending())
-        .filter_map(|entry| entry.volume_id.parse().ok())
-        .collect()
-}
-
 fn entry(store: &Store, volume: &Volume) -> BackupRunVolume {
     let stacks = owners(store, volume).into_iter();
     BackupRunVolume {
@@ -127,21 +117,33 @@ pub(super) fn collect(store: &Store, run: &mut BackupRun) {
     run.volumes.retain(|entry| !entry.is_pending() || has_data(entry));
 
     for entry in run.volumes.iter_mut().filter(|entry| entry.is_pending()) {
-        let latest = record(store, entry).and_then(|volume| volume.operation.as_ref());
-        let is_interrupted = record(store, entry).is_some_and(|volume| {
-            store.is_shutting_down(volume.node) || mirrored::is_changing_primary(store, volume)
-        });
-        match latest.filter(|operation| operation.id == entry.operation_id) {
-            // If another operation has replaced the result, the backup is repeated.
-            None => entry.operation_id.clear(),
-            Some(operation) if operation.is_running() => {}
-            Some(operation) => match operation.result(&entry.name) {
-                // A scheduled backup that a shutdown or takeover has interrupted is repeated.
-                None if is_interrupted && run.scheduled => entry.operation_id.clear(),
-                None if operation.error.is_empty() => entry.error = "no snapshot".to_owned(),
-                None => entry.error.clone_from(&operation.error),
-                result => entry.result = result,
-            },
+        let Some(volume) = record(store, entry) else { continue };
+        let Some(operation) = volume.operation_by_id(&entry.operation_id) else {
+            // If other operations have replaced the result, the backup is repeated.
+            entry.operation_id.clear();
+            continue;
+        };
+
+        if operation.is_running() {
+            for stack in owners(store, volume).into_iter().filter(|_| !operation.captured) {
+                let warning = deploys::warning_while_reading(store, stack);
+                deploys::add_warning(&mut run.warnings, warning);
+            }
+            continue;
+        }
+
+        let is_interrupted =
+            store.is_shutting_down(volume.node) || mirrored::is_changing_primary(store, volume);
+        match operation.result(&entry.name) {
+            None if !operation.cancellation.is_empty() => {
+                entry.error.clone_from(&operation.cancellation);
+                run.cancellation.clone_from(&operation.cancellation);
+            }
+            // A scheduled backup that a shutdown or takeover has interrupted is repeated.
+            None if is_interrupted && run.scheduled => entry.operation_id.clear(),
+            None if operation.error.is_empty() => entry.error = "no snapshot".to_owned(),
+            None => entry.error.clone_from(&operation.error),
+            result => entry.result = result,
         }
     }
 }
@@ -154,11 +156,14 @@ pub(super) fn abandon_location(store: &Store, run: &mut BackupRun) -> bool {
         own.is_none_or(|(_, own)| own.repository.is_none())
     };
     let mut started = run.volumes.iter().filter(|entry| !entry.operation_id.is_empty());
-    if !started.any(|entry| !entry.error.is_empty() && is_affected(entry)) {
+    let has_failed =
+        |entry: &BackupRunVolume| !entry.error.is_empty() && entry.error != run.cancellation;
+    if !started.any(|entry| has_failed(entry) && is_affected(entry)) {
         return false;
     }
     for entry in run.volumes.iter_mut().filter(|entry| entry.is_pending() && is_affected(entry)) {
         "the repository is unavailable".clone_into(&mut entry.error);
+        entry.waiting_since = None;
     }
     true
 }
@@ -172,27 +177,34 @@ pub(super) fn start_next(
 ) {
     let mut saturated = saturated_nodes(store);
     let now = context.now;
-    let may_wait =
-        run.started_at.is_some_and(|at| abs_diff(now, system_time(&at)) < POSTPONE_TIMEOUT);
+    let due_at = run.started_at.as_ref().map_or(now, system_time);
+    let may_postpone = run.scheduled && abs_diff(now, due_at) < POSTPONE_TIMEOUT;
 
     let mut started = BTreeMap::new();
     let waiting =
         run.volumes.iter_mut().filter(|entry| entry.is_pending() && entry.operation_id.is_empty());
     for entry in waiting {
         let Some(volume) = record(store, entry) else { continue };
-        let is_node_saturated = volume.node.is_some_and(|node| saturated.contains(&node));
-        if is_node_saturated || must_wait(store, volume, may_wait, now) {
+        let pending = PendingBackup { volume, due_at, waiting_since: entry.waiting_since.take() };
+        let readiness = pending.readiness(store, now);
+        if let Readiness::Waiting(since) = readiness {
+            entry.waiting_since = since;
+            continue;
+        }
+        if volume.node.is_some_and(|node| saturated.contains(&node)) {
+            // An expired wait is recorded as soon as the volume's record can be written.
+            let has_expired = matches!(readiness, Readiness::Expired(_));
+            entry.waiting_since = pending.waiting_since.filter(|_| has_expired);
             continue;
         }
 
-        let begun = match policy::effective(store, volume, None)
-            .map(|policy| with_feasible_method(store, policy))
-        {
-            Ok(policy) if may_wait && run.scheduled && is_starting(store, volume, &policy, now) => {
-                continue;
-            }
-            Ok(policy) => begin(store, (**volume).clone(), policy, &run.id, context, changes),
-            Err(error) => Err(error.into()),
+        let policy = policy::effective(store, volume, None)
+            .map(|policy| with_feasible_method(store, policy));
+        let begun = match (readiness, policy) {
+            (Readiness::Expired(error), _) => Err(error),
+            (_, Err(error)) => Err(error.into()),
+            (_, Ok(policy)) if may_postpone && is_starting(store, volume, &policy, now) => continue,
+            (_, Ok(policy)) => begin(store, (**volume).clone(), policy, &run.id, context, changes),
         };
         match begun {
             Ok(group) => {
@@ -217,46 +229,17 @@ pub(super) fn start_next(
     }
 }
 
-/// Returns whether the volume's backup waits for a related operation or a deploy. Unless `may_wait`
-/// is set, it waits only for other backups.
-fn must_wait(store: &Store, volume: &Volume, may_wait: bool, now: SystemTime) -> bool {
-    let mut related = related_operations(store, volume);
-    if !may_wait {
-        return related.any(is_backup);
-    }
-
-    related.next().is_some()
-        || owners(store, volume).iter().any(|stack| deploys::is_awaited(stack, now))
-}
-
-fn is_backup(operation: &VolumeOperation) -> bool {
-    matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup)
-}
-
 /// Returns the nodes that already run [`MAX_BACKUPS_PER_NODE`] backups.
 fn saturated_nodes(store: &Store) -> BTreeSet<NodeId> {
     let mut backups: BTreeMap<NodeId, BTreeSet<&str>> = BTreeMap::new();
     for volume in store.busy_volumes() {
-        let backup = volume.running_operation().filter(|operation| is_backup(operation));
+        let backup = volume.running_operation().filter(|operation| operation.is_backup());
         if let Some((node, operation)) = volume.node.zip(backup) {
             backups.entry(node).or_default().insert(&operation.id);
         }
     }
     backups.retain(|_, running| running.len() >= MAX_BACKUPS_PER_NODE);
     backups.into_keys().collect()
-}
-
-/// Returns the running operations on the volume, and on its services' other volumes on its node.
-fn related_operations<'a>(
-    store: &'a Store,
-    volume: &'a Volume,
-) -> impl Iterator<Item = &'a VolumeOperation> {
-    let related = store.busy_volumes().filter(move |other| {
-        let is_shared = |name: &str| volume.services().any(|own| own == name);
-        let is_neighbor = || other.node == volume.node && other.services().any(is_shared);
-        other.id == volume.id || is_neighbor()
-    });
-    related.filter_map(|other| other.running_operation())
 }
 
 /// Replaces the dump of a database that is not meant to run with a backup of its files.

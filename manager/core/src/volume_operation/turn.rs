@@ -1,0 +1,176 @@
+//! Makes backups, moves and conversions wait for the operations that they would disturb. The rules
+//! are in the table of [`activity`].
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::Timestamp;
+use shoal_proto::api::time::{abs_diff, system_time, timestamp};
+use shoal_proto::v1::{OperationKind, VolumeOperation, VolumeOperationKind as Kind, VolumePhase};
+
+use super::{OperationError, by_operation, find, has_operation_records};
+use crate::orchestrator::activity::{
+    self, Action, Activity, RECHECK_INTERVAL, Record, Request, Scope, WAIT_TIMEOUT,
+};
+use crate::store::{Changes, Object, Store, Volume};
+
+/// Time in which clients read a result, while the cluster cannot store earlier results.
+const RESULT_READ_PERIOD: Duration = Duration::from_secs(5);
+
+/// Whether a waiter may take its next step.
+#[derive(Debug)]
+pub(super) enum Readiness {
+    Ready,
+    /// The waiter must store this value as its `waiting_since`, and ask again.
+    Waiting(Option<Timestamp>),
+    Expired(OperationError),
+}
+
+/// A backup of a run or a schedule that has not started.
+pub(super) struct PendingBackup<'a> {
+    pub(super) volume: &'a Volume,
+    pub(super) due_at: SystemTime,
+    pub(super) waiting_since: Option<Timestamp>,
+}
+
+impl PendingBackup<'_> {
+    /// Returns whether the backup may start.
+    pub(super) fn readiness(&self, store: &Store, now: SystemTime) -> Readiness {
+        let request = Request { action: Action::Backup, scope: backup_scope(store, self.volume) };
+        match activity::turn(store, &[request], now).blocker() {
+            // The time limit in the other backup's policy bounds this wait.
+            Some(blocker) if blocker.operation.kind() == OperationKind::Backup => {
+                Readiness::Waiting(None)
+            }
+            Some(blocker) => wait(store, &blocker, self.waiting_since, self.due_at, now),
+            None if self.would_replace_result(store, now) => Readiness::Waiting(None),
+            None => Readiness::Ready,
+        }
+    }
+
+    fn would_replace_result(&self, store: &Store, now: SystemTime) -> bool {
+        let age = abs_diff(now, system_time(&self.volume.meta.updated_at));
+        !has_operation_records(store) && self.volume.operation.is_some() && age < RESULT_READ_PERIOD
+    }
+}
+
+/// A backup pauses or stops its users, so it also concerns their other volumes on its node.
+fn backup_scope(store: &Store, volume: &Volume) -> Scope {
+    let mut scope = Scope::of_volumes(store, [volume]);
+    for other in volume.services().flat_map(|name| store.service_volumes(name)) {
+        if other.node == volume.node {
+            scope.volumes.insert(other.id);
+        }
+    }
+    scope
+}
+
+/// Returns whether an operation that has finished its phase may start the next.
+pub(super) fn step_readiness(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    now: SystemTime,
+) -> Readiness {
+    let Some(blocker) = outage_blocker(store, volumes, operation, now) else {
+        return Readiness::Ready;
+    };
+    let started_at = operation.started_at.as_ref().map_or(now, system_time);
+    wait(store, &blocker, operation.waiting_since, started_at, now)
+}
+
+/// Returns when to check again whether a waiting move or conversion may continue.
+pub(crate) fn recheck_at(store: &Store, now: SystemTime) -> Option<SystemTime> {
+    let is_waiting = by_operation(store.busy_volumes()).iter().any(|(operation, volumes)| {
+        operation.acting_node().is_none()
+            && outage_blocker(store, volumes, operation, now).is_some()
+    });
+    is_waiting.then(|| now + RECHECK_INTERVAL)
+}
+
+/// Returns the action with which an operation asks, if its next phase stops the volumes' users.
+pub(super) fn outage_action(operation: &VolumeOperation) -> Option<Action> {
+    match (operation.phase(), operation.kind()) {
+        (VolumePhase::Online, Kind::Move | Kind::Switch) => Some(Action::Move),
+        (VolumePhase::Online, Kind::Convert) => Some(Action::Update),
+        _ => None,
+    }
+}
+
+fn outage_blocker(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    now: SystemTime,
+) -> Option<Activity> {
+    step_blocker(store, volumes, operation, outage_action(operation)?, now)
+}
+
+fn step_blocker(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    action: Action,
+    now: SystemTime,
+) -> Option<Activity> {
+    let scope = Scope::of_volumes(store, volumes.iter().map(Arc::as_ref));
+    let own = Record::VolumeOperation(operation.id.clone());
+    activity::step_blocker(store, &own, &Request { action, scope }, now)
+}
+
+/// Continues or ends a wait for `blocker`, which cannot have begun before `earliest`.
+fn wait(
+    store: &Store,
+    blocker: &Activity,
+    stored: Option<Timestamp>,
+    earliest: SystemTime,
+    now: SystemTime,
+) -> Readiness {
+    let can_store = has_operation_records(store);
+    let blocker_start = blocker.operation.started_at.as_ref().map(system_time);
+    let since = match &stored {
+        Some(since) => system_time(since),
+        None if can_store => now,
+        None => earliest.max(blocker_start.unwrap_or(earliest)),
+    };
+
+    if now >= since + WAIT_TIMEOUT {
+        return Readiness::Expired(OperationError::WaitExpired(
+            blocker.operation.title_with_remedy(),
+        ));
+    }
+    // The clock may have been set back.
+    let since = stored.filter(|_| since <= now).unwrap_or_else(|| timestamp(now));
+    Readiness::Waiting(can_store.then_some(since))
+}
+
+/// Makes `changes` fail if a deploy of the volume's users commits first.
+pub(super) fn expect_stacks(store: &Store, volume: &Volume, changes: &mut Changes) {
+    let scope = Scope::of_volumes(store, [volume]);
+    for stack in scope.stacks.iter().filter_map(|name| store.stack_by_name(name)) {
+        changes.expect(&Object::Stack(Arc::clone(stack)));
+    }
+}
+
+/// Applies a node's report of whether an online backup has its capture. A backup that has lost it
+/// captures again, unless an operation has begun that it would have had to wait for.
+pub(super) fn with_capture(
+    store: &Store,
+    operation: &VolumeOperation,
+    captured: bool,
+    now: SystemTime,
+) -> VolumeOperation {
+    let mut next = operation.clone();
+    if operation.kind() != Kind::Backup {
+        return next;
+    }
+
+    next.captured = captured;
+    if !captured
+        && let Ok((_, volumes)) = find(store, &operation.id)
+        && let Some(blocker) = step_blocker(store, &volumes, operation, Action::Backup, now)
+    {
+        next.error = OperationError::CaptureLost(blocker.operation.title()).to_string();
+    }
+    next
+}
