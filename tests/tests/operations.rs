@@ -2,3 +2,4 @@
 
 mod backups;
 mod clients;
+mod syncs;

@@ -57,7 +57,13 @@ impl Watcher {
         if let Some(status) = recorded {
             return (status, POLL_INTERVAL);
         }
-        let status = self.services.poll(store, now, uptime);
+
+        let mut status = self.services.poll(store, now, uptime);
+        if let Some((id, number)) = self.recorded
+            && status.state() == RolloutState::Failed
+        {
+            status.reasons.extend(stack_rollout::replacement(store, id, number));
+        }
         let left = self.services.ends_at().map_or(POLL_INTERVAL, |at| at.saturating_sub(uptime));
         (status, left.min(POLL_INTERVAL))
     }

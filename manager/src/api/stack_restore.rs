@@ -68,7 +68,7 @@ impl Api {
         self.find_point(&self.store().await?, stack, *at, backup).await
     }
 
-    /// Adds the start of the restore to `changes`, and suspends the stack's Git source.
+    /// Adds the start of the restore to `changes`.
     fn decide_restore(
         &self,
         store: &Store,
@@ -87,18 +87,13 @@ impl Api {
         };
         let started =
             stack_restore::start(store, (point, &request.node), requester, context, changes);
-        let mut restore = started.map_err(|error| match (error, deployer) {
+        started.map_err(|error| match (error, deployer) {
             (RestoreError::Denied(denied), Some(user)) => denied_status(denied, user),
             (RestoreError::Consent(required), _) => self.refusal(&required),
             (RestoreError::Lookup(error), _) => not_found(error),
             (RestoreError::Operation(error), _) => operation_status(error),
             (error, _) => Status::failed_precondition(error.to_string()),
-        })?;
-
-        let action = "restored from a backup";
-        let warning = self.suspend_source(store, &request.stack, action, context, changes);
-        restore.warnings.extend(warning);
-        Ok(restore)
+        })
     }
 }
 

@@ -19,7 +19,7 @@ use crate::raft::Commit;
 
 /// Maximum number of syncs that fetch or build at once.
 const MAX_JOBS: usize = 4;
-/// Time between checks of a sync that waits for the tasks of its stack.
+/// Time between checks of a sync that waits for another operation.
 const PENDING_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
@@ -200,6 +200,11 @@ fn is_active(source: &GitSource) -> bool {
     matches!(source.state(), Pending | Held | Building | Deploying)
 }
 
+/// Returns whether a commit waits for its turn, possibly behind the rollout of the previous commit.
+fn is_queued(source: &GitSource) -> bool {
+    source.state() == Pending || (source.state() == Deploying && !source.has_current_sync())
+}
+
 impl Loop for SyncLoop {
     fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
         self.proposed = None;
@@ -212,7 +217,7 @@ impl Loop for SyncLoop {
         let poll_at = self.start_polls(store, now);
         let retry_at = store.git_sources().filter_map(|source| machine::retry_at(source)).min();
         let retry_at = retry_at.map(|at| now.uptime_at(at, MAX_SLEEP));
-        let is_pending = store.git_sources().any(|source| source.state() == Pending);
+        let is_pending = store.git_sources().any(|source| is_queued(source));
         let check_at = is_pending.then_some(now.uptime + PENDING_INTERVAL);
         Step::new(changes, [again, check_at, poll_at, retry_at].into_iter().flatten().min())
     }

@@ -8,6 +8,7 @@ mod git_source;
 mod host;
 mod image;
 mod mirror;
+mod operation;
 mod service;
 mod stack;
 mod volume;
@@ -32,6 +33,7 @@ pub(super) use host::is_urgent;
 use super::cause::Cause;
 use super::planned::Interruptions;
 use super::{ProblemKey, key};
+use crate::orchestrator::finished_work;
 use crate::rules::ingress::health::Reports;
 use crate::rules::network_path;
 use crate::rules::node_shutdown::RETURN_TIMEOUT;
@@ -111,9 +113,12 @@ pub(super) fn scan(
     scan.edge_nodes();
     scan.floating_addresses();
     for service in store.services().filter(|service| !service.removing && !service.is_stopped()) {
-        scan.service(service, &routes, interruptions);
+        if !finished_work::is_canceled(store, service) {
+            scan.service(service, &routes, interruptions);
+        }
     }
     store.stacks().for_each(|stack| scan.stack(stack));
+    store.restores().for_each(|restore| scan.restore(restore));
     store.git_sources().for_each(|source| scan.git_source(source));
     store.volumes().for_each(|volume| scan.volume(volume));
     scan.cluster_backups();
@@ -209,6 +214,7 @@ impl Scan<'_> {
     fn supports(&self, condition: AlertCondition) -> bool {
         let protocol = cluster_protocol(self.store);
         match condition {
+            AlertCondition::OperationFailed => Feature::OperationRecords.is_in(protocol),
             AlertCondition::MirrorDifferent | AlertCondition::MirrorFilesystem => {
                 Feature::MirrorChecks.is_in(protocol)
             }

@@ -35,6 +35,7 @@ pub(crate) fn publish(
     };
     let result = match rollout.state() {
         StackRolloutState::Succeeded => "succeeded",
+        StackRolloutState::Failed if !rollout.cancellation.is_empty() => "was canceled",
         StackRolloutState::RolledBack => "failed and was rolled back",
         StackRolloutState::RollbackFailed => "failed, and so did its rollback",
         _ => "failed",

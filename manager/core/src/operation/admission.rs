@@ -18,9 +18,19 @@ use crate::store::{Change, Changes, Key, Node, Object, Service, Stack, Store, Vo
 /// conflicting operation would start, so that only one of two concurrent commits succeeds.
 pub fn admit(store: &Store, origin: Origin, now: SystemTime, changes: &mut Changes) -> Turn {
     let requests = requests(store, changes, origin);
-    let turn = activity::turn(store, &requests, now);
+    admit_as(store, &requests, now, changes)
+}
+
+/// Works like [`admit`] for a caller that has adjusted the [`requests`] of `changes`.
+pub(crate) fn admit_as(
+    store: &Store,
+    requests: &[Request],
+    now: SystemTime,
+    changes: &mut Changes,
+) -> Turn {
+    let turn = activity::turn(store, requests, now);
     if turn == Turn::Proceed {
-        expect_unchanged(store, &requests, changes);
+        expect_unchanged(store, requests, changes);
     }
     turn
 }

@@ -19,7 +19,7 @@ use shoal_proto::v1::{Access, GitSourceState, GitSync};
 
 pub use edit::{DeployKey, needs_deploy_key, set};
 pub use error::SourceError;
-pub(crate) use requests::bring_back;
+pub(crate) use requests::{bring_back, cancel_sync};
 pub use requests::{
     remove, request_sync, review, suspend, suspend_after_rollback, suspend_for_revoked_tokens,
 };
@@ -70,6 +70,7 @@ fn enter<'a>(
     source.status.hold.clear();
     let sync = source.status.sync.get_or_insert_default();
     sync.set_state(state);
+    sync.waiting_since = None;
     sync.updated_at = Some(context.stamp());
     sync
 }

@@ -63,7 +63,7 @@ fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUp
         Rejected => objection(service).to_owned(),
         Available if is_due(store, service, now) => {
             let group = group(store, stack, service, |other| is_due(store, other, now));
-            hold::automatic(store, stack, &group)
+            hold::automatic(store, stack, &group, now)
                 .err()
                 .map(|hold| format!("waiting, because {hold}"))
                 .unwrap_or_default()

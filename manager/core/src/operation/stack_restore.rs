@@ -16,7 +16,7 @@ pub(crate) mod tests;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use shoal_proto::v1::{RunState, StackRestorePlan, StackRestoreState, VolumePhase};
+use shoal_proto::v1::{Operation, RunState, StackRestorePlan, StackRestoreState, VolumePhase};
 
 pub use start::{Requester, start};
 
@@ -26,7 +26,7 @@ use crate::consequence::ConsentRequired;
 use crate::deploy::DeployError;
 use crate::orchestrator::run_state::{remaining, with_state};
 use crate::rules::lookup::LookupError;
-use crate::rules::version::UpgradeRequired;
+use crate::rules::version::{UpgradeRequired, records_operations};
 use crate::store::{Changes, Conflict, Object, Restore, Service, Store};
 use crate::volume_operation::{Batch, OperationError, epoch};
 
@@ -37,10 +37,12 @@ const MAX_RESULTS: usize = 32;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)] // the messages describe the variants
 pub enum RestoreError {
-    #[error("a restore of stack {0} is already in progress")]
-    InProgress(String),
-    #[error("the stack was deployed, started or removed by another request")]
-    Superseded,
+    #[error("cannot restore the stack during {}", .0.title_with_remedy())]
+    InProgress(Box<Operation>),
+    #[error("{0}")]
+    Canceled(String),
+    #[error("{0} in the meantime")]
+    Superseded(String),
     #[error(
         "the backup of {0} is a dump, and no service of the restored revision has a command to load \
          it; add \"load\" beside \"dump\" in x-shoal-backup and deploy the stack, then restore it"
@@ -101,6 +103,26 @@ pub fn reconcile(store: &Store, context: &mut Context<'_>) -> Changes {
     changes
 }
 
+/// Abandons the stack's restore for `reason`, unless it has committed. Returns notes for the user.
+pub(crate) fn cancel(
+    store: &Store,
+    stack: &str,
+    reason: &str,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Vec<String> {
+    let Some(restore) = store.latest_restore(stack) else { return Vec::new() };
+    let Some(plan) = &restore.plan else { return Vec::new() };
+    let error = RestoreError::Canceled(reason.to_owned());
+    changes.append(abandon(store, restore, plan, &error, context));
+
+    let mut notes = vec![format!("stack {stack} keeps its previous data and revision")];
+    if !plan.stopped.is_empty() {
+        notes.push("the services that the restore has stopped start again".to_owned());
+    }
+    notes
+}
+
 /// Returns the changes for a restore's next step: stopping the stack once the downloads are
 /// complete, and committing once its tasks have stopped.
 fn advance(
@@ -138,7 +160,8 @@ fn advance(
     Ok(changes)
 }
 
-/// Checks that no later request contradicts the restore.
+/// Checks that no later request contradicts the restore. The table of conflicts lets only a removal
+/// through, but an older leader may have accepted others.
 fn check_undisturbed(
     store: &Store,
     restore: &Restore,
@@ -154,16 +177,41 @@ fn check_undisturbed(
         .iter()
         .all(|volume| batch.operations().any(|operation| operation.id == volume.operation_id));
     if !has_all_operations {
-        return Err(OperationError::Canceled.into());
+        return Err(RestoreError::Canceled(volume_cancellation(store, &status.id)));
     }
 
-    let is_started = status.state() == StackRestoreState::Stopping
-        && services(store, &status.stack).any(|service| service.run.state() != RunState::Stopped);
-    let has_changed = version(store, &status.stack) != (plan.stack_id.clone(), plan.stack_revision);
-    if is_started || has_changed {
-        return Err(RestoreError::Superseded);
+    let name = &status.stack;
+    let (stack_id, revision) = version(store, name);
+    if stack_id.is_empty() && !plan.stack_id.is_empty() {
+        return Err(RestoreError::Canceled(format!("replaced by the removal of stack {name}")));
+    }
+    if (&stack_id, revision) != (&plan.stack_id, plan.stack_revision) {
+        return Err(RestoreError::Superseded(describe_revision(store, name)));
+    }
+
+    let started = services(store, name).find(|service| service.run.state() != RunState::Stopped);
+    if let Some(service) = started.filter(|_| status.state() == StackRestoreState::Stopping) {
+        return Err(RestoreError::Superseded(format!("service {} was started", service.spec.name)));
     }
     Ok(())
+}
+
+/// Returns the reason with which a volume operation of the restore `id` was canceled.
+fn volume_cancellation(store: &Store, id: &str) -> String {
+    let mut operations = store.volumes().flat_map(|volume| volume.operations());
+    let canceled =
+        operations.find(|operation| operation.batch == id && !operation.cancellation.is_empty());
+    canceled.map_or_else(|| "canceled".to_owned(), |operation| operation.cancellation.clone())
+}
+
+/// Names the request that has created the stack's latest revision.
+fn describe_revision(store: &Store, name: &str) -> String {
+    let Some(revision) = store.latest_revision(name) else {
+        return format!("stack {name} was deployed");
+    };
+    let author = revision.author.as_ref().map(|author| format!(" by {}", author.user));
+    let (number, author) = (revision.id.number, author.unwrap_or_default());
+    format!("stack {name} got revision {number} ({}{author})", revision.origin)
 }
 
 /// Returns the changes that discard the downloaded data and start what the restore has stopped.
@@ -178,7 +226,14 @@ fn abandon(
     let mut changes = Changes::default();
     status.set_state(StackRestoreState::Failed);
     status.error = error.to_string();
-    let error = OperationError::Step(status.error.clone());
+    if matches!(error, RestoreError::Canceled(_)) && records_operations(store) {
+        status.cancellation.clone_from(&status.error);
+    }
+
+    let error = match error {
+        RestoreError::Canceled(reason) => OperationError::Cancellation(reason.clone()),
+        _ => OperationError::Step(status.error.clone()),
+    };
     Batch::find(store, &status.id).abandon(&error, context, &mut changes);
 
     for service in services(store, &status.stack).filter(|service| service.is_stopped()) {

@@ -4,6 +4,7 @@
 //! commit that also advances the record. A new leader therefore neither repeats nor skips a step.
 //! The orchestrator orders and replaces the tasks; this module only judges the outcome.
 
+mod cancellation;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -14,11 +15,13 @@ use shoal_proto::StackId;
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{RolloutState, RolloutStatus, StackRollout, StackRolloutState};
 
+pub(crate) use cancellation::{cancel, cancel_migration, end_replaced, pause_update};
 pub use supervisor::Supervisor;
 
 use crate::alert::deploy_notice;
 use crate::clock_random::Context;
 use crate::orchestrator::rollout::{RolloutTarget, Tracker};
+use crate::rules::version::records_operations;
 use crate::store::{Changes, Stack, Store};
 
 const DEFAULT_MONITOR: Duration = Duration::from_secs(1);
@@ -47,6 +50,17 @@ pub fn status(
     Some(status)
 }
 
+/// Names the request whose rollout has taken the place of the stack's rollout `number`.
+#[must_use]
+pub fn replacement(store: &Store, stack: StackId, number: u64) -> Option<String> {
+    let stack = store.stack(stack)?;
+    let later = stack.rollout.as_ref().filter(|rollout| rollout.number > number)?;
+    let request = if later.restored_revision == 0 { "deploy" } else { "rollback" };
+    let author = later.author.as_ref().map(|author| format!(" by {}", author.user));
+    let (name, author) = (&stack.spec.name, author.unwrap_or_default());
+    Some(format!("replaced by the {request} of stack {name}{author}"))
+}
+
 fn targets(rollout: &StackRollout) -> impl Iterator<Item = RolloutTarget> {
     rollout.services.iter().filter_map(|service| {
         Some(RolloutTarget {
@@ -73,11 +87,15 @@ fn finish(
     store: &Store,
     stack: &Stack,
     rollout: StackRollout,
-    context: &mut Context<'_>,
+    context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let rollout = StackRollout { ended_at: Some(context.stamp()), access: None, ..rollout };
+    let mut rollout = StackRollout { ended_at: Some(context.stamp()), access: None, ..rollout };
     deploy_notice::publish(store, &stack.spec.name, &rollout, context, changes);
     crate::operation::git_source::machine::record_rollout(store, stack, &rollout, context, changes);
+
+    if !records_operations(store) {
+        rollout.cancellation.clear();
+    }
     changes.update(context, Stack { rollout: Some(rollout), ..stack.clone() });
 }

@@ -25,6 +25,12 @@ pub(crate) fn is_complete(store: &Store, service: &Service) -> bool {
             })
 }
 
+/// Returns whether a user has canceled the run of a job or one-shot service. It then gets no new task.
+pub(crate) fn is_canceled(store: &Store, service: &Service) -> bool {
+    !service.update.cancellation.is_empty()
+        && (service.is_job() || super::dependency::is_one_shot(store, service))
+}
+
 /// Returns when a job or one-shot service wrote its results, or `None` unless it [`is_complete`].
 pub(crate) fn completed_at(store: &Store, service: &Service) -> Option<Timestamp> {
     if !is_complete(store, service) {

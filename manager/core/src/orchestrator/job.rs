@@ -238,6 +238,8 @@ impl Run<'_> {
 
         if is_taken {
             self.live += 1;
+        } else if super::finished_work::is_canceled(self.store, self.service) {
+            self.errors.push(self.service.update.cancellation.clone());
         } else {
             self.fill(slot, node, tasks, context, changes);
         }

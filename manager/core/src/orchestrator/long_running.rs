@@ -662,6 +662,10 @@ impl SlotPass<'_> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) -> Option<SystemTime> {
+        if super::finished_work::is_canceled(self.pass.store, self.pass.service) {
+            return None;
+        }
+
         let last = self.tasks.iter().rfind(|task| task.spec_version == spec_version);
         let last =
             last.filter(|task| task.desired < TaskState::Shutdown && task.state().is_terminal());

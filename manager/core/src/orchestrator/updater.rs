@@ -654,6 +654,7 @@ impl Updater<'_> {
     ) {
         let mut update = self.service.update.clone();
         update.ended_at = Some(context.stamp());
+        update.cancellation.clear();
         match is_rollback {
             // Keep the message, which explains the rollback.
             true => update.set_state(UpdateState::RolledBack),

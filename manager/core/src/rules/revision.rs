@@ -204,6 +204,7 @@ pub fn begin_run(service: &mut Service, context: &Context<'_>) {
     service.job.started_at = Some(context.stamp());
     service.job.ended_at = None;
     service.job.message.clear();
+    service.update.cancellation.clear();
 }
 
 /// Applies a new spec to a service. Only changes to the name, the task spec or host-mode ports
@@ -252,10 +253,14 @@ pub fn with_spec(
     RevisedService { service: new, revision }
 }
 
-/// Returns the service with its paused update or rollback resumed.
+/// Returns the service with its paused update or rollback resumed. A canceled job runs again.
 #[must_use]
 pub fn resumed(old: &Service, context: &Context<'_>) -> Service {
     let mut new = old.clone();
+    if old.is_job() && !old.update.cancellation.is_empty() {
+        begin_run(&mut new, context);
+    }
+
     let state = match old.update.state() {
         UpdateState::Paused => UpdateState::Updating,
         UpdateState::RollbackPaused => UpdateState::RollingBack,

@@ -68,6 +68,11 @@ pub(crate) fn require(store: &Store, feature: Feature) -> Result<(), UpgradeRequ
     }
 }
 
+/// Returns whether all managers store the cancellations and the waits of operations.
+pub(crate) fn records_operations(store: &Store) -> bool {
+    Feature::OperationRecords.is_in(cluster_protocol(store))
+}
+
 /// Checks that the agent on `node` supports `feature`. A worker may be behind the managers.
 pub(crate) fn require_on_node(node: &Node, feature: Feature) -> Result<(), UpgradeRequired> {
     match feature.is_in(node.description.protocol) {

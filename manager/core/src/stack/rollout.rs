@@ -43,6 +43,15 @@ pub(crate) fn begin(
         rollout.previous_revision = update.previous_revision;
     }
 
+    // A sync starts only beside a rollout that is failing, whose revision is no way back either.
+    if let Some(failing) = stack.rollout.as_ref().filter(|_| rollout.is_git_sync())
+        && failing.state() == StackRolloutState::InProgress
+        && failing.previous_revision != 0
+        && rollout.previous_revision == failing.revision
+    {
+        rollout.previous_revision = failing.previous_revision;
+    }
+
     // A repeated request, as after a failover, joins the rollout and does not cancel its rollback.
     if let Some(last) = stack.rollout.take()
         && last.state() == StackRolloutState::InProgress

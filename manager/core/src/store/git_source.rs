@@ -89,6 +89,11 @@ impl GitSource {
         self.status.sync.as_ref().map(|sync| sync.state()).unwrap_or_default()
     }
 
+    /// Returns whether the hold names another operation, for which the sync waits a limited time.
+    fn is_waiting(&self) -> bool {
+        self.status.sync.as_ref().is_some_and(|sync| sync.waiting_since.is_some())
+    }
+
     /// Summarizes what the source is doing.
     #[must_use]
     pub fn state(&self) -> GitSourceState {
@@ -99,7 +104,7 @@ impl GitSource {
             _ if self.needs_poll() => Pending,
             _ if self.status.unreachable_since.is_some() => GitSourceState::Unreachable,
             _ if !self.has_current_sync() => Pending,
-            _ if !self.status.hold.is_empty() => GitSourceState::Held,
+            _ if !self.status.hold.is_empty() && !self.is_waiting() => GitSourceState::Held,
             state => state,
         }
     }

@@ -23,8 +23,6 @@ struct Cursor {
     version: u64,
     attempt: (u64, u32),
     log_offset: usize,
-    /// Whether the client knows that the sync waits for another rollout.
-    is_waiting: bool,
     is_over: bool,
 }
 
@@ -47,20 +45,12 @@ impl Cursor {
         if is_new {
             self.log_offset = 0;
         }
-        let mut log = match api.git()?.log(source) {
+        let log = match api.git()?.log(source) {
             _ if request.follow && !source.has_current_sync() => String::new(),
             Some(log) => log.read(&mut self.log_offset),
             None if is_new => source.log.clone(),
             None => String::new(),
         };
-
-        let rollout = store.stack_by_name(&request.stack).and_then(|stack| stack.rollout.as_ref());
-        let is_waiting =
-            source.sync_state() == Pending && rollout.is_some_and(|rollout| rollout.is_guarded());
-        let was_waiting = std::mem::replace(&mut self.is_waiting, is_waiting);
-        if is_waiting && !was_waiting {
-            log.push_str("Waiting for the stack's current rollout to end\n");
-        }
 
         let is_active = matches!(source.state(), Pending | Building | Deploying);
         self.is_over = !request.follow || !is_active || store.is_paused();

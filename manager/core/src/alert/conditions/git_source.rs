@@ -9,25 +9,13 @@ use shoal_proto::v1::AlertCondition::{
 use shoal_proto::v1::{AlertSubject, GitSourceState, GitSync, StackRollout, StackRolloutState};
 
 use super::{Cause, Scan, subject};
-use crate::orchestrator::{counts, manual_stop};
-use crate::store::{GitSource, Stack, Store};
+use crate::orchestrator::activity::is_stack_stopped;
+use crate::store::{GitSource, Stack};
 
 /// How long polls must fail before they raise an alert.
 const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(600);
 /// How long a commit must be held before it raises an alert.
 const HELD_GRACE_PERIOD: Duration = Duration::from_secs(3600);
-
-/// Returns whether users expect the named stack to follow its source: it is neither stopped nor
-/// being restored.
-fn is_in_service(store: &Store, name: &str) -> bool {
-    let mut services =
-        store.stack_by_name(name).into_iter().flat_map(|stack| store.stack_services(stack.id));
-    store.latest_restore(name).is_none_or(|restore| restore.plan.is_none())
-        && services.any(|service| {
-            !manual_stop::is_stopped_by_operator(store, service)
-                && counts(store, service).desired > 0
-        })
-}
 
 impl Scan<'_> {
     pub(super) fn git_source(&mut self, source: &GitSource) {
@@ -47,7 +35,11 @@ impl Scan<'_> {
 
         let Some(sync) = &status.sync else { return };
         let commit = sync.commit.as_ref().map_or("", |commit| commit.short_id());
-        if source.state() == GitSourceState::Held && is_in_service(self.store, name) {
+        // Nobody expects a stopped stack to follow its source.
+        let is_stopped = |stack: &Stack| is_stack_stopped(self.store, stack);
+        if source.state() == GitSourceState::Held
+            && self.store.stack_by_name(name).is_some_and(|stack| !is_stopped(stack))
+        {
             let text = format!("cannot deploy commit {commit} because {}", status.hold);
             let step = format!("See `ctl stack services {name}`.");
             self.report(SyncHeld, subject(), &text, &step).grace_period = HELD_GRACE_PERIOD;

@@ -209,6 +209,7 @@ impl Scan<'_> {
         let name = &service.spec.name;
         let update = &service.update;
         let outcome = match update.state() {
+            _ if !update.cancellation.is_empty() => return,
             UpdateState::Paused => "failed to update and is paused",
             UpdateState::RollbackPaused => "failed to roll back and is paused",
             _ if update.after_failure && self.is_recent(update.started_at) => {

@@ -16,6 +16,7 @@ impl Scan<'_> {
             _ if rollout.is_git_sync() => return,
             // The rejected image has its own alert.
             StackRolloutState::RolledBack if !rollout.images.is_empty() => return,
+            StackRolloutState::RolledBack if !rollout.cancellation.is_empty() => return,
             StackRolloutState::RolledBack if self.is_recent(rollout.ended_at) => {
                 "failed to deploy and was rolled back"
             }

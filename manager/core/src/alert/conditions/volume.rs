@@ -19,6 +19,7 @@ impl Scan<'_> {
         if let Some(operation) = volume.running_operation() {
             self.operation(volume, operation);
         }
+        self.failed_volume_operation(volume);
         self.volume_backups(volume);
         self.mirror(volume);
     }

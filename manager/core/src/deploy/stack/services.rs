@@ -157,6 +157,10 @@ impl StackPass<'_, '_, '_> {
             }
         }
 
+        if !new.service.update.cancellation.is_empty() {
+            new.service = revision::resumed(&new.service, self.context);
+        }
+
         new.service = self.started(&new.service);
         let has_changed = new.service != *old;
         if has_changed {

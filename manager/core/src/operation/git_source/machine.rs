@@ -6,15 +6,17 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::GitSourceState::{
-    Building, Canceled, Deploying, Failed, Pending, Retrying, Synced,
+    Building, Canceled, Deploying, Failed, Held, Pending, Retrying, Synced,
 };
 use shoal_proto::v1::{
     GitCommit, GitSync, GitSyncChoices, RunState, StackRollout, StackRolloutState, UserRole,
 };
 
-use super::obstacle::{Obstacle, is_starting, obstacle};
+use super::obstacle::{hold, turn};
 use super::{enter, queue};
 use crate::clock_random::Context;
+use crate::orchestrator::activity::{Activity, Turn, WAIT_TIMEOUT};
+use crate::rules::version::records_operations;
 use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, GitSource, Service, Stack, Store};
 
@@ -134,16 +136,16 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
             let is_rolling_out = rollout.is_some_and(|(stack, rollout)| {
                 rollout.is_active() && awaits(source, stack, rollout)
             });
-            if is_rolling_out {
+            if is_rolling_out && !is_superseded(store, source, context.now) {
                 return false;
             }
-            // The awaited rollout was replaced or removed before it recorded a result.
+            // The awaited rollout has not recorded a result, and a later one takes its place.
             enter(source, Canceled, context);
         }
         _ => {}
     }
 
-    if source.is_suspended() || source.needs_poll() || source.status.unreachable_since.is_some() {
+    if !knows_head(source) {
         return false;
     }
     if !source.has_current_sync() {
@@ -156,8 +158,21 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
     source.sync_state() == Pending && start_pending(store, source, job, context)
 }
 
+/// Returns whether the source follows its repository, and its latest poll has succeeded.
+fn knows_head(source: &GitSource) -> bool {
+    !source.is_suspended() && !source.needs_poll() && source.status.unreachable_since.is_none()
+}
+
+/// Returns whether a newer commit need not wait for the rollout of the latest sync, which is failing.
+fn is_superseded(store: &Store, source: &GitSource, now: SystemTime) -> bool {
+    let is_newer = |sync: &GitSync| sync.commit_id() != source.status.head;
+    knows_head(source)
+        && source.status.sync.as_ref().is_some_and(is_newer)
+        && turn(store, &source.status.stack, now) == Turn::Proceed
+}
+
 /// Queues a sync of the commit that the latest poll has found.
-fn queue_head(source: &mut GitSource, context: &Context<'_>) {
+pub(super) fn queue_head(source: &mut GitSource, context: &Context<'_>) {
     // A user's choices were for the earlier commit.
     if source.status.sync.as_ref().is_some_and(|old| old.generation == source.status.generation) {
         source.choices = GitSyncChoices::default();
@@ -181,18 +196,42 @@ fn start_pending(
         return false;
     }
 
-    source.status.hold.clear();
-    match (obstacle(store, &source.status.stack), job) {
-        (Some(Obstacle::Hold(reason)), _) => reason.clone_into(&mut source.status.hold),
-        (None, Job::Available) if !is_starting(store, &source.status.stack, context.now) => {
-            source.log.clear();
-            let sync = enter(source, Building, context);
-            sync.attempts += 1;
-            sync.error.clear();
-        }
-        _ => {}
+    if let Some(blocker) = turn(store, &source.status.stack, context.now).blocker() {
+        wait(store, source, &blocker, context);
+        return false;
+    }
+
+    source.status.sync.get_or_insert_default().waiting_since = None;
+    let hold = hold(store, &source.status.stack);
+    hold.unwrap_or_default().clone_into(&mut source.status.hold);
+    if hold.is_none() && matches!(job, Job::Available) {
+        source.log.clear();
+        let sync = enter(source, Building, context);
+        sync.attempts += 1;
+        sync.error.clear();
     }
     source.sync_state() == Building
+}
+
+/// Records that the pending sync waits for `blocker`, or fails it if it has waited for too long.
+fn wait(store: &Store, source: &mut GitSource, blocker: &Activity, context: &Context<'_>) {
+    // The time for which the stack's state has held the sync does not count.
+    if source.state() == Held {
+        enter(source, Pending, context);
+    }
+
+    let title = blocker.operation.title_with_remedy();
+    let sync = source.status.sync.get_or_insert_default();
+    let since = if records_operations(store) {
+        source.status.hold = printable(&format!("it waits for {title}"));
+        *sync.waiting_since.get_or_insert(context.stamp())
+    } else {
+        sync.updated_at.unwrap_or(context.stamp())
+    };
+
+    if system_time(&since) + WAIT_TIMEOUT <= context.now {
+        enter(source, Failed, context).error = printable(&format!("timed out waiting for {title}"));
+    }
 }
 
 /// Returns whether the deployer who controls the repository may no longer deploy.
@@ -204,9 +243,10 @@ fn has_expired_owner(store: &Store, source: &GitSource, now: SystemTime) -> bool
     expiry.is_some_and(|at| system_time(&at) <= now)
 }
 
-/// Handles a sync that is building.
+/// Handles a sync that is building. It keeps its build while its submit waits for another operation.
 fn supervise(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Context<'_>) {
-    if obstacle(store, &source.status.stack).is_some() {
+    let stack = &source.status.stack;
+    if hold(store, stack).is_some() || matches!(turn(store, stack, context.now), Turn::Refuse(_)) {
         let sync = enter(source, Pending, context);
         // Waiting for the stack does not count as an attempt.
         sync.attempts = sync.attempts.saturating_sub(1);
@@ -271,6 +311,8 @@ pub(crate) fn record_rollout(
     } else if is_interrupted {
         // A user's stop has failed the rollout, so the commit gets another attempt.
         enter(&mut source, Pending, context).attempts = 0;
+    } else if !rollout.cancellation.is_empty() {
+        enter(&mut source, Canceled, context).error = printable(&rollout.cancellation);
     } else {
         let sync = enter(&mut source, Failed, context);
         let undo =

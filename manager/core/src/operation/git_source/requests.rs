@@ -7,6 +7,7 @@ use shoal_proto::v1::{
     GitSourceState, GitSync, GitSyncChoices, ReviewGitSyncRequest, SyncGitSourceRequest,
 };
 
+use super::machine::queue_head;
 use super::{Caller, SourceError, cancel, enter, find, queue, validate};
 use crate::access::source_access::{changed_access, weaker_deployers};
 use crate::access::{Denied, Policy};
@@ -143,6 +144,35 @@ pub fn review(
     Ok(())
 }
 
+/// Cancels the sync that is due, or is building its commit. Returns notes for the user.
+pub(crate) fn cancel_sync(
+    store: &Store,
+    stack: &str,
+    reason: &str,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Vec<String> {
+    let Some(old) = store.git_source(stack) else { return Vec::new() };
+    let mut source = GitSource::clone(old);
+
+    // A sync that has no record yet gets one, so that the next poll does not start it.
+    source.status.polled_generation = source.status.generation;
+    if !source.has_current_sync() {
+        queue_head(&mut source, context);
+    }
+    cancel(&mut source, context);
+    let canceled = source.status.sync.as_mut();
+    let Some(sync) = canceled.filter(|sync| sync.state() == GitSourceState::Canceled) else {
+        return Vec::new();
+    };
+    reason.clone_into(&mut sync.error);
+
+    changes.update(context, source);
+    vec![format!(
+        "the commit is not deployed; push another commit, or run \"ctl stack sync {stack}\""
+    )]
+}
+
 /// Suspends a source. `reason` must not be empty.
 pub fn suspend(source: &GitSource, reason: String, context: &Context<'_>, changes: &mut Changes) {
     let mut source = source.clone();
@@ -168,7 +198,7 @@ pub fn suspend_after_rollback(
     let restored = revisions.max_by_key(|revision| revision.id.number);
     source.status.deployed = restored.and_then(|revision| revision.source.as_ref()?.commit.clone());
     if source.sync_state() == GitSourceState::Deploying {
-        enter(&mut source, GitSourceState::Canceled, context);
+        enter(&mut source, GitSourceState::Canceled, context).error.clone_from(&reason);
     }
 
     suspend(&source, reason, context, changes);
@@ -195,7 +225,7 @@ pub(crate) fn bring_back(
     }
 
     let mut source = GitSource { meta: Meta::default(), ..saved.clone() };
-    source.status.suspension = format!("restored from a backup by {}", caller.name);
+    source.status.suspension = format!("recreated for a restore by {}", caller.name);
     source.status.deployed = None;
     source.choices = GitSyncChoices::default();
     cancel(&mut source, context);

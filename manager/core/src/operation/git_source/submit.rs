@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 };
 
 use super::machine::describe_commit;
-use super::obstacle::obstacle;
+use super::obstacle::hold;
 use super::{SourceError, enter};
 use crate::clock_random::Context;
 use crate::consequence::{self, ImageVolumes, Origin, Request};
@@ -34,7 +34,7 @@ fn syncing(store: &Store, request: &DeployStackRequest) -> Result<GitSource, Sou
     let found = store.git_source(name).filter(|source| {
         (source.sync_number(), source.sync_state()) == (request.git_sync, GitSourceState::Building)
             && commit.is_some_and(|commit| commit.id == source.status.head)
-            && obstacle(store, name).is_none()
+            && hold(store, name).is_none()
     });
     let mut source = GitSource::clone(found.ok_or_else(|| SourceError::Stale(name.to_owned()))?);
     describe_commit(&mut source, commit);

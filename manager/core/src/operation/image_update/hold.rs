@@ -2,9 +2,9 @@
 //! would say nothing about the image.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
-use shoal_proto::v1::GitSourceState::{Building, Pending, Retrying};
-
+use crate::orchestrator::activity::{self, Action, Activity, Request, Scope};
 use crate::orchestrator::{counts, one_shots};
 use crate::rules::ingress::health::ready_tasks;
 use crate::rules::revision::replicas;
@@ -18,25 +18,57 @@ pub enum Hold {
     Paused,
     #[error("the stack is {0}")]
     Stack(&'static str),
+    #[error("{0} is in progress")]
+    Operation(String),
     #[error("service {0} {1}")]
     Service(String, &'static str),
 }
 
 /// Checks that the leader may update the services of `group` without being asked.
-pub(super) fn automatic(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -> Result<(), Hold> {
+pub(super) fn automatic(
+    store: &Store,
+    stack: &Stack,
+    group: &[&Arc<Service>],
+    now: SystemTime,
+) -> Result<(), Hold> {
     if store.is_paused() {
         return Err(Hold::Paused);
     }
     if stack.maintenance.iter().any(|maintenance| maintenance.page.is_some()) {
         return Err(Hold::Stack("in maintenance"));
     }
-    requested(store, stack, group)
+    if let Some(blocker) = blocker(store, Scope::of_stack(&stack.spec.name), now) {
+        return Err(Hold::Operation(blocker.operation.title()));
+    }
+    check_state(store, stack, group)
 }
 
-/// Checks that the services of `group` can be updated now.
-pub(super) fn requested(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -> Result<(), Hold> {
-    if let Some(activity) = stack_activity(store, stack) {
-        return Err(Hold::Stack(activity));
+/// Checks that a user may request the update of `group`. While another operation runs, the state of
+/// the services is temporary, so the request first waits for its turn and is then checked again.
+pub(super) fn requested(
+    store: &Store,
+    stack: &Stack,
+    group: &[&Arc<Service>],
+    now: SystemTime,
+) -> Result<(), Hold> {
+    let mut scope = Scope::default();
+    for member in group {
+        scope.add_service(store, member);
+    }
+    if blocker(store, scope, now).is_some() {
+        return Ok(());
+    }
+    check_state(store, stack, group)
+}
+
+fn blocker(store: &Store, scope: Scope, now: SystemTime) -> Option<Activity> {
+    activity::turn(store, &[Request { action: Action::ImageUpdate, scope }], now).blocker()
+}
+
+/// Checks that the state of the stack allows the update of `group`.
+fn check_state(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -> Result<(), Hold> {
+    if stack.cutover.is_some() {
+        return Err(Hold::Stack("being migrated"));
     }
 
     // Idle services are updated only along with a service that tests the image.
@@ -47,22 +79,6 @@ pub(super) fn requested(store: &Store, stack: &Stack, group: &[&Arc<Service>]) -
         }
     }
     Ok(())
-}
-
-/// Describes the other operation that is in progress on the stack.
-fn stack_activity(store: &Store, stack: &Stack) -> Option<&'static str> {
-    let restore = store.latest_restore(&stack.spec.name);
-    // The commit may have settings that the new image needs.
-    let sync = store.git_source(&stack.spec.name).map(|source| source.state());
-
-    let activities = [
-        (stack.removing, "being removed"),
-        (stack.cutover.is_some(), "being migrated"),
-        (stack.rollout.as_ref().is_some_and(|rollout| rollout.is_active()), "being deployed"),
-        (matches!(sync, Some(Pending | Building | Retrying)), "being synced from Git"),
-        (restore.is_some_and(|restore| restore.plan.is_some()), "being restored"),
-    ];
-    activities.into_iter().find(|(applies, _)| *applies).map(|(_, activity)| activity)
 }
 
 /// Describes why `service` holds up the update of `group`. `is_tested` says whether a service of the
@@ -88,8 +104,6 @@ fn service_problem(
         Some("is not running")
     } else if !service.is_stopped() && !service.is_updated() {
         Some("has an unfinished update")
-    } else if store.service_volumes(name).any(|volume| volume.running_operation().is_some()) {
-        Some("has a backup or another volume operation in progress")
     } else if is_involved && store.service_tasks(service.id).any(|task| task.is_suspended()) {
         Some("has a container that was stopped manually")
     } else if is_member && is_unfinished_job(service) {

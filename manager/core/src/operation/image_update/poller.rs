@@ -9,6 +9,9 @@ use shoal_proto::ServiceId;
 use super::check::{self, Check, CheckKey, CheckOutcome};
 use super::{group, hold, is_due, rollout};
 use crate::clock_random::Context;
+use crate::consequence::Origin;
+use crate::operation::admission::admit;
+use crate::orchestrator::activity::Turn;
 use crate::rules::image_policy;
 use crate::store::{Changes, Store};
 
@@ -148,8 +151,9 @@ impl Poller {
 
             let mut changes = Changes::default();
             self.wake_by(uptime + HOLD_INTERVAL);
-            if hold::automatic(store, stack, &group).is_ok()
+            if hold::automatic(store, stack, &group, now).is_ok()
                 && rollout::start(store, stack, &group, None, context, &mut changes).is_ok()
+                && admit(store, Origin::ImageUpdate, now, &mut changes) == Turn::Proceed
             {
                 return changes;
             }

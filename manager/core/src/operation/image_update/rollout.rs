@@ -49,10 +49,11 @@ pub enum ApplyError {
     Conflict(#[from] Conflict),
 }
 
-/// Starts the update that a user has requested. Returns `None` if the service is up to date.
+/// Starts the update that a user has requested. Returns `None` if the service is up to date. The
+/// caller must [admit](crate::operation::admission::admit) the changes.
 ///
 /// # Errors
-/// Fails if the latest check has found no usable image, or if the update must wait.
+/// Fails if the latest check has found no usable image, or the stack's state prevents the update.
 pub fn apply(
     store: &Store,
     service: &Service,
@@ -83,8 +84,7 @@ pub fn apply(
         Rejected => request.retry,
         state => state == Available,
     });
-    // Fails if the update must wait.
-    hold::requested(store, stack, &group)?;
+    hold::requested(store, stack, &group, context.now)?;
     Ok(Some(start(store, stack, &group, author, context, changes)?))
 }
 

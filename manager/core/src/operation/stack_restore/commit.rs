@@ -14,6 +14,7 @@ use crate::clock_random::Context;
 use crate::consequence::{self, ConsentRequired, Origin, Request};
 use crate::deploy::{DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack};
 use crate::image::registry_auth;
+use crate::operation::git_source;
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::rules::lookup;
@@ -36,6 +37,7 @@ pub(super) fn finish(
     let mut status = restore.status.clone();
     let (mut changes, warnings) = deploy_unattended(store, &status, plan, context)?;
     add_warnings(&mut status, warnings);
+    status.warnings.extend(suspend_source(store, &restore.status, plan, context, &mut changes));
     status.set_state(StackRestoreState::Committed);
     let rollout = changes.stack_mut().and_then(|stack| stack.rollout.as_ref());
     status.rollout = rollout.map_or(0, |rollout| rollout.number);
@@ -44,6 +46,23 @@ pub(super) fn finish(
     }
     changes.update(context, Restore { status, plan: None, ..restore.clone() });
     Ok(changes)
+}
+
+/// Suspends the stack's Git source, whose next sync would undo the restore. Returns a warning,
+/// unless the source was already suspended.
+fn suspend_source(
+    store: &Store,
+    status: &StackRestore,
+    plan: &StackRestorePlan,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Option<String> {
+    let was_suspended = store.git_source(&status.stack)?.is_suspended();
+    let user = plan.author.as_ref().map_or("an admin", |author| author.user.as_str());
+    let reason = format!("restored from a backup by {user}");
+    let warning =
+        git_source::suspend_after_rollback(store, &status.stack, reason, context, changes);
+    warning.filter(|_| !was_suspended)
 }
 
 /// Adds the warnings that `status` does not have yet.

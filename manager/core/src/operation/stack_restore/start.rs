@@ -11,9 +11,9 @@ use super::{RestoreError, commit, constraints, present_data, services, version};
 use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::consequence::{self, Origin, Request};
-use crate::deploy::DeployError;
 use crate::operation::git_source::{self, Caller};
 use crate::operation::restore_point::{RestorePoint, VolumePoint};
+use crate::orchestrator::activity::{self, Action, Scope, Turn};
 use crate::orchestrator::finished_work;
 use crate::rules::placement::image_platforms;
 use crate::rules::{self, lookup};
@@ -59,7 +59,12 @@ pub fn start(
     }
 
     let name = &point.revision.snapshot.name;
-    check_available(store, name)?;
+    // Admission would refuse the finished change set too, but planning it would fail less clearly.
+    let request = activity::Request { action: Action::Restore, scope: Scope::of_stack(name) };
+    if let Turn::Refuse(other) = activity::turn(store, &[request], context.now) {
+        return Err(RestoreError::InProgress(Box::new(other.operation)));
+    }
+
     let node =
         (!node.is_empty()).then(|| lookup::node(store, node)).transpose()?.map(|node| node.id);
 
@@ -187,17 +192,6 @@ fn restore_source(
     let name = requester.author.map_or("an admin", |author| author.user.as_str());
     let caller = Caller { name, access: requester.access };
     Some(git_source::bring_back(store, saved, caller, context, changes))
-}
-
-/// Fails if the stack is being removed or restored.
-fn check_available(store: &Store, name: &str) -> Result<(), RestoreError> {
-    if store.stack_by_name(name).is_some_and(|stack| stack.removing) {
-        return Err(DeployError::Removing { name: name.to_owned() }.into());
-    }
-    match store.latest_restore(name).is_some_and(|last| last.plan.is_some()) {
-        true => Err(RestoreError::InProgress(name.to_owned())),
-        false => Ok(()),
-    }
 }
 
 fn new_status(id: StackId, point: &RestorePoint) -> StackRestore {

@@ -292,6 +292,34 @@ fn later_deploy_or_removal_abandons_the_restore() {
 }
 
 #[test]
+fn only_a_restore_that_fails_by_itself_raises_an_alert_until_another_succeeds() {
+    let alerts = |site: &mut Site| {
+        let _ = site.0.commit(|store, context, changes| {
+            crate::alert::Evaluator::default().run(store, &BTreeSet::new(), context, changes)
+        });
+        let raised = site.0.store.alerts().map(|alert| alert.condition.name());
+        raised.filter(|name| name == "operation_failed").count()
+    };
+    let (mut site, point) = Site::new();
+    site.start(&point).unwrap();
+    site.0.commit(|store, context, changes| {
+        super::cancel(store, "app", "canceled by ann", context, changes)
+    });
+    site.run(MAX_STEPS);
+    assert_eq!((site.state(), alerts(&mut site)), (StackRestoreState::Failed, 0));
+    assert_eq!(site.running(), ["db:2", "web:2"]);
+
+    site.start(&point).unwrap();
+    site.run_agent("app_files", "disk full");
+    site.run(MAX_STEPS);
+    assert_eq!((site.state(), alerts(&mut site)), (StackRestoreState::Failed, 1));
+
+    site.start(&point).unwrap();
+    site.run(MAX_STEPS);
+    assert_eq!((site.state(), alerts(&mut site)), (StackRestoreState::Committed, 0));
+}
+
+#[test]
 fn refuses_other_users_unloadable_dumps_and_the_data_of_other_stacks() {
     let (mut site, mut point) = Site::new();
     let access = Access {

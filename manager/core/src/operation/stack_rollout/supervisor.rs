@@ -7,17 +7,21 @@ use shoal_proto::StackId;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{RolloutState, RolloutStatus, RunState, StackRollout, StackRolloutState};
 
-use super::{finish, targets, tracker};
+use super::{cancellation, finish, targets, tracker};
 use crate::access::{Denied, Policy};
 use crate::clock_random::Context;
 use crate::consequence::{self, ConsentRequired, Origin, Request};
 use crate::deploy::{DeployError, DeploySummary};
+use crate::operation::admission;
+use crate::orchestrator::activity::{self, Activity, RECHECK_INTERVAL, Record, Turn, WAIT_TIMEOUT};
 use crate::orchestrator::rollout::{self, RolloutOutcome, Tracker};
 use crate::orchestrator::{one_shots, run_state};
+use crate::rules::version::records_operations;
 use crate::stack::history::{self, RollbackOptions};
 use crate::stack::{self, Action, Commit};
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Conflict, Object, Stack, StackRevision, Store};
+use crate::volume_operation;
 
 /// Maximum number of reasons that are stored for a failure.
 const MAX_REASONS: usize = 30;
@@ -36,6 +40,24 @@ struct Followed {
     tracker: Tracker,
     /// Uptime at which the rollout times out.
     deadline: Option<Duration>,
+    /// Set while the automatic rollback waits for another operation.
+    wait: Option<Wait>,
+}
+
+/// The uptimes of an automatic rollback's wait.
+#[derive(Debug, Clone, Copy)]
+struct Wait {
+    since: Duration,
+    recheck_at: Duration,
+}
+
+/// The time limits that have passed for a failed rollout.
+#[derive(Debug, Clone, Copy)]
+struct Expired {
+    /// The rollout's own limit, which allows its rollback to interrupt a migration or a dump.
+    rollout: bool,
+    /// The limit for the wait of its rollback.
+    wait: bool,
 }
 
 /// The reason why a failed deploy cannot be undone.
@@ -43,6 +65,8 @@ struct Followed {
 enum UndoError {
     #[error("revision {0} no longer exists")]
     Missing(u64),
+    #[error("timed out waiting for {0}")]
+    Expired(String),
     #[error(transparent)]
     Deploy(#[from] DeployError),
     #[error(transparent)]
@@ -108,11 +132,11 @@ impl Supervisor {
 
             let known = known.filter(|known| known.rollout == *rollout);
             let followed = known.unwrap_or_else(|| Followed::new(rollout, uptime));
-            let status = self.followed.entry(id).or_insert(followed).poll(store, uptime, context);
-            if status.state() != RolloutState::InProgress {
+            let followed = self.followed.entry(id).or_insert(followed);
+            if let Some(changes) = followed.advance(store, stack, uptime, context) {
                 // Examine the stack again, in case these changes fail to commit.
                 self.queue.insert(id);
-                return conclude(store, stack, rollout.clone(), &status, context);
+                return changes;
             }
         }
         Changes::default()
@@ -124,18 +148,47 @@ impl Followed {
     /// leader was missing, stalled or paused.
     fn new(rollout: &StackRollout, uptime: Duration) -> Self {
         let deadline = timeout(rollout).map(|limit| uptime + limit);
-        Self { rollout: rollout.clone(), tracker: tracker(rollout), deadline }
+        Self { rollout: rollout.clone(), tracker: tracker(rollout), deadline, wait: None }
     }
 
     fn wake_at(&self) -> Option<Duration> {
+        self.wait.map(|wait| wait.recheck_at).or(self.ends_at())
+    }
+
+    fn ends_at(&self) -> Option<Duration> {
         // The timeout does not cut the monitor period short.
         self.tracker.ends_at().or(self.deadline)
+    }
+
+    /// Returns the rollout's next changes, or `None` while it converges or its rollback waits.
+    fn advance(
+        &mut self,
+        store: &Store,
+        stack: &Stack,
+        uptime: Duration,
+        context: &mut Context<'_>,
+    ) -> Option<Changes> {
+        let since = self.wait.take().map_or(uptime, |wait| wait.since);
+        let status = self.poll(store, uptime, context);
+        if status.state() == RolloutState::InProgress {
+            return None;
+        }
+
+        let expired = Expired {
+            rollout: self.deadline.is_some_and(|at| at <= uptime),
+            wait: since + WAIT_TIMEOUT <= uptime,
+        };
+        let changes = conclude(store, stack, self.rollout.clone(), &status, expired, context);
+        if changes.is_none() {
+            self.wait = Some(Wait { since, recheck_at: uptime + RECHECK_INTERVAL });
+        }
+        changes
     }
 
     fn poll(&mut self, store: &Store, uptime: Duration, context: &Context<'_>) -> RolloutStatus {
         let mut status = self.tracker.poll(store, context.now, uptime);
         if status.state() == RolloutState::InProgress
-            && self.wake_at().is_some_and(|at| at <= uptime)
+            && self.ends_at().is_some_and(|at| at <= uptime)
         {
             let limit = timeout(&self.rollout).unwrap_or_default();
             status.set_state(RolloutState::Failed);
@@ -157,7 +210,7 @@ fn follow_updates(
     store: &Store,
     stack: &Stack,
     old: &StackRollout,
-    context: &mut Context<'_>,
+    context: &Context<'_>,
 ) -> Option<Changes> {
     use shoal_proto::v1::UpdateState::{RollbackPaused, RolledBack, RollingBack};
     let mut rollout = old.clone();
@@ -199,14 +252,16 @@ fn follow_updates(
     })
 }
 
-/// Returns the changes that follow the end of a deploy, or of its automatic rollback.
+/// Returns the changes that follow the end of a deploy, or of its automatic rollback. Returns `None`
+/// if the rollback must wait.
 fn conclude(
     store: &Store,
     stack: &Stack,
     mut rollout: StackRollout,
     status: &RolloutStatus,
+    expired: Expired,
     context: &mut Context<'_>,
-) -> Changes {
+) -> Option<Changes> {
     use StackRolloutState::{Failed, RollbackFailed, RolledBack, RollingBack, Succeeded};
     let reasons = status.reasons.iter().take(MAX_REASONS);
     let reasons = reasons.map(|reason| truncate(reason, MAX_TEXT_LEN)).collect();
@@ -224,7 +279,8 @@ fn conclude(
         }
         _ if must_undo => {
             rollout.reasons = reasons;
-            match undo(store, stack, &rollout, context) {
+            record_stop(store, &mut rollout);
+            match undo_in_turn(store, stack, &rollout, expired, context) {
                 Ok(changes) => return changes,
                 Err(error) => rollout.rollback_reasons = vec![error.to_string()],
             }
@@ -232,6 +288,7 @@ fn conclude(
         }
         _ => {
             rollout.reasons = reasons;
+            record_stop(store, &mut rollout);
             rollout.reasons.extend(failed_job_hint(store, stack, &rollout, context));
             Failed
         }
@@ -240,14 +297,68 @@ fn conclude(
     rollout.set_state(state);
     let mut changes = Changes::default();
     finish(store, stack, rollout, context, &mut changes);
-    changes
+    Some(changes)
 }
 
-/// Returns whether a user has stopped the whole stack.
-fn is_stopped(store: &Store, stack: &Stack) -> bool {
-    let mut services =
-        store.stack_services(stack.id).filter(|service| !service.removing).peekable();
-    services.peek().is_some() && services.all(|service| service.run.state() == RunState::Stopped)
+/// Names the stop that has ended the rollout, if there is one.
+fn record_stop(store: &Store, rollout: &mut StackRollout) {
+    let stopped = targets(rollout).find(|target| {
+        store.service(target.service).is_some_and(|found| found.run.state() == RunState::Stopped)
+    });
+    let Some(stopped) = stopped else { return };
+
+    let reason = format!("replaced by the stop of service {}", stopped.name);
+    if records_operations(store) {
+        rollout.cancellation.clone_from(&reason);
+    }
+    rollout.reasons.push(reason);
+}
+
+/// Returns the next changes toward the rollback of a failed rollout, or `None` if it must wait.
+fn undo_in_turn(
+    store: &Store,
+    stack: &Stack,
+    rollout: &StackRollout,
+    expired: Expired,
+    context: &mut Context<'_>,
+) -> Result<Option<Changes>, UndoError> {
+    let mut rollback = undo(store, stack, rollout, context)?;
+    let mut requests = admission::requests(store, &rollback, Origin::AutomaticRollback);
+    for request in &mut requests {
+        if expired.rollout && request.action == activity::Action::AutomaticRollback {
+            request.action = activity::Action::TimeoutRollback;
+        }
+    }
+
+    let mut changes = Changes::default();
+    match admission::admit_as(store, &requests, context.now, &mut rollback) {
+        Turn::Proceed => return Ok(Some(rollback)),
+        Turn::Wait(blocker) if expired.wait => {
+            return Err(UndoError::Expired(blocker.operation.title_with_remedy()));
+        }
+        Turn::Wait(_) => return Ok(None),
+        Turn::Replace(backups) => yield_first_backup(store, stack, &backups, context, &mut changes),
+        Turn::Refuse(repair) => {
+            let reason = format!("replaced by {}", repair.operation.title());
+            cancellation::end(store, stack, rollout, &reason, context, &mut changes);
+        }
+    }
+    Ok((!changes.is_empty()).then_some(changes))
+}
+
+/// Ends the first of the backups that a rollback replaces. It is repeated afterwards.
+fn yield_first_backup(
+    store: &Store,
+    stack: &Stack,
+    backups: &[Activity],
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    // Two backups can belong to one run, which a change set can write only once.
+    if let Some(Record::VolumeOperation(id)) = backups.first().map(|backup| &backup.record) {
+        let reason = format!("replaced by the rollback of stack {}", stack.spec.name);
+        volume_operation::yield_backup(store, id, &reason, context, changes);
+    }
 }
 
 /// Returns the changes that roll a failed deploy back, with the permissions of its author.
@@ -291,7 +402,7 @@ fn restore_services(
     let mut summary = history::roll_back(store, target, options, context, changes)?;
     crate::deploy::keep_stopped(store, &mut summary, changes);
 
-    let is_stopped = is_stopped(store, stack);
+    let is_stopped = activity::is_stack_stopped(store, stack);
     for name in summary.created.iter().chain(&summary.updated) {
         if let Some(service) = changes.service_mut(name) {
             // The stack raises one alert, instead of each restored service.

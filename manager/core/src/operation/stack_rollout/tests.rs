@@ -5,6 +5,7 @@ mod access_rules;
 mod image_updates;
 mod interruptions;
 mod protections;
+mod turns;
 
 use std::sync::Arc;
 

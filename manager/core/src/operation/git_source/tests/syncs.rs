@@ -211,3 +211,47 @@ fn commit_whose_rollout_a_stop_interrupts_is_deployed_later_without_an_alert() {
         assert!(site.announced().is_empty(), "{:?}", site.announced());
     }
 }
+
+#[test]
+fn canceled_sync_is_not_repeated_and_raises_no_alert() {
+    let mut site = Site::new().running(&app("1"));
+    site.poll("second");
+    let request = site.request(&app("2"));
+    site.cluster.commit(|store, context, changes| {
+        cancel_sync(store, "app", "canceled by ann", context, changes)
+    });
+    assert!(site.submit(request).is_err());
+    assert_eq!([site.poll("second"), site.settle()], [GitSourceState::Canceled; 2]);
+    assert_eq!((site.sync().error.as_str(), site.announced().len()), ("canceled by ann", 0));
+    assert_eq!(site.push("third", &app("3")), Synced);
+}
+
+#[test]
+fn sync_supersedes_a_failing_rollout_and_returns_to_the_last_good_revision() {
+    let mut site = Site::new().running(&app("1"));
+    site.poll("second");
+    site.submit(site.request(&app("2"))).unwrap();
+    assert_eq!(site.poll("third"), Deploying);
+
+    site.cluster.now += Duration::from_secs(600);
+    assert_eq!((site.push("third", &app("broken")), site.sync().rolled_back), (Failed, true));
+    assert_eq!(site.cluster.store.service_by_name("app_web").unwrap().image(), "web:1");
+}
+
+#[test]
+fn sync_names_the_operation_that_it_waits_for_and_fails_after_the_time_limit() {
+    let mut site = Site::new().running(&app("1"));
+    let restore = v1::StackRestore { stack: "app".to_owned(), ..v1::StackRestore::default() };
+    site.cluster.put(store::Restore {
+        id: shoal_proto::StackId::from_bits(7),
+        meta: Meta::default(),
+        status: restore,
+        plan: Some(v1::StackRestorePlan::default()),
+    });
+    assert_eq!(site.poll("second"), GitSourceState::Pending);
+    assert!(site.source().status.hold.contains("the restore of stack app"));
+
+    site.cluster.now += crate::orchestrator::activity::WAIT_TIMEOUT;
+    assert_eq!(site.poll("second"), Failed);
+    assert!(site.sync().error.contains("ctl operation cancel"), "{}", site.sync().error);
+}

@@ -1,0 +1,73 @@
+//! The alert for a restore, move, import, conversion or clone that has failed. Its client may have
+//! gone, so nothing else would report the failure.
+
+use std::time::Duration;
+
+use shoal_proto::Timestamp;
+use shoal_proto::api::time::{abs_diff, system_time};
+use shoal_proto::v1::AlertCondition::OperationFailed;
+use shoal_proto::v1::{
+    AlertSubject, StackRestoreState, VolumeOperation, VolumeOperationKind as Kind, VolumePhase,
+};
+
+use super::{Cause, Scan, subject};
+use crate::store::{Restore, Volume};
+
+/// How long the alert lasts unless another attempt follows.
+const FAILURE_PERIOD: Duration = Duration::from_secs(24 * 3600);
+
+impl Scan<'_> {
+    pub(super) fn restore(&mut self, restore: &Restore) {
+        let status = &restore.status;
+        let name = &status.stack;
+        let is_failure = status.state() == StackRestoreState::Failed
+            && status.cancellation.is_empty()
+            && self.is_in_failure_period(Some(restore.meta.updated_at));
+        let is_repaired = |other: &Restore| {
+            other.status.stack == *name
+                && other.status.state() == StackRestoreState::Committed
+                && other.meta.created_version > restore.meta.created_version
+        };
+        if !is_failure || self.store.restores().any(|other| is_repaired(other)) {
+            return;
+        }
+
+        let subject = AlertSubject { stack: name.clone(), ..subject("stack", restore.id, name) };
+        let text = "was not restored, and keeps its previous data";
+        let step = format!("Fix the cause, then run `ctl stack restore {name}` again.");
+        // The error can quote the command that loads a dump.
+        self.report_failure(OperationFailed, subject, text, &Cause::withheld(&status.error), &step);
+    }
+
+    pub(super) fn failed_volume_operation(&mut self, volume: &Volume) {
+        let Some(operation) = last_result(volume) else { return };
+        let is_failure = operation.phase() == VolumePhase::Failed
+            && operation.cancellation.is_empty()
+            && self.is_in_failure_period(operation.started_at);
+        // A stack's restore has one alert for all of its volumes.
+        if !is_failure || self.store.restores().any(|other| other.status.id == operation.batch) {
+            return;
+        }
+
+        // Volumes that fail together share one alert.
+        let id = if operation.batch.is_empty() { &operation.id } else { &operation.batch };
+        let subject = AlertSubject { id: id.clone(), ..self.volume_subject(volume) };
+        let kind = operation.kind();
+        let text = format!("has a failed {kind}");
+        let step = format!("Fix the cause, then repeat the {kind}.");
+        let cause = match kind {
+            Kind::Restore => Cause::withheld(&operation.error),
+            _ => Cause::quoted(&operation.error),
+        };
+        self.report_failure(OperationFailed, subject, &text, &cause, &step);
+    }
+
+    fn is_in_failure_period(&self, time: Option<Timestamp>) -> bool {
+        time.is_some_and(|time| abs_diff(self.now, system_time(&time)) < FAILURE_PERIOD)
+    }
+}
+
+/// Returns the volume's latest operation that has ended. Backups have their own alerts.
+fn last_result(volume: &Volume) -> Option<&VolumeOperation> {
+    volume.operations().find(|operation| !operation.is_running() && !operation.is_backup())
+}
