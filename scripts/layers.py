@@ -28,7 +28,7 @@ LAYERS = {
     " < edge host_firewall network_path ingress floating_address",
     "manager/core/src/stack": "history < rollout < commit",
     "manager/core/src/operation": "admission < git_source image_update restore_point < stack_rollout"
-    " < stack_clone stack_restore recovery",
+    " < stack_clone stack_restore recovery < control",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver span"
     " < volume log_shipper task_logs < node"

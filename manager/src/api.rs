@@ -24,6 +24,7 @@ mod logs;
 mod maintenance;
 pub(crate) mod networks;
 mod nodes;
+mod operations;
 mod paging;
 mod platforms;
 mod recovery;
@@ -41,12 +42,14 @@ mod stack_restore;
 mod stack_size;
 mod stacks;
 pub(crate) mod tokens;
+mod turns;
 mod users;
 mod volume_operations;
 mod volume_snapshots;
 mod volumes;
 mod watch;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -120,6 +123,8 @@ struct Shared {
     token_writes: Semaphore,
     /// The origin of the limiter's times, and the limiter for users' writes to their own record.
     self_service: (std::time::Instant, parking_lot::Mutex<Limiter<String>>),
+    /// The requests that wait for other operations.
+    waiters: parking_lot::Mutex<turns::Waiters>,
 }
 
 impl Api {
@@ -146,6 +151,7 @@ impl Api {
                 deployer_queues: std::array::from_fn(|_| Semaphore::new(1)),
                 token_writes: Semaphore::new(1),
                 self_service: (std::time::Instant::now(), parking_lot::Mutex::default()),
+                waiters: parking_lot::Mutex::default(),
             }),
             user: None,
             intent: Intent::default(),
@@ -237,14 +243,57 @@ impl Api {
         Ok((decided, store))
     }
 
-    /// Runs `decide` on the latest state and commits its changes, retrying on conflicts. Fails if the
-    /// user lacks a permission, or has not accepted a consequence. Also returns the warnings about
-    /// the other consequences.
+    /// Runs `decide` on the latest state and commits its changes once it is their turn. Fails if the
+    /// user lacks a permission or has not accepted a consequence, or if another operation stays in
+    /// the way. Also returns the warnings about the other consequences.
     async fn change_with_warnings<T>(
         &self,
         images: Option<&ImageVolumes>,
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
     ) -> Result<((T, Vec<String>), Store), Status> {
+        let mut place = self.place();
+        loop {
+            let attempt = self.transact(|store, context, changes| {
+                place.check_open(store)?;
+                let decided = decide(store, context, changes)?;
+                self.authorize_changes(store, changes)?;
+                let verdict = self.review(store, changes, images)?;
+                let warnings = verdict.accept().map_err(|required| self.refusal(&required))?;
+                if let Some(delay) = place.admit(store, context, changes)? {
+                    return Ok(ControlFlow::Continue(delay));
+                }
+
+                self.add_records(store, context, changes);
+                Ok(ControlFlow::Break((decided, warnings)))
+            });
+
+            let (outcome, store) = attempt.await?;
+            match outcome {
+                ControlFlow::Continue(delay) => place.wait(delay, store).await?,
+                ControlFlow::Break(decided) => {
+                    place.finish();
+                    return Ok((decided, store));
+                }
+            }
+        }
+    }
+
+    /// Adds what the cluster records about a user's `changes`.
+    fn add_records(&self, store: &Store, context: &Context<'_>, changes: &mut Changes) {
+        let author = self.author();
+        shoal_core::stack::history::drift::record_edits(store, author, context, changes);
+        shoal_core::operation::git_source::suspend_for_revoked_tokens(store, context, changes);
+        shoal_core::access::source_access::record_former_deployers(store, context, changes);
+        if let Some(author) = author {
+            shoal_core::volume_operation::record_author(store, &author.user, changes);
+        }
+    }
+
+    /// Runs `decide` on the latest state and commits its changes, retrying on conflicts.
+    async fn transact<T>(
+        &self,
+        decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
+    ) -> Result<(T, Store), Status> {
         let _permit = match self.user.as_ref().filter(|user| !user.is_admin()) {
             Some(user) => {
                 // Users with the same stacks share a queue.
@@ -253,19 +302,7 @@ impl Api {
             }
             None => None,
         };
-        let (author, raft) = (self.author(), &self.shared.raft);
-        transaction::commit_for(author, raft, self.store().await?, |store, context, changes| {
-            let decided = decide(store, context, changes)?;
-            self.authorize_changes(store, changes)?;
-            let verdict = self.review(store, changes, images)?;
-            let warnings = verdict.accept().map_err(|required| self.refusal(&required))?;
-
-            shoal_core::stack::history::drift::record_edits(store, author, context, changes);
-            shoal_core::operation::git_source::suspend_for_revoked_tokens(store, context, changes);
-            shoal_core::access::source_access::record_former_deployers(store, context, changes);
-            Ok((decided, warnings))
-        })
-        .await
+        transaction::commit_for(self.author(), &self.shared.raft, self.store().await?, decide).await
     }
 }
 

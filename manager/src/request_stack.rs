@@ -71,7 +71,9 @@ fn finder(method: &Method) -> Option<Finder> {
         | (_, "RestoreStack" | "GetStackRestore" | "OpenStack" | "SetMaintenance")
         | (_, "ValidateProject" | "PlanProject" | "DeployProject")
         | (_, "ListServices" | "ListRoutes" | "CloneStack" | "SetStackRunState")
-        | (_, "PromoteStack" | "PlanShutdown") => |_, message| target(message).ok(),
+        | (_, "PromoteStack" | "PlanShutdown" | "ListOperations") => {
+            |_, message| target(message).ok()
+        }
         (_, "ListTasks" | "Logs" | "Watch") => |store, message| {
             let Selection { stack, service } = Selection::decode(message).ok()?;
             if stack.is_empty() { of_service(store, &service) } else { Some(stack) }

@@ -19,6 +19,7 @@ mod grant;
 mod image;
 mod image_reader;
 pub mod oidc;
+mod operations;
 mod quota;
 mod redact;
 mod request;

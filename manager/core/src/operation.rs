@@ -5,6 +5,7 @@
 //! [`crate::access`] and on every layer below it. No other module of this crate depends on it.
 
 pub mod admission;
+pub mod control;
 #[cfg(test)]
 mod design_page_tests;
 pub mod git_source;

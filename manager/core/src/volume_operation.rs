@@ -314,6 +314,12 @@ pub fn status(store: &Store, id: &str) -> Result<VolumeOperationStatus, Operatio
     })
 }
 
+/// Returns the operation with the given ID, if it is running.
+pub(crate) fn running<'a>(store: &'a Store, id: &str) -> Option<&'a VolumeOperation> {
+    let mut operations = store.busy_volumes().filter_map(|volume| volume.running_operation());
+    operations.find(|operation| operation.id == id)
+}
+
 /// An operation and its volumes.
 type Group<'a> = (&'a VolumeOperation, Vec<Arc<Volume>>);
 

@@ -4,9 +4,13 @@ use http::Request;
 use shoal_core::consequence::{self, Call, ConsentRequired, ImageVolumes, Verdict};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::api::consequence::{ACCEPT_KEY, Consent, UnknownKind};
+use shoal_proto::api::operation::WAIT_KEY;
+use shoal_proto::v1::UserRole;
+use shoal_rpc::method::Method;
 use tonic::Status;
 
 use super::Api;
+use super::turns::Ticket;
 use crate::raft::ProposeError;
 
 /// The RPC that a user has called, and the consequences that the user accepts.
@@ -16,10 +20,16 @@ pub(super) struct Intent {
     pub(super) consent: Consent,
     /// The host paths whose data a deploy leaves behind, as its client has found.
     pub(super) abandoned_paths: Vec<String>,
+    /// Set if the client repeats the call while it waits for another operation.
+    pub(super) ticket: Option<Ticket>,
+    /// Whether only admins may call the RPC.
+    pub(super) needs_admin: bool,
+    /// Whether the RPC ends an operation. It never waits, even if it starts services again.
+    pub(super) is_cancel: bool,
 }
 
 impl Intent {
-    /// Reads the intent from a request's path and metadata. Fails for an unknown kind.
+    /// Reads the intent from a request's path and metadata. Fails for malformed metadata.
     pub(super) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let method = request.uri().path().rsplit('/').next().unwrap_or_default();
         let values = request.headers().get_all(ACCEPT_KEY).iter();
@@ -27,8 +37,28 @@ impl Intent {
         let consent = lists.join(",").parse().map_err(|error: UnknownKind| {
             Status::invalid_argument(format!("invalid {ACCEPT_KEY}: {error}"))
         })?;
-        Ok(Self { call: Call::of(method), consent, abandoned_paths: Vec::new() })
+        let role = Method::lookup(request.uri().path()).map(|method| method.role);
+
+        Ok(Self {
+            call: Call::of(method),
+            consent,
+            abandoned_paths: Vec::new(),
+            ticket: ticket(request)?,
+            needs_admin: role.is_ok_and(|role| role == UserRole::Admin),
+            is_cancel: matches!(method, "CancelOperation" | "CancelVolumeOperation"),
+        })
     }
+}
+
+fn ticket<T>(request: &Request<T>) -> Result<Option<Ticket>, Status> {
+    let Some(value) = request.headers().get(WAIT_KEY) else { return Ok(None) };
+    let ticket = value.to_str().ok().and_then(Ticket::parse);
+    ticket.map(Some).ok_or_else(|| {
+        Status::invalid_argument(format!(
+            "invalid {WAIT_KEY} value {value:?}: expected 12 hexadecimal digits, a comma and a \
+             number of seconds"
+        ))
+    })
 }
 
 impl Api {
@@ -44,7 +74,7 @@ impl Api {
         changes: &Changes,
         images: Option<&ImageVolumes>,
     ) -> Result<Verdict, Status> {
-        let Intent { call, consent, abandoned_paths } = &self.intent;
+        let Intent { call, consent, abandoned_paths, .. } = &self.intent;
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
         let request = consequence::Request {
             origin: call.origin,

@@ -528,8 +528,7 @@ impl Control for Api {
         request: Request<VolumeOperationRequest>,
     ) -> Result<Response<VolumeOperationStatus>, Status> {
         let id = request.into_inner().operation_id;
-        let user = self.author().map(|author| author.user.as_str()).filter(|user| !user.is_empty());
-        let reason = format!("canceled by {}", user.unwrap_or("the user"));
+        let reason = self.cancellation();
         self.change_operation(|store, context, changes| {
             volume_operation::cancel(store, &id, &reason, context, changes).map(|()| id.clone())
         })

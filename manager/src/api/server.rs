@@ -72,11 +72,13 @@ impl Service<Request<Body>> for AttributedApi {
             Ok(intent) => self.0.with_user(user.cloned()).with_intent(intent),
             Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
         };
-        if !matches!(request.extensions().get(), Some(Principal::ForwardedUser(_))) {
-            return dispatch(api, request);
-        }
-        // A forwarded request has passed the gate of another manager, and has a new span here.
+        let is_forwarded = matches!(request.extensions().get(), Some(Principal::ForwardedUser(_)));
         Box::pin(async move {
+            let _ticket = api.keep_ticket();
+            if !is_forwarded {
+                return dispatch(api, request).await;
+            }
+            // A forwarded request has passed the gate of another manager, and has a new span here.
             match request_stack::record(&api.shared.raft, request).await {
                 Ok(request) => dispatch(api, request).await,
                 Err(status) => Ok(status.into_http()),

@@ -11,16 +11,18 @@ use shoal_core::store::{Stack, StackRevision, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
-    ApplyImageUpdateRequest, ApplyImageUpdateResponse, CheckImageUpdatesRequest,
-    CheckImageUpdatesResponse, CloneStackRequest, CloneStackResponse, ClusterVolume,
-    GetDeployStateRequest, GetDeployStateResponse, GetStackRequest, GetStackResponse,
-    GetStackRestoreRequest, GetStackRestoreResponse, GetStackRevisionRequest,
-    GetStackRevisionResponse, ListImageUpdatesRequest, ListImageUpdatesResponse,
-    ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState, OpenStackRequest,
-    OpenStackResponse, PlanShutdownRequest, PlanShutdownResponse, PlanStackRequest,
-    PlanStackResponse, PromoteStackRequest, PromoteStackResponse, ReleaseReservationsRequest,
-    ReleaseReservationsResponse, RestoreStackRequest, RestoreStackResponse, RollbackStackRequest,
-    RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
+    ApplyImageUpdateRequest, ApplyImageUpdateResponse, CancelOperationRequest,
+    CancelOperationResponse, CheckImageUpdatesRequest, CheckImageUpdatesResponse,
+    CloneStackRequest, CloneStackResponse, ClusterVolume, GetDeployStateRequest,
+    GetDeployStateResponse, GetStackRequest, GetStackResponse, GetStackRestoreRequest,
+    GetStackRestoreResponse, GetStackRevisionRequest, GetStackRevisionResponse,
+    ListImageUpdatesRequest, ListImageUpdatesResponse, ListOperationsRequest,
+    ListOperationsResponse, ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState,
+    OpenStackRequest, OpenStackResponse, PlanShutdownRequest, PlanShutdownResponse,
+    PlanStackRequest, PlanStackResponse, PromoteStackRequest, PromoteStackResponse,
+    ReleaseReservationsRequest, ReleaseReservationsResponse, RestoreStackRequest,
+    RestoreStackResponse, RollbackStackRequest, RollbackStackResponse, StackNode,
+    StackRevisionSummary, StackSource,
 };
 use tonic::{Request, Response, Status};
 
@@ -165,6 +167,21 @@ impl Stacks for Api {
     ) -> Reply<ApplyImageUpdateResponse> {
         let deployed = self.handle_apply_image(request.into_inner()).await?;
         Ok(Response::new(ApplyImageUpdateResponse { deployed }))
+    }
+
+    async fn list_operations(
+        &self,
+        request: Request<ListOperationsRequest>,
+    ) -> Reply<ListOperationsResponse> {
+        let operations = self.handle_list_operations(&request.get_ref().stack).await?;
+        Ok(Response::new(ListOperationsResponse { operations }))
+    }
+
+    async fn cancel_operation(
+        &self,
+        request: Request<CancelOperationRequest>,
+    ) -> Reply<CancelOperationResponse> {
+        self.handle_cancel_operation(&request.get_ref().id).await.map(Response::new)
     }
 
     async fn open_stack(&self, request: Request<OpenStackRequest>) -> Reply<OpenStackResponse> {

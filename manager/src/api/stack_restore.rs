@@ -34,8 +34,10 @@ impl Api {
             let mut random = random::bits;
             let mut changes = Changes::default();
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
-            let planned = self.decide_restore(&store, &point, &request, context, &mut changes)?;
+            let mut planned =
+                self.decide_restore(&store, &point, &request, context, &mut changes)?;
             self.authorize_changes(&store, &mut changes)?;
+            planned.warnings.extend(self.turn_note(&store, &changes));
             planned
         };
         if request.dry_run {

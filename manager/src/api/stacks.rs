@@ -409,6 +409,7 @@ impl Api {
             api.authorize_changes(&store, &mut changes)?;
             let verdict = api.review(&store, &changes, change.image_volumes(&images))?;
             summary.warnings.splice(..0, verdict.warnings);
+            summary.warnings.extend(api.turn_note(&store, &changes));
 
             let options = PlanOptions { source: change.source(), reveal };
             let mut planned =

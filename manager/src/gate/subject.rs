@@ -43,7 +43,7 @@ impl Subject {
             }
             (Route::Container(_), _)
             | (_, "PullImage" | "PushImage" | "RemoveImage" | "CreateImageIndex" | "SaveImages")
-            | (_, "ListVolumeDirectory" | "ReadVolumeFile")
+            | (_, "ListVolumeDirectory" | "ReadVolumeFile" | "CancelOperation")
             | (_, "CreateVolume" | "RemoveVolume" | "ExportVolume" | "SyncVolume") => {
                 target(message)?
             }

@@ -154,6 +154,8 @@ impl Policy<'_> {
             // `authorize_changes` checks what these calls write.
             "CreateSecret" | "CreateConfig" | "RemoveSecret" | "RemoveConfig"
             | "SetMaintenance" => {}
+            // Only the leader knows the waiting requests, so the handler checks the operation.
+            "CancelOperation" => {}
             // An update with the current data writes nothing, so it would confirm a guess of the
             // data.
             "UpdateSecret" | "UpdateConfig" => {
@@ -313,10 +315,11 @@ impl Policy<'_> {
         let message = encoded.as_slice();
         match method {
             // `authorize_changes` checks what these calls write.
-            "StartVolumeImport"
-            | "CancelVolumeOperation"
-            | "ResetVolume"
-            | "RemoveClusterVolume" => {}
+            "StartVolumeImport" | "ResetVolume" | "RemoveClusterVolume" => {}
+            "CancelVolumeOperation" => {
+                let request = v1::VolumeOperationRequest::decode(message)?;
+                self.authorize_volume_cancel(&request.operation_id)?;
+            }
             "CompareVolumeFiles" | "ExportVolume" | "ListVolumeDirectory" | "ReadVolumeFile" => {
                 self.check_volume(&target(message)?)?
             }

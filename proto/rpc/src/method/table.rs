@@ -297,7 +297,7 @@ const STACKS: &[Method] = &[
     rpc("PromoteStack", Operator, Leader),
     // Only the leader knows the requests that wait.
     rpc("ListOperations", Operator, Leader).viewer(),
-    rpc("CancelOperation", Operator, Leader).deployer(),
+    rpc("CancelOperation", Operator, Leader).deployer().audit(Audit::Always),
 ];
 
 const RECOVERY: &[Method] = &[rpc("StartRecovery", Operator, Leader)];

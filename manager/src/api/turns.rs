@@ -1,0 +1,304 @@
+//! Applies the table of conflicts to requests, and holds a request while it waits for its turn.
+//!
+//! A waiting request has changed nothing and exists only in the leader's memory. Its changes are
+//! decided anew for each attempt.
+
+mod waiters;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_core::clock_random::Context;
+use shoal_core::operation::{admission, control};
+use shoal_core::orchestrator::activity::{self, RECHECK_INTERVAL, Request, Turn, WAIT_TIMEOUT};
+use shoal_core::store::{Changes, Store};
+use shoal_proto::StatusExt as _;
+use shoal_proto::api::time::timestamp;
+use shoal_proto::v1::{ErrorReason, Operation};
+use tokio::time::Instant;
+use tonic::Status;
+
+use self::waiters::{Caller, Ending, MAX_WAITERS, Waiter};
+pub(super) use self::waiters::{Ticket, Waiters};
+use super::Api;
+use super::error::shutting_down;
+use super::operations::FOREIGN_OPERATION;
+use crate::raft::ProposeError;
+use crate::random;
+
+/// Longest time for which a repeated call with a ticket is held before it is answered.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest time for which a call without a ticket waits. Its client shows nothing meanwhile.
+const SILENT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The reason why a request must be decided again.
+pub(super) enum Delay {
+    /// The attempt has ended this operation in place of making the request's changes.
+    Replaced(Box<Operation>),
+    /// The request waits for `blocker`.
+    Blocked { blocker: Box<Operation>, requests: Vec<Request> },
+}
+
+/// A request's place among the waiters. Dropping it gives up the place, unless the client has been
+/// told to repeat its call.
+pub(super) struct Place<'a> {
+    api: &'a Api,
+    caller: Caller,
+    /// When the client first made the request.
+    since: SystemTime,
+    /// When this call arrived.
+    arrived_at: Instant,
+    /// Whether the client already knows that it waits.
+    is_repeat: bool,
+    is_kept: bool,
+}
+
+impl Api {
+    /// Returns the place of the request, which is among the waiters only once it is delayed.
+    pub(super) fn place(&self) -> Place<'_> {
+        let ticket = self.intent.ticket.clone().unwrap_or_else(|| Ticket::new(random::bits()));
+        let caller = self.ticket_holder(&ticket);
+        let known_since = self.shared.waiters.lock().since(&caller);
+        Place {
+            api: self,
+            caller,
+            since: known_since.unwrap_or_else(|| SystemTime::now() - ticket.waited),
+            arrived_at: Instant::now(),
+            is_repeat: known_since.is_some(),
+            is_kept: false,
+        }
+    }
+
+    /// Returns a guard that keeps the call's ticket from expiring. A handler may ask a registry or a
+    /// backup repository for a long time before it decides.
+    pub(super) fn keep_ticket(&self) -> Option<Arc<()>> {
+        let caller = self.ticket_holder(self.intent.ticket.as_ref()?);
+        self.shared.waiters.lock().attend(&caller)
+    }
+
+    /// Returns a note for a plan whose `changes` would meet another operation now.
+    pub(super) fn turn_note(&self, store: &Store, changes: &Changes) -> Option<String> {
+        let requests = admission::requests(store, changes, self.intent.call.origin);
+        let (effect, other) = match activity::turn(store, &requests, SystemTime::now()) {
+            Turn::Proceed => return None,
+            Turn::Replace(activities) => ("cancel", activities.into_iter().next()?.operation),
+            Turn::Wait(activity) => ("wait for", activity.operation),
+            Turn::Refuse(activity) => ("be refused because of", activity.operation),
+        };
+
+        let is_visible = self.may_see(store, &other);
+        let title = if is_visible { other.title() } else { FOREIGN_OPERATION.to_owned() };
+        Some(format!("at present, this change would {effect} {title}"))
+    }
+
+    fn ticket_holder(&self, ticket: &Ticket) -> Caller {
+        let user = self.author().map(|author| author.user.clone()).unwrap_or_default();
+        Caller { user, ticket: ticket.id.clone() }
+    }
+
+    /// Returns an error that concerns `other`. `message` gets its title and the way to cancel it.
+    fn conflict(
+        &self,
+        store: &Store,
+        reason: ErrorReason,
+        other: &Operation,
+        message: impl FnOnce(String) -> String,
+    ) -> Status {
+        let (id, title) = match self.may_see(store, other) {
+            true => (other.id.as_str(), other.title_with_remedy()),
+            false => ("", FOREIGN_OPERATION.to_owned()),
+        };
+        Status::failed_precondition(message(title)).with_object(reason, "operation", id)
+    }
+}
+
+impl Place<'_> {
+    /// Fails if the request was canceled or replaced while it waited.
+    pub(super) fn check_open(&self, store: &Store) -> Result<(), Status> {
+        let ending = self.api.shared.waiters.lock().ending(&self.caller);
+        ending.map_or(Ok(()), |(own, ending)| Err(self.ending_status(store, &own, &ending)))
+    }
+
+    /// Judges `changes`. If the request is delayed, they are withdrawn, and only the changes that
+    /// end the replaced operations remain.
+    pub(super) fn admit(
+        &self,
+        store: &Store,
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<Option<Delay>, Status> {
+        let intent = &self.api.intent;
+        let requests = admission::requests(store, changes, intent.call.origin);
+        if requests.is_empty() || intent.is_cancel {
+            return Ok(None);
+        }
+
+        let waiter = self.waiter(store, requests, changes);
+        let replaced = match admission::admit(store, intent.call.origin, context.now, changes) {
+            Turn::Proceed => Vec::new(),
+            Turn::Replace(activities) => activities,
+            Turn::Wait(other) => {
+                return self.queue(store, waiter, other.operation, context, changes);
+            }
+            Turn::Refuse(other) => return Err(self.refusal(store, &waiter, &other.operation)),
+        };
+
+        let is_free = |requests: &[Request]| !must_wait(store, requests, context.now);
+        let waiters = &self.api.shared.waiters;
+        let predecessor = waiters.lock().start(&self.caller, &waiter, context.now, is_free);
+        self.check_open(store)?;
+        if let Some(predecessor) = predecessor {
+            return self.queue(store, waiter, predecessor, context, changes);
+        }
+
+        let Some(first) = replaced.first() else { return Ok(None) };
+        *changes = Changes::default();
+        let reason = format!("replaced by {}", waiter.operation.title());
+        control::replace(store, &replaced, &reason, context, changes);
+        if changes.is_empty() {
+            return self.queue(store, waiter, first.operation.clone(), context, changes);
+        }
+        Ok(Some(Delay::Replaced(Box::new(first.operation.clone()))))
+    }
+
+    /// Records that the request has been committed, which fails the waiters that would undo it.
+    pub(super) fn finish(self) {
+        self.api.shared.waiters.lock().finish(&self.caller);
+    }
+
+    /// Waits until the request should be decided again. `store` is the state after its last attempt.
+    /// Fails if the wait has expired, or if the client must repeat its call.
+    pub(super) async fn wait(&mut self, delay: Delay, store: Store) -> Result<(), Status> {
+        let (blocker, requests) = match delay {
+            Delay::Blocked { blocker, requests } => (blocker, requests),
+            Delay::Replaced(_) if self.arrived_at.elapsed() < SILENT_WAIT_TIMEOUT => return Ok(()),
+            Delay::Replaced(other) => {
+                return Err(self.expiry(&store, &other, SILENT_WAIT_TIMEOUT));
+            }
+        };
+
+        if self.api.intent.ticket.is_none() {
+            if self.arrived_at.elapsed() >= SILENT_WAIT_TIMEOUT {
+                return Err(self.expiry(&store, &blocker, SILENT_WAIT_TIMEOUT));
+            }
+            return self.hold(&requests, store.version(), RECHECK_INTERVAL).await;
+        }
+
+        if self.since.elapsed().is_ok_and(|waited| waited >= WAIT_TIMEOUT) {
+            return Err(self.expiry(&store, &blocker, WAIT_TIMEOUT));
+        }
+        if self.is_repeat {
+            self.hold(&requests, store.version(), HOLD_TIMEOUT).await?;
+            self.check_open(&store)?;
+        }
+
+        // A call outlives its client. Only a new call shows that the user still wants the change.
+        self.is_kept = true;
+        let message = |title: String| format!("waiting for {title}");
+        Err(self.api.conflict(&store, ErrorReason::Waiting, &blocker, message))
+    }
+
+    /// Waits for a commit after `version` that lets `requests` proceed, for at most `limit`.
+    async fn hold(
+        &self,
+        requests: &[Request],
+        version: u64,
+        limit: Duration,
+    ) -> Result<(), Status> {
+        let raft = &self.api.shared.raft;
+        let may_proceed = |store: &Store| {
+            store.version() > version && !must_wait(store, requests, SystemTime::now())
+        };
+        tokio::select! {
+            is_running = raft.store_until(may_proceed) => {
+                if is_running { Ok(()) } else { Err(shutting_down()) }
+            }
+            () = raft.deposed() => Err(ProposeError::NotLeader { leader: None }.into()),
+            () = tokio::time::sleep(limit) => Ok(()),
+        }
+    }
+
+    fn waiter(&self, store: &Store, requests: Vec<Request>, changes: &Changes) -> Waiter {
+        let described = control::describe_requests(store, &requests, changes);
+        let kind = described.kind().to_string().replace(' ', "-");
+        let operation = Operation {
+            id: format!("{kind}-{}", self.caller.ticket),
+            author: self.caller.user.clone(),
+            started_at: Some(timestamp(self.since)),
+            progress: "queued".to_owned(),
+            cancelable: true,
+            ..described
+        };
+        Waiter { requests, operation, since: self.since, needs_admin: self.api.intent.needs_admin }
+    }
+
+    /// Withdraws `changes`, and enters the request among the waiters.
+    fn queue(
+        &self,
+        store: &Store,
+        waiter: Waiter,
+        blocker: Operation,
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<Option<Delay>, Status> {
+        *changes = Changes::default();
+        let requests = waiter.requests.clone();
+        if self.api.shared.waiters.lock().queue(&self.caller, waiter, &blocker, context.now) {
+            return Ok(Some(Delay::Blocked { blocker: Box::new(blocker), requests }));
+        }
+
+        let message = |title: String| {
+            format!("cannot wait for {title}: {MAX_WAITERS} of your requests are already waiting")
+        };
+        Err(self.api.conflict(store, ErrorReason::OperationConflict, &blocker, message))
+    }
+
+    fn refusal(&self, store: &Store, waiter: &Waiter, other: &Operation) -> Status {
+        let own = &waiter.operation;
+        let message = |title: String| {
+            format!("the {} of {} cannot start during {title}", own.kind(), own.subject)
+        };
+        self.api.conflict(store, ErrorReason::OperationConflict, other, message)
+    }
+
+    fn expiry(&self, store: &Store, blocker: &Operation, limit: Duration) -> Status {
+        let seconds = limit.as_secs();
+        let message = |title: String| {
+            format!("timed out after {seconds} s of waiting for {title}; nothing has changed")
+        };
+        self.api.conflict(store, ErrorReason::OperationConflict, blocker, message)
+    }
+
+    fn ending_status(&self, store: &Store, own: &Operation, ending: &Ending) -> Status {
+        let message = |reason: &str| {
+            format!(
+                "the waiting {} of {} was {reason}; it has changed nothing",
+                own.kind(),
+                own.subject
+            )
+        };
+        let reason = ErrorReason::OperationConflict;
+        match ending {
+            Ending::Canceled(sentence) => {
+                self.api.conflict(store, reason, own, |_| message(sentence))
+            }
+            Ending::Replaced(other) => self
+                .api
+                .conflict(store, reason, other, |title| message(&format!("replaced by {title}"))),
+        }
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut waiters = self.api.shared.waiters.lock();
+        match self.is_kept {
+            true => waiters.expect_repeat(&self.caller, SystemTime::now()),
+            false => waiters.remove(&self.caller),
+        }
+    }
+}
+
+fn must_wait(store: &Store, requests: &[Request], now: SystemTime) -> bool {
+    matches!(activity::turn(store, requests, now), Turn::Wait(_))
+}
