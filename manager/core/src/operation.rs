@@ -10,6 +10,8 @@ pub mod control;
 mod design_page_tests;
 pub mod git_source;
 pub mod image_update;
+#[cfg(test)]
+mod pair_tests;
 pub mod recovery;
 pub mod restore_point;
 pub mod stack_clone;
