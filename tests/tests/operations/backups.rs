@@ -7,8 +7,9 @@ use shoal_tests::{Agent, serial_guard, skip, until};
 
 use crate::backup::volume_backups::{ctl, deploy, in_volume};
 
-/// A dump command that lasts until the file `finish` exists.
-const DUMP: &str = "touch /data/dumping; until rm /data/finish; do sleep 0.1; done; echo rows";
+/// A dump command that lasts until the file `finish` exists, or for a minute if the test fails.
+const DUMP: &str = "touch /data/dumping; \
+    for try in $(seq 600); do rm /data/finish && break; sleep 0.1; done; echo rows";
 
 fn wait_for_dump(agent: &Agent) {
     in_volume(agent, "until rm dumping; do sleep 0.1; done");

@@ -28,8 +28,6 @@ pub enum OperationError {
     Committed(VolumeOperationKind),
     #[error("the original cluster may still use {0}; restore it after \"ctl cluster resume\"")]
     SharedWithOriginal(String),
-    #[error("canceled by the user")]
-    Canceled,
     /// A user or another request has ended the operation, such as "canceled by ann".
     #[error("{0}")]
     Cancellation(String),
