@@ -6,7 +6,7 @@ use shoal_core::clock_random::Context;
 use shoal_core::operation::restore_point::RestorePoint;
 use shoal_core::operation::stack_restore::{self, Requester, RestoreError};
 use shoal_core::store::{Changes, Store};
-use shoal_proto::v1::{RestoreStackRequest, StackRestore, StackRestoreState};
+use shoal_proto::v1::{ErrorReason, RestoreStackRequest, StackRestore, StackRestoreState};
 use tonic::Status;
 
 use super::Api;
@@ -92,6 +92,10 @@ impl Api {
         started.map_err(|error| match (error, deployer) {
             (RestoreError::Denied(denied), Some(user)) => denied_status(denied, user),
             (RestoreError::Consent(required), _) => self.refusal(&required),
+            (RestoreError::InProgress(other), _) => {
+                let message = |title: String| format!("cannot restore the stack during {title}");
+                self.conflict(store, ErrorReason::OperationConflict, &other, message)
+            }
             (RestoreError::Lookup(error), _) => not_found(error),
             (RestoreError::Operation(error), _) => operation_status(error),
             (error, _) => Status::failed_precondition(error.to_string()),

@@ -97,7 +97,7 @@ impl Api {
     }
 
     /// Returns an error that concerns `other`. `message` gets its title and the way to cancel it.
-    fn conflict(
+    pub(super) fn conflict(
         &self,
         store: &Store,
         reason: ErrorReason,

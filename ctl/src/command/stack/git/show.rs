@@ -118,6 +118,9 @@ pub(super) fn explain(source: &GitSource) -> String {
         GitSourceState::Failed => format!("commit {commit} failed: {error}"),
         GitSourceState::Rejected => format!("commit {commit} was rejected by {}", sync.reviewed_by),
         GitSourceState::Retrying => format!("commit {commit} will be tried again: {error}"),
+        GitSourceState::Canceled if !error.is_empty() => format!(
+            "the sync of commit {commit} has ended ({error}); repeat it with \"ctl stack sync {stack}\""
+        ),
         GitSourceState::Canceled => format!(
             "another change canceled the sync of commit {commit}; repeat it with \"ctl stack sync {stack}\""
         ),
