@@ -251,7 +251,7 @@ impl Site {
 
     fn replace(&mut self, replaced: &[Activity]) {
         self.commit(|store, context, changes| {
-            control::replace(store, replaced, "replaced by the test", context, changes).unwrap();
+            control::replace(store, replaced, "replaced by the test", context, changes);
         });
     }
 
