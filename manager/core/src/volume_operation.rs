@@ -133,7 +133,7 @@ fn check_available(
     volume.check_idle(store)?;
     // The operation is stuck. Its copy is only staged, and cannot be read.
     if machine::reads_volume(kind) {
-        return Err(OperationError::NoData(volume.name.clone()));
+        return Err(OperationError::Stuck { name: volume.name.clone(), kind: running.kind() });
     }
     Ok(())
 }

@@ -47,6 +47,11 @@ pub enum OperationError {
     #[error("volume {0} has no current copy; see \"ctl volume ls --all-nodes\"")]
     NoData(String),
     #[error(
+        "the {kind} of volume {name} waits for its node to put the new copy in place; repair that \
+         node, or replace the data with \"ctl volume restore\""
+    )]
+    Stuck { name: String, kind: VolumeOperationKind },
+    #[error(
         "no service has used volume {name}, so the cluster does not manage it; first run \"ctl \
          volume adopt {name} --node {node}\""
     )]
