@@ -10,7 +10,8 @@ use shoal_proto::v1::{
     BackUpVolumeRequest, BackupDump, BackupPolicy, BackupRunPhase, CloneStackRequest,
     ContainerSpec, Dependency, DependencyCondition, DeployStackRequest, Mount, MoveVolumeRequest,
     NodeAvailability, RestartCondition, RolloutOptions, RunState, ServiceSpec, StackRolloutState,
-    StackSpec, StackVolume, StartVolumeImportRequest, UpdateOrder, UpdateState, VolumePhase,
+    StackSource, StackSpec, StackVolume, StartVolumeImportRequest, UpdateOrder, UpdateState,
+    VolumePhase,
 };
 
 use super::site::{Answer, Built, SLOW_COMMIT, STACK, Site, VOLUME};
@@ -118,7 +119,8 @@ impl Site {
             Stage::Rollout => assert_eq!(self.deploy(&new_web), Answer::Done),
             Stage::FailingRollout => self.stall_rollout(),
             Stage::Build => {
-                (self.head, self.is_frozen) = (SLOW_COMMIT, true);
+                self.head = SLOW_COMMIT;
+                self.is_frozen = true;
             }
             Stage::ServiceUpdate => {
                 let answer = self.change(Origin::Edit, |store, context, changes| {
@@ -222,7 +224,7 @@ impl Site {
         let Some(mut web) = self.service("web").map(|web| Service::clone(web)) else { return };
         self.commit(|_, context, changes| {
             web.update.set_state(UpdateState::Paused);
-            web.update.completed_at = Some(context.stamp());
+            web.update.ended_at = Some(context.stamp());
             changes.update(context, web);
         });
     }
@@ -357,8 +359,13 @@ pub(super) fn sync(
     changes: &mut Changes,
 ) -> Built {
     let source = git_source::find(store, STACK)?;
-    let (spec, git_sync) = (Some(app(version)), source.sync_number());
-    let mut request = DeployStackRequest { spec, git_sync, ..Default::default() };
+    let commit = source.status.sync.as_ref().and_then(|sync| sync.commit.clone());
+    let mut request = DeployStackRequest {
+        spec: Some(app(version)),
+        source: Some(StackSource { commit, ..StackSource::default() }),
+        git_sync: source.sync_number(),
+        ..Default::default()
+    };
     submit::prepare(store, &source.user(), &mut request)?;
 
     let spec = request.spec.clone().unwrap_or_default();
