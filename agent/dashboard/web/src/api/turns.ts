@@ -6,6 +6,8 @@ import { errorInfo, errorMessage } from "./errors";
 
 /** The leader holds most attempts for longer. This only prevents a busy loop. */
 const REPEAT_DELAY_MS = 250;
+/** Time for which a waiting call is repeated while the cluster has no leader. */
+const ELECTION_TIMEOUT_MS = 60_000;
 const TICKET_BYTES = 6;
 
 /** The view that shows a wait to the user. */
@@ -24,6 +26,7 @@ export async function attend<T>(view: Attendant, action: () => Promise<T>): Prom
   try {
     return await action();
   } finally {
+    view.onWait("");
     if (attendant === view) attendant = undefined;
   }
 }
@@ -36,19 +39,22 @@ async function awaitTurn<T>(view: Attendant, attempt: (wait: string) => Promise<
   const bytes = crypto.getRandomValues(new Uint8Array(TICKET_BYTES));
   const ticket = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
   const start = performance.now();
+  let latestWait: number | undefined;
 
-  for (let isRepeat = false; ; isRepeat = true) {
+  while (true) {
     const seconds = Math.floor((performance.now() - start) / 1000);
     try {
-      const response = await attempt(`${ticket},${seconds}`);
-      if (isRepeat) view.onWait("");
-      return response;
+      return await attempt(`${ticket},${seconds}`);
     } catch (error) {
-      if (errorInfo(error).reason !== ErrorReason.WAITING) {
-        if (isRepeat) view.onWait("");
+      const { reason } = errorInfo(error);
+      const hasJustWaited =
+        latestWait !== undefined && performance.now() - latestWait < ELECTION_TIMEOUT_MS;
+      if (reason === ErrorReason.WAITING) {
+        latestWait = performance.now();
+        view.onWait(errorMessage(error));
+      } else if (reason !== ErrorReason.NO_LEADER || !hasJustWaited) {
         throw error;
       }
-      view.onWait(errorMessage(error));
     }
 
     await new Promise((resolve) => setTimeout(resolve, REPEAT_DELAY_MS));
