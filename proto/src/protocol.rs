@@ -42,6 +42,9 @@ pub enum Feature {
     PortGate,
     /// A build can say that it is part of a deploy, so that its image expires.
     ExpiringImages,
+    /// The records of operations name their author, their cancellation and the start of a wait, a
+    /// volume keeps the results of earlier operations, and a failed operation raises an alert.
+    OperationRecords,
 }
 
 impl Feature {
@@ -57,6 +60,7 @@ impl Feature {
             Self::ExpiringImages => 11,
             Self::HttpHealthChecks => 11,
             Self::KeptAnonymousVolumes | Self::RestoreOntoPresentData => 11,
+            Self::OperationRecords => 11,
         };
         protocol >= since
     }

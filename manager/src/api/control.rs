@@ -528,8 +528,9 @@ impl Control for Api {
         request: Request<VolumeOperationRequest>,
     ) -> Result<Response<VolumeOperationStatus>, Status> {
         let id = request.into_inner().operation_id;
+        let reason = self.cancellation();
         self.change_operation(|store, context, changes| {
-            volume_operation::cancel(store, &id, context, changes).map(|()| id.clone())
+            volume_operation::cancel(store, &id, &reason, context, changes).map(|()| id.clone())
         })
         .await
     }

@@ -7,7 +7,7 @@ use shoal_core::image::missing;
 use shoal_core::operation::restore_point::RestorePoint;
 use shoal_core::operation::stack_restore::{self, Requester, RestoreError};
 use shoal_core::store::{Changes, Store};
-use shoal_proto::v1::{RestoreStackRequest, StackRestore, StackRestoreState};
+use shoal_proto::v1::{ErrorReason, RestoreStackRequest, StackRestore, StackRestoreState};
 use tonic::Status;
 
 use super::Api;
@@ -35,8 +35,10 @@ impl Api {
             let mut random = random::bits;
             let mut changes = Changes::default();
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
-            let planned = self.decide_restore(&store, &point, &request, context, &mut changes)?;
+            let mut planned =
+                self.decide_restore(&store, &point, &request, context, &mut changes)?;
             self.authorize_changes(&store, &mut changes)?;
+            planned.warnings.extend(self.turn_note(&store, &changes));
             planned
         };
         if request.dry_run {
@@ -89,7 +91,7 @@ impl Api {
         self.find_point(&self.store().await?, stack, *at, backup).await
     }
 
-    /// Adds the start of the restore to `changes`, and suspends the stack's Git source.
+    /// Adds the start of the restore to `changes`.
     fn decide_restore(
         &self,
         store: &Store,
@@ -108,18 +110,17 @@ impl Api {
         };
         let started =
             stack_restore::start(store, (point, &request.node), requester, context, changes);
-        let mut restore = started.map_err(|error| match (error, deployer) {
+        started.map_err(|error| match (error, deployer) {
             (RestoreError::Denied(denied), Some(user)) => denied_status(denied, user),
             (RestoreError::Consent(required), _) => self.refusal(&required),
+            (RestoreError::InProgress(other), _) => {
+                let message = |title: String| format!("cannot restore the stack during {title}");
+                self.conflict(store, ErrorReason::OperationConflict, &other, message)
+            }
             (RestoreError::Lookup(error), _) => not_found(error),
             (RestoreError::Operation(error), _) => operation_status(error),
             (error, _) => Status::failed_precondition(error.to_string()),
-        })?;
-
-        let action = "restored from a backup";
-        let warning = self.suspend_source(store, &request.stack, action, context, changes);
-        restore.warnings.extend(warning);
-        Ok(restore)
+        })
     }
 }
 

@@ -46,7 +46,7 @@ impl Subject {
             }
             (Route::Container(_), _)
             | (_, "PullImage" | "PushImage" | "RemoveImage" | "CreateImageIndex" | "SaveImages")
-            | (_, "ListVolumeDirectory" | "ReadVolumeFile")
+            | (_, "ListVolumeDirectory" | "ReadVolumeFile" | "CancelOperation")
             | (_, "CreateVolume" | "RemoveVolume" | "ExportVolume" | "SyncVolume") => {
                 target(message)?
             }

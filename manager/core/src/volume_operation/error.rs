@@ -15,7 +15,7 @@ pub enum OperationError {
     Backup(#[from] super::backup::PolicyError),
     #[error(transparent)]
     Paused(#[from] crate::store::PausedError),
-    #[error("no such volume operation; a newer operation may have replaced it")]
+    #[error("no such volume operation; newer operations may have replaced it")]
     Unknown,
     #[error(
         "invalid volume name {0:?}: expected a letter or digit followed by letters, digits, \
@@ -28,8 +28,13 @@ pub enum OperationError {
     Committed(VolumeOperationKind),
     #[error("the original cluster may still use {0}; restore it after \"ctl cluster resume\"")]
     SharedWithOriginal(String),
-    #[error("canceled by the user")]
-    Canceled,
+    /// A user or another request has ended the operation, such as "canceled by ann".
+    #[error("{0}")]
+    Cancellation(String),
+    #[error("timed out waiting for {0}")]
+    WaitExpired(String),
+    #[error("the agent restarted during the upload, and {0} has begun since; try again")]
+    CaptureLost(String),
     #[error("the cluster was restored from a backup")]
     ClusterRestored,
     /// A node reported that its step failed.
@@ -41,6 +46,11 @@ pub enum OperationError {
     HostShutdown(String),
     #[error("volume {0} has no current copy; see \"ctl volume ls --all-nodes\"")]
     NoData(String),
+    #[error(
+        "the {kind} of volume {name} waits for its node to put the new copy in place; repair that \
+         node, or replace the data with \"ctl volume restore\""
+    )]
+    Stuck { name: String, kind: VolumeOperationKind },
     #[error(
         "no service has used volume {name}, so the cluster does not manage it; first run \"ctl \
          volume adopt {name} --node {node}\""

@@ -25,8 +25,6 @@ struct Cursor {
     version: u64,
     attempt: (u64, u32),
     log_offset: usize,
-    /// Whether the client knows that the sync waits for another rollout.
-    is_waiting: bool,
     /// The services whose wait for a port the client knows about.
     services_awaiting_ports: BTreeSet<String>,
     is_over: bool,
@@ -59,13 +57,6 @@ impl Cursor {
             None => String::new(),
         };
 
-        let rollout = store.stack_by_name(&request.stack).and_then(|stack| stack.rollout.as_ref());
-        let is_waiting =
-            source.sync_state() == Pending && rollout.is_some_and(|rollout| rollout.is_guarded());
-        let was_waiting = std::mem::replace(&mut self.is_waiting, is_waiting);
-        if is_waiting && !was_waiting {
-            log.push_str("Waiting for the stack's current rollout to end\n");
-        }
         if source.state() == Deploying {
             log.push_str(&self.describe_awaited_ports(&store, &request.stack));
         }

@@ -6,6 +6,7 @@ mod image_updates;
 mod interruptions;
 mod prior_failures;
 mod protections;
+mod turns;
 
 use std::sync::Arc;
 
