@@ -1,1 +1,0 @@
-import{Nc as n,Oc as r,bb as o,qc as t}from"/assets/chunk-2KPWS3MU.js";function d({title:i,actions:e,children:l}){return o(r,{label:i,variant:"wide",children:o("div",{class:"dialog-body",children:[o("h2",{children:i}),l,o("footer",{children:[o(t,{onClick:n,children:"Close"}),e]})]})})}export{d as a};
