@@ -52,15 +52,18 @@ impl Feature {
     #[must_use]
     pub fn is_in(self, protocol: u32) -> bool {
         let since = match self {
-            Self::DataTimes | Self::MirrorChecks => 11,
-            Self::RunWithoutTask => 11,
-            Self::Readmission => 11,
-            Self::AlreadyFailingServices | Self::JobLimits => 11,
-            Self::PortGate => 11,
-            Self::ExpiringImages => 11,
-            Self::HttpHealthChecks => 11,
-            Self::KeptAnonymousVolumes | Self::RestoreOntoPresentData => 11,
-            Self::OperationRecords => 11,
+            Self::DataTimes
+            | Self::MirrorChecks
+            | Self::RunWithoutTask
+            | Self::Readmission
+            | Self::AlreadyFailingServices
+            | Self::JobLimits
+            | Self::PortGate
+            | Self::ExpiringImages
+            | Self::HttpHealthChecks
+            | Self::KeptAnonymousVolumes
+            | Self::RestoreOntoPresentData
+            | Self::OperationRecords => 11,
         };
         protocol >= since
     }

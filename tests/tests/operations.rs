@@ -1,6 +1,6 @@
 //! Operations take turns, and can be seen and canceled.
 
-mod backups;
 mod admission;
+mod backups;
 mod clients;
 mod syncs;

@@ -26,7 +26,7 @@ use shoal_proto::v1::{
     BackupResult, ReportVolumeStepRequest, VolumeOperation, VolumeOperationKind,
     VolumeOperationStatus, VolumePhase,
 };
-use shoal_proto::{Feature, NodeId, VolumeId};
+use shoal_proto::{NodeId, VolumeId};
 
 pub(crate) use batch::Batch;
 pub use convert::{needs_conversion, start_conversion};
@@ -37,6 +37,7 @@ pub use request::{start_import, start_move};
 pub(crate) use turn::recheck_at;
 
 use crate::clock_random::Context;
+use crate::rules::version::records_operations;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Object, Store, Volume, cluster_protocol};
 use crate::volume::ready_node;
@@ -109,7 +110,7 @@ fn start_group(
     for volume in volumes {
         let mut volume = (**volume).clone();
         let previous = volume.operation.replace(operation.clone());
-        if let Some(previous) = previous.filter(|_| has_operation_records(store)) {
+        if let Some(previous) = previous.filter(|_| records_operations(store)) {
             volume.keep_result(ended_by(previous, operation.kind()));
         }
         changes.put(context, volume);
@@ -148,14 +149,9 @@ fn ended_by(mut previous: VolumeOperation, successor: VolumeOperationKind) -> Vo
     previous
 }
 
-/// Returns whether all managers store authors, cancellations, waits and earlier results.
-fn has_operation_records(store: &Store) -> bool {
-    Feature::OperationRecords.is_in(cluster_protocol(store))
-}
-
 /// Names the user `author` in the volume operations and backup runs that `changes` start.
 pub fn record_author(store: &Store, author: &str, changes: &mut Changes) {
-    if !has_operation_records(store) {
+    if !records_operations(store) {
         return;
     }
 

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use shoal_proto::v1::{VolumeOperation, VolumePhase};
 
-use super::{Group, OperationError, by_operation, has_operation_records, machine};
+use super::{Group, OperationError, by_operation, machine};
 use crate::clock_random::Context;
+use crate::rules::version::records_operations;
 use crate::store::{Changes, Store};
 
 /// Running operations that have not committed. An operation without a batch ID is a batch by itself.
@@ -28,7 +29,7 @@ impl<'a> Batch<'a> {
         for (operation, volumes) in by_operation(store.busy_volumes()) {
             if operation.phase() != VolumePhase::Committed {
                 let batch = batches.entry(id(operation)).or_default();
-                batch.records_cancellation = has_operation_records(store);
+                batch.records_cancellation = records_operations(store);
                 batch.groups.push((operation, volumes));
             }
         }

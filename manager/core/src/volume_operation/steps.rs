@@ -6,7 +6,8 @@ use shoal_proto::v1::{
 };
 
 use super::backup::policy;
-use super::{by_operation, group, has_operation_records, ready_node};
+use super::{by_operation, group, ready_node};
+use crate::rules::version::records_operations;
 use crate::store::Store;
 
 /// Returns the running operations of which `node` is the source or the target.
@@ -46,7 +47,7 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
                 (operation, &volumes),
                 &node.to_string(),
             ),
-            report_capture: has_operation_records(store),
+            report_capture: records_operations(store),
             images: pulled.map(|service| service.image_to_prefetch()).collect(),
         }
     });

@@ -8,10 +8,11 @@ use shoal_proto::Timestamp;
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::{OperationKind, VolumeOperation, VolumeOperationKind as Kind, VolumePhase};
 
-use super::{OperationError, by_operation, find, has_operation_records};
+use super::{OperationError, by_operation, find};
 use crate::orchestrator::activity::{
     self, Action, Activity, RECHECK_INTERVAL, Record, Request, Scope, WAIT_TIMEOUT,
 };
+use crate::rules::version::records_operations;
 use crate::store::{Changes, Object, Store, Volume};
 
 /// Time in which clients read a result, while the cluster cannot store earlier results.
@@ -50,7 +51,7 @@ impl PendingBackup<'_> {
 
     fn would_replace_result(&self, store: &Store, now: SystemTime) -> bool {
         let age = abs_diff(now, system_time(&self.volume.meta.updated_at));
-        !has_operation_records(store) && self.volume.operation.is_some() && age < RESULT_READ_PERIOD
+        !records_operations(store) && self.volume.operation.is_some() && age < RESULT_READ_PERIOD
     }
 }
 
@@ -126,7 +127,7 @@ fn wait(
     earliest: SystemTime,
     now: SystemTime,
 ) -> Readiness {
-    let can_store = has_operation_records(store);
+    let can_store = records_operations(store);
     let blocker_start = blocker.operation.started_at.as_ref().map(system_time);
     let since = match &stored {
         Some(since) => system_time(since),

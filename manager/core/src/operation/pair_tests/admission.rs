@@ -30,8 +30,8 @@ impl Site {
 
     fn scale_web(&mut self, replicas: u64) -> Answer {
         let web = self.service("web").cloned().unwrap();
-        self.change(Origin::Edit, |_, context, changes| {
-            Ok(scale_service(&web, replicas, context, changes)?)
+        self.change(Origin::Edit, |store, context, changes| {
+            Ok(scale_service(store, &web, replicas, context, changes)?)
         })
     }
 
