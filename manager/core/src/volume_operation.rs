@@ -39,7 +39,7 @@ pub(crate) use turn::recheck_at;
 use crate::clock_random::Context;
 use crate::rules::version::records_operations;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
-use crate::store::{Changes, Object, Store, Volume, cluster_protocol};
+use crate::store::{Changes, Object, Store, Volume};
 use crate::volume::ready_node;
 
 /// Maximum number of warnings in a stored result.

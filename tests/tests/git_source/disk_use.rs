@@ -1,5 +1,7 @@
 //! The images that syncs build leave the nodes again.
 
+#![allow(clippy::print_stdout)] // The acceptance tests report the disk use.
+
 use shoal_tests::{
     Agent, GitFixture, GitRepository, GitServer, TestCluster, serial_guard, skip, until,
 };
