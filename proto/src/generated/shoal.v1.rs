@@ -7620,7 +7620,7 @@ pub struct RoutedPort {
         ::prost::alloc::string::String,
         i32,
     >,
-    /// Whether the task has waited for the port, or has had it open.
+    /// Whether the task waits for the port, or has had it open.
     #[prost(bool, tag = "5")]
     pub expected: bool,
     /// Whether the task listens on the port, but has not accepted a connection yet. Set only while the
@@ -7645,6 +7645,12 @@ pub struct PortGate {
     /// Routed ports that the task does not wait for, because earlier tasks ran without opening them.
     #[prost(uint32, repeated, tag = "1")]
     pub unused_ports: ::prost::alloc::vec::Vec<u32>,
+    /// Whether the wait ends once any routed port is open.
+    #[prost(bool, tag = "2")]
+    pub any_routed_port: bool,
+    /// Whether the wait ends once the task listens on any port, even on one that no route uses.
+    #[prost(bool, tag = "3")]
+    pub any_listener: bool,
 }
 impl ::prost::Name for PortGate {
     const NAME: &'static str = "PortGate";
@@ -16098,6 +16104,10 @@ pub struct RolloutService {
     /// The run that must succeed, if the service is a job.
     #[prost(uint64, tag = "4")]
     pub job_iteration: u64,
+    /// Container ports to which the rollout moves working routes without replacing the tasks. The
+    /// rollout fails if one of them is open in no task.
+    #[prost(uint32, repeated, tag = "5")]
+    pub moved_ports: ::prost::alloc::vec::Vec<u32>,
 }
 impl ::prost::Name for RolloutService {
     const NAME: &'static str = "RolloutService";
