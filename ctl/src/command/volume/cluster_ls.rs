@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{
-    ClusterVolume, ListNodesRequest, ListVolumesRequest, NodeError, Volume, VolumeState,
+    ClusterVolume, ListNodesRequest, ListVolumesRequest, NodeError, Volume, VolumePhase,
+    VolumeState,
 };
 use shoal_rpc::client::ALL_NODES;
 
@@ -145,9 +146,12 @@ fn take_primary<'a>(
         Some(node.volumes.swap_remove(index))
     });
 
+    let has_failed =
+        record.operation.as_ref().is_some_and(|last| last.phase() == VolumePhase::Failed);
     let status = match (record.state(), is_reachable) {
         _ if is_shared => "shared",
         (VolumeState::Removed, _) => "deleted",
+        (VolumeState::New, None) if has_failed => "failed",
         (VolumeState::New | VolumeState::Reset | VolumeState::Adopting, _) => "pending",
         (VolumeState::Ready, None) => "node removed",
         (VolumeState::Ready, Some(false)) => "unreachable",

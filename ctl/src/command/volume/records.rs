@@ -105,7 +105,11 @@ pub(crate) fn describe_mirror(record: &ClusterVolume) -> Option<String> {
 /// Formats a record as `volume shop_data on n1, used by shop_db`.
 pub(crate) fn describe(record: &ClusterVolume) -> String {
     let kind = if is_path(record) { "path" } else { "volume" };
-    format!("{kind} {} on {}{}", record.name, record.node_name, used_by(&services(record)))
+    let place = match record.node_name.as_str() {
+        "" => String::new(),
+        node => format!(" on {node}"),
+    };
+    format!("{kind} {}{place}{}", record.name, used_by(&services(record)))
 }
 
 /// Formats `, used by A, B`, or nothing if there are no services.

@@ -3,7 +3,7 @@
 use shoal_proto::v1::{Operation, VolumeOperationKind};
 
 use super::{Denied, Policy};
-use crate::volume_operation;
+use crate::volume_operation::{self, backup};
 
 impl Policy<'_> {
     /// Returns whether the operation concerns only the user's stacks or, if it has no stack, only
@@ -23,15 +23,18 @@ impl Policy<'_> {
     /// [`Self::authorize_changes`] checks its volumes.
     ///
     /// # Errors
-    /// Fails for a move and for the copy of a clone.
+    /// Fails for a move, the copy of a clone, and a step of the cluster's backup.
     pub fn authorize_volume_cancel(&self, id: &str) -> Result<(), Denied> {
         use VolumeOperationKind as Kind;
 
-        match volume_operation::running(self.store, id).map(|running| running.kind()) {
-            Some(Kind::Move | Kind::Switch | Kind::Copy) => {
-                Err(Denied::Admin { subject: "canceling a move or a clone".to_owned() })
-            }
-            _ => Ok(()),
-        }
+        let Some(running) = volume_operation::running(self.store, id) else { return Ok(()) };
+        let subject = if matches!(running.kind(), Kind::Move | Kind::Switch | Kind::Copy) {
+            "canceling a move or a clone"
+        } else if backup::run::is_step_of_cluster_run(self.store, running) {
+            "canceling a part of the cluster's backup"
+        } else {
+            return Ok(());
+        };
+        Err(Denied::Admin { subject: subject.to_owned() })
     }
 }

@@ -137,7 +137,8 @@ pub fn list(store: &Store, now: SystemTime) -> Vec<Operation> {
     let mut operations = Vec::new();
     for activity in &all {
         let mut operation = activity.operation.clone();
-        if let Some(blocker) = blocker(store, activity, &all, now) {
+        let awaited = blocker(store, activity, &all, now);
+        if let Some(blocker) = awaited.or_else(|| slot_holder(store, activity, &all, now)) {
             operation.waiting_for = blocker.title();
             operation.waiting_for_id = blocker.id;
         } else if let Record::Rollout(id) = activity.record {
@@ -250,6 +251,20 @@ fn blocker(
 
     let blocker = activity::step_blocker(store, &waiter.record, &Request { action, scope }, now)?;
     Some(blocker.operation)
+}
+
+/// Returns the backup whose slot on a node `waiter` needs, if it is a backup run.
+fn slot_holder(
+    store: &Store,
+    waiter: &Activity,
+    all: &[Activity],
+    now: SystemTime,
+) -> Option<Operation> {
+    let Record::BackupRun(id) = &waiter.record else { return None };
+    let run = &store.backup_run(&id.to_string())?.run;
+    let record = Record::VolumeOperation(backup::run::slot_blocker(store, run, now)?);
+    let holder = all.iter().find(|other| other.record == record)?;
+    Some(holder.operation.clone())
 }
 
 fn is_awaited_by_rollout(other: &Activity, rollout: &Activity) -> bool {

@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
-    self, StaleCopy, VolumeOperation, VolumePhase, VolumeReplicas, VolumeState, VolumeUser,
+    self, StaleCopy, VolumeOperation, VolumeOperationKind, VolumePhase, VolumeReplicas,
+    VolumeState, VolumeUser,
 };
 use shoal_proto::volume::{copy_id, describe};
 use shoal_proto::{NodeId, VolumeId};
@@ -16,7 +17,7 @@ use crate::clock_random::Context;
 
 /// Number of former users that a record remembers.
 const MAX_FORMER_USERS: usize = 32;
-/// Number of earlier operations whose results a record keeps.
+/// Number of earlier operations whose results a record keeps, besides its last outcome.
 const MAX_EARLIER_OPERATIONS: usize = 3;
 /// How long the record of a volume that was never filled is kept, so that clients can read the error.
 const RESULT_RETENTION: Duration = Duration::from_secs(30);
@@ -66,6 +67,9 @@ pub struct Volume {
 }
 
 impl Volume {
+    /// How long after its start a failed operation is reported, unless another attempt succeeds.
+    pub(crate) const FAILURE_PERIOD: Duration = Duration::from_secs(24 * 3600);
+
     /// Creates the record of a new volume that has no node yet.
     pub fn new(name: &str, context: &mut Context<'_>) -> Self {
         let volume = Self::with_id(VolumeId::from_random(context.bits()), name);
@@ -296,7 +300,20 @@ impl Volume {
         ended.mirrors.clear();
 
         self.earlier_operations.insert(0, ended);
-        self.earlier_operations.truncate(MAX_EARLIER_OPERATIONS);
+        let outcome = self.earlier_operations.iter().position(is_outcome);
+        if let Some(index) = outcome.filter(|index| *index >= MAX_EARLIER_OPERATIONS) {
+            self.earlier_operations.swap(MAX_EARLIER_OPERATIONS, index);
+            self.earlier_operations.truncate(MAX_EARLIER_OPERATIONS + 1);
+        } else {
+            self.earlier_operations.truncate(MAX_EARLIER_OPERATIONS);
+        }
+    }
+
+    /// Returns the failed operation that no later one has made up for. Backups and canceled
+    /// operations neither count as failures nor hide one.
+    pub(crate) fn last_failure(&self) -> Option<&VolumeOperation> {
+        let outcome = self.operations().find(|operation| is_outcome(operation))?;
+        (outcome.phase() == VolumePhase::Failed).then_some(outcome)
     }
 
     /// Returns the operation that keeps tasks off the volume, if any. A volume without data is held
@@ -321,9 +338,24 @@ impl Volume {
     /// Returns the time until which an otherwise unused record must not be deleted.
     pub(crate) fn result_kept_until(&self, now: SystemTime) -> Option<SystemTime> {
         let has_failed = self.operation.as_ref()?.phase() == VolumePhase::Failed;
-        let until = system_time(&self.meta.updated_at) + RESULT_RETENTION;
+        let mut until = system_time(&self.meta.updated_at) + RESULT_RETENTION;
+
+        // The alert for a failed import or restore into a new name has no other record.
+        if let Some(failure) = self.last_failure()
+            && matches!(failure.kind(), VolumeOperationKind::Import | VolumeOperationKind::Restore)
+            && failure.batch.is_empty()
+            && self.users.is_empty()
+        {
+            until = until
+                .max(system_time(&failure.started_at.unwrap_or_default()) + Self::FAILURE_PERIOD);
+        }
         (has_failed && self.is_unwritten() && until > now).then_some(until)
     }
+}
+
+/// Returns whether an operation other than a backup has succeeded or failed by itself.
+fn is_outcome(operation: &VolumeOperation) -> bool {
+    !operation.is_running() && !operation.is_backup() && operation.cancellation.is_empty()
 }
 
 impl fmt::Display for Volume {
@@ -385,5 +417,53 @@ impl TryFrom<v1::ClusterVolume> for Volume {
             mirror_bytes: volume.mirror_bytes,
             mirror: volume.mirror,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use VolumeOperationKind::{Backup, Import};
+    use VolumePhase::{Failed, Succeeded};
+
+    use super::*;
+
+    fn ended(kind: VolumeOperationKind, phase: VolumePhase, cancellation: &str) -> VolumeOperation {
+        VolumeOperation {
+            kind: kind.into(),
+            phase: phase.into(),
+            cancellation: cancellation.to_owned(),
+            started_at: Some(UNIX_EPOCH.into()),
+            ..VolumeOperation::default()
+        }
+    }
+
+    #[test]
+    fn failure_lasts_until_a_success_that_is_not_a_backup() {
+        for (later, is_reported) in [
+            (ended(Backup, Succeeded, ""), true),
+            (ended(Backup, Failed, ""), true),
+            (ended(Import, Failed, "canceled by ann"), true),
+            (ended(Import, Succeeded, ""), false),
+        ] {
+            let mut volume = Volume::with_id(VolumeId::from_bits(1), "data");
+            volume.operation = Some(ended(Import, Failed, ""));
+            for _ in 0..10 {
+                let previous = volume.operation.replace(later.clone()).unwrap();
+                volume.keep_result(previous);
+                assert_eq!(volume.last_failure().is_some(), is_reported, "{later:?}");
+            }
+            assert!(volume.earlier_operations.len() <= MAX_EARLIER_OPERATIONS + 1);
+        }
+    }
+
+    #[test]
+    fn record_of_a_failed_import_into_a_new_name_lasts_as_long_as_its_alert() {
+        let alert_end = UNIX_EPOCH + Volume::FAILURE_PERIOD;
+        for (cancellation, expected) in [("", Some(alert_end)), ("canceled by ann", None)] {
+            let mut volume = Volume::with_id(VolumeId::from_bits(1), "data");
+            volume.operation = Some(ended(Import, Failed, cancellation));
+            assert_eq!(volume.result_kept_until(UNIX_EPOCH + 2 * RESULT_RETENTION), expected);
+            assert_eq!(volume.result_kept_until(alert_end), None);
+        }
     }
 }

@@ -1,20 +1,13 @@
 //! The alert for a restore, move, import, conversion or clone that has failed. Its client may have
 //! gone, so nothing else would report the failure.
 
-use std::time::Duration;
-
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::AlertCondition::OperationFailed;
-use shoal_proto::v1::{
-    AlertSubject, StackRestoreState, VolumeOperation, VolumeOperationKind as Kind, VolumePhase,
-};
+use shoal_proto::v1::{AlertSubject, StackRestoreState, VolumeOperationKind as Kind};
 
 use super::{Cause, Scan, subject};
 use crate::store::{Restore, Volume};
-
-/// How long the alert lasts unless another attempt follows.
-const FAILURE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 impl Scan<'_> {
     pub(super) fn restore(&mut self, restore: &Restore) {
@@ -40,12 +33,10 @@ impl Scan<'_> {
     }
 
     pub(super) fn failed_volume_operation(&mut self, volume: &Volume) {
-        let Some(operation) = last_result(volume) else { return };
-        let is_failure = operation.phase() == VolumePhase::Failed
-            && operation.cancellation.is_empty()
-            && self.is_in_failure_period(operation.started_at);
+        let Some(operation) = volume.last_failure() else { return };
+        let is_recent = self.is_in_failure_period(operation.started_at);
         // A stack's restore has one alert for all of its volumes.
-        if !is_failure || self.store.restores().any(|other| other.status.id == operation.batch) {
+        if !is_recent || self.store.restores().any(|other| other.status.id == operation.batch) {
             return;
         }
 
@@ -54,7 +45,12 @@ impl Scan<'_> {
         let subject = AlertSubject { id: id.clone(), ..self.volume_subject(volume) };
         let kind = operation.kind();
         let text = format!("has a failed {kind}");
-        let step = format!("Fix the cause, then repeat the {kind}.");
+        let step = if volume.is_unwritten() && volume.users.is_empty() {
+            let name = &volume.name;
+            format!("Fix the cause and repeat the {kind}, or give up with `ctl volume rm {name}`.")
+        } else {
+            format!("Fix the cause, then repeat the {kind}.")
+        };
         let cause = match kind {
             Kind::Restore => Cause::withheld(&operation.error),
             _ => Cause::quoted(&operation.error),
@@ -63,11 +59,6 @@ impl Scan<'_> {
     }
 
     fn is_in_failure_period(&self, time: Option<Timestamp>) -> bool {
-        time.is_some_and(|time| abs_diff(self.now, system_time(&time)) < FAILURE_PERIOD)
+        time.is_some_and(|time| abs_diff(self.now, system_time(&time)) < Volume::FAILURE_PERIOD)
     }
-}
-
-/// Returns the volume's latest operation that has ended. Backups have their own alerts.
-fn last_result(volume: &Volume) -> Option<&VolumeOperation> {
-    volume.operations().find(|operation| !operation.is_running() && !operation.is_backup())
 }

@@ -42,6 +42,10 @@ pub(crate) fn begin(
 
     let mut operation =
         new(if policy.stop { Kind::OfflineBackup } else { Kind::Backup }, node, context);
+    if let Some(record) = store.backup_run(run_id) {
+        operation.author.clone_from(&record.run.author);
+    }
+
     let mut volumes = Vec::new();
     let is_run = !run_id.is_empty();
     for (volume, policy) in group(store, volume, policy, is_run, changes) {

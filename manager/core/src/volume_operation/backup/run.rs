@@ -6,6 +6,7 @@
 
 pub mod contents;
 pub(crate) mod deploys;
+mod slots;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use shoal_proto::BackupId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{self, BackupJob, BackupRunPhase as Phase, BackupStatus, SavedState};
 
+pub(crate) use slots::slot_blocker;
 pub(crate) use volumes::{covered, is_in_scope, uncovered};
 
 use super::policy;
@@ -118,6 +120,12 @@ pub fn unfinished(store: &Store) -> impl Iterator<Item = &Arc<BackupRun>> {
     store
         .backup_runs()
         .filter(|record| !record.has_ended() && record.run.instance == store.instance())
+}
+
+/// Returns whether the volume operation is a step of a backup of the whole cluster.
+pub(crate) fn is_step_of_cluster_run(store: &Store, operation: &v1::VolumeOperation) -> bool {
+    let mut runs = operation.jobs.values().filter_map(|job| store.backup_run(&job.run_id));
+    operation.is_backup() && runs.any(|record| record.run.stack == WHOLE_CLUSTER)
 }
 
 /// Returns the oldest run that has not ended.

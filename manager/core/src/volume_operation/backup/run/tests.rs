@@ -8,6 +8,8 @@ use shoal_proto::volume::recovery_key::RecoveryKey;
 use shoal_proto::{PROTOCOL_VERSION, StackId};
 
 use super::*;
+use crate::access::Policy;
+use crate::operation::control;
 use crate::operation::restore_point::RestorePoint;
 use crate::orchestrator::activity::{self, Scope, Stage, WAIT_TIMEOUT};
 use crate::stack::history;
@@ -332,6 +334,58 @@ fn reported_capture_turns_a_dump_into_an_upload() {
 
     send(&mut cluster, &volume, |report| report.captured = Some(false));
     assert_eq!(stage(&cluster), Stage::Dump);
+}
+
+#[test]
+fn dumps_of_other_stacks_leave_a_slot_free() {
+    for requests in [&["app", "other", "third"][..], &[""], &["app", "other", ""]] {
+        let mut cluster = cluster(None);
+        let dumped = |name: &str| {
+            let dump = Some(BackupDump { service: name.into(), ..BackupDump::default() });
+            let backup = Some(BackupPolicy { dump, ..BackupPolicy::default() });
+            StackVolume { name: name.into(), backup, ..Default::default() }
+        };
+        for (number, name, volumes) in [(1, "app", vec!["a", "b", "c"]), (2, "other", vec!["d"])] {
+            let mut owner = stack(number, name);
+            Arc::make_mut(&mut owner.spec).volumes = volumes.into_iter().map(dumped).collect();
+            cluster.put(owner);
+        }
+        cluster
+            .put(Volume { node: Some(node(1).id), ..Volume::clone(&volume_named(&cluster, "d")) });
+        cluster.put(stack(3, "third"));
+        cluster.put(store::Service { stack: Some(StackId::from_bits(3)), ..service(5, "e", 1) });
+        add_volume(&mut cluster, "e", "e", 1);
+
+        for name in requests {
+            request(&mut cluster, name);
+            settle(&mut cluster);
+        }
+        let busy = BTreeSet::from_iter(cluster.store.busy_volumes().map(|volume| &volume.name));
+        assert_eq!(Vec::from_iter(busy), ["a", "b", "d", "e"], "{requests:?}");
+
+        // Volume c waits for the dumps of its own stack.
+        let listed = control::list(&cluster.store, cluster.now + Duration::from_secs(60));
+        let mut blockers = listed.iter().map(|operation| &operation.waiting_for);
+        assert!(blockers.any(|title| title.contains("backup of volume")), "{listed:?}");
+    }
+}
+
+#[test]
+fn steps_of_a_run_have_its_author_and_need_its_role_to_cancel() {
+    let role = v1::UserRole::Deployer.into();
+    let access = v1::Access { role, stacks: vec!["*".into()], ..Default::default() };
+    for (name, may_cancel) in [("app", true), ("", false)] {
+        let mut cluster = cluster(None);
+        cluster.commit(|store, context, changes| {
+            start(store, name, context, changes).unwrap();
+            volume_operation::record_author(store, "ann", changes);
+        });
+        let step = settle(&mut cluster)[0].operation.clone().unwrap();
+
+        assert_eq!(step.author, "ann");
+        let verdict = Policy::new(&cluster.store, &access).authorize_volume_cancel(&step.id);
+        assert_eq!(verdict.is_ok(), may_cancel, "{name:?}");
+    }
 }
 
 #[test]

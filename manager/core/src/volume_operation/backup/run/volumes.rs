@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::VolumeId;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{BackupPolicy, BackupRun, BackupRunVolume};
-use shoal_proto::{NodeId, VolumeId};
 
 use super::deploys;
+use super::slots::Slots;
 use crate::clock_random::Context;
 use crate::orchestrator::manual_stop;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
@@ -17,14 +18,12 @@ use crate::volume_operation::backup::{begin, policy, schedule};
 use crate::volume_operation::mirrored;
 use crate::volume_operation::turn::{PendingBackup, Readiness};
 
-/// Number of backups on a node at which a run starts no further backup there.
-const MAX_BACKUPS_PER_NODE: usize = 2;
 /// How long a scheduled run waits for a node or database to start before it tries the volume anyway.
 const POSTPONE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Returns the stacks whose backups include the volume. A stack that only borrows the volume of
 /// another stack must not restore it.
-fn owners<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Stack> {
+pub(super) fn owners<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Stack> {
     let services = volume.services().filter_map(|name| store.service_by_name(name));
     let mut stacks: Vec<&Stack> =
         services.filter_map(|service| Some(&**store.stack(service.stack?)?)).collect();
@@ -88,7 +87,7 @@ fn entry(store: &Store, volume: &Volume) -> BackupRunVolume {
     }
 }
 
-fn record<'a>(store: &'a Store, entry: &BackupRunVolume) -> Option<&'a Arc<Volume>> {
+pub(super) fn record<'a>(store: &'a Store, entry: &BackupRunVolume) -> Option<&'a Arc<Volume>> {
     store.volume(entry.volume_id.parse().ok()?)
 }
 
@@ -175,7 +174,8 @@ pub(super) fn start_next(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) {
-    let mut saturated = saturated_nodes(store);
+    let slots = Slots::new(store, run);
+    let mut changed_nodes = BTreeSet::new();
     let now = context.now;
     let due_at = run.started_at.as_ref().map_or(now, system_time);
     let may_postpone = run.scheduled && abs_diff(now, due_at) < POSTPONE_TIMEOUT;
@@ -191,7 +191,9 @@ pub(super) fn start_next(
             entry.waiting_since = since;
             continue;
         }
-        if volume.node.is_some_and(|node| saturated.contains(&node)) {
+        if volume.node.is_some_and(|node| changed_nodes.contains(&node))
+            || slots.is_full_for(volume)
+        {
             // An expired wait is recorded as soon as the volume's record can be written.
             let has_expired = matches!(readiness, Readiness::Expired(_));
             entry.waiting_since = pending.waiting_since.filter(|_| has_expired);
@@ -208,12 +210,12 @@ pub(super) fn start_next(
         };
         match begun {
             Ok(group) => {
-                saturated.extend(volume.node);
+                changed_nodes.extend(volume.node);
                 started.extend(group.volumes.iter().map(|id| (*id, group.id.clone())));
             }
             Err(error) => {
                 entry.error = error.to_string();
-                saturated.extend(volume.node);
+                changed_nodes.extend(volume.node);
                 schedule::record_failure((**volume).clone(), &error, context, changes);
             }
         }
@@ -227,19 +229,6 @@ pub(super) fn start_next(
             *old = BackupRunVolume { operation_id, started_at, ..entry(store, volume) };
         }
     }
-}
-
-/// Returns the nodes that already run [`MAX_BACKUPS_PER_NODE`] backups.
-fn saturated_nodes(store: &Store) -> BTreeSet<NodeId> {
-    let mut backups: BTreeMap<NodeId, BTreeSet<&str>> = BTreeMap::new();
-    for volume in store.busy_volumes() {
-        let backup = volume.running_operation().filter(|operation| operation.is_backup());
-        if let Some((node, operation)) = volume.node.zip(backup) {
-            backups.entry(node).or_default().insert(&operation.id);
-        }
-    }
-    backups.retain(|_, running| running.len() >= MAX_BACKUPS_PER_NODE);
-    backups.into_keys().collect()
 }
 
 /// Replaces the dump of a database that is not meant to run with a backup of its files.
