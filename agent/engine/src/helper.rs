@@ -229,6 +229,7 @@ pub(crate) fn request(
         apparmor: AppArmor::Default,
         label: String::new(),
         cgroup_parent: String::new(),
+        nested_in: None,
     })
 }
 

@@ -96,6 +96,7 @@ fn time_runtime(runtime: &Runtime, image: &Path, layer: &Path) -> f64 {
         apparmor: shoal_runtime::AppArmor::default(),
         label: String::new(),
         cgroup_parent: String::new(),
+        nested_in: None,
     };
     let started = Instant::now();
     runtime.create("bench", request).unwrap();

@@ -63,6 +63,14 @@ pub(crate) struct Hierarchy {
     controls_devices: bool,
 }
 
+impl Hierarchy {
+    /// Returns whether a nested container has a cgroup of its own here, by which its processes are
+    /// found and killed. Every host has such a hierarchy, because one must control devices.
+    fn separates_nested(&self) -> bool {
+        self.v2 || self.controls_devices || self.controllers.iter().any(|name| name == "freezer")
+    }
+}
+
 /// The host's hierarchies.
 #[derive(Debug, Clone)]
 pub(crate) struct Cgroups {
@@ -194,6 +202,7 @@ impl Cgroups {
                 .iter()
                 .map(|hierarchy| (hierarchy.clone(), path(hierarchy)))
                 .collect(),
+            joined: Vec::new(),
             mode: self.mode(),
         }
     }
@@ -332,15 +341,47 @@ fn inherit_cpuset(root: &Path, path: &Path) -> Result<(), RuntimeError> {
 #[derive(Debug, Clone)]
 pub(crate) struct Group {
     paths: Vec<(Hierarchy, PathBuf)>,
+    /// The v1 cgroups of another container that the processes join. They are never changed.
+    joined: Vec<PathBuf>,
     mode: CgroupMode,
 }
 
 impl Group {
+    /// Returns a handle to the cgroup of the container `id` that is nested in this one.
+    ///
+    /// In most v1 hierarchies it joins this cgroup, because a child would escape the block I/O limits
+    /// and keep the cpuset from shrinking.
+    pub(crate) fn nested(self, id: &str) -> Self {
+        let mut nested = Self { paths: Vec::new(), joined: self.joined, mode: self.mode };
+        for (hierarchy, path) in self.paths {
+            match hierarchy.separates_nested() {
+                true => nested.paths.push((hierarchy, path.join(id))),
+                false => nested.joined.push(path),
+            }
+        }
+        nested
+    }
+
+    /// Creates a [nested](Self::nested) cgroup, which inherits its parent's limits and device rules.
+    ///
+    /// No v2 controller is enabled for it, because the parent could then hold no processes
+    /// (cgroups(7), "no internal processes" rule).
+    pub(crate) fn create_nested(&self) -> Result<(), RuntimeError> {
+        for (hierarchy, path) in &self.paths {
+            // Not recursive, which would bring back a deleted parent without its restrictions.
+            fs::create_dir(path).map_err(RuntimeError::io("create cgroup", path))?;
+            if hierarchy.controllers.iter().any(|name| name == "cpuset") {
+                inherit_cpuset(&hierarchy.mount, path)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the v1 `tasks` files, which a single-threaded process writes 0 to in order to join.
     /// Moving another process or using cgroup.procs makes the kernel synchronize all CPUs.
     pub(crate) fn tasks_files(&self) -> Vec<PathBuf> {
         let v1 = self.paths.iter().filter(|(hierarchy, _)| !hierarchy.v2);
-        v1.map(|(_, path)| path.join("tasks")).collect()
+        v1.map(|(_, path)| path).chain(&self.joined).map(|path| path.join("tasks")).collect()
     }
 
     /// Returns the v2 cgroup into which processes are cloned, if there is one.
@@ -452,6 +493,34 @@ fn attach_program(path: &Path, program: &[u64]) -> Result<(), RuntimeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nested_container_owns_only_children_of_the_outer_cgroup() {
+        let cases: &[(&[&str], &[&str], &[&str])] = &[
+            (&["v2"], &["v2/p/outer/inner"], &[]),
+            (&["blkio", "devices"], &["devices/p/outer/inner"], &["blkio/p/outer"]),
+            (
+                &["memory", "freezer", "v2"],
+                &["freezer/p/outer/inner", "v2/p/outer/inner"],
+                &["memory/p/outer"],
+            ),
+        ];
+        let line = |name: &&str| {
+            let kind = if *name == "v2" { "cgroup2" } else { "cgroup" };
+            format!("1 0 0:1 / /sys/fs/cgroup/{name} rw - {kind} cgroup rw,{name}\n")
+        };
+        let absolute = |path: &&str| Path::new("/sys/fs/cgroup").join(path);
+
+        for (names, owned, joined) in cases {
+            let mounts = MountTable::parse(names.iter().map(line).collect::<String>().as_bytes());
+            let cgroups = Cgroups::from_mounts(&mounts, "p").unwrap();
+            let nested = cgroups.group("outer", "").nested("inner");
+
+            let paths: Vec<_> = nested.paths.into_iter().map(|(_, path)| path).collect();
+            assert_eq!(paths, owned.iter().map(absolute).collect::<Vec<_>>());
+            assert_eq!(nested.joined, joined.iter().map(absolute).collect::<Vec<_>>());
+        }
+    }
 
     #[test]
     fn requires_a_hierarchy_with_device_control() {

@@ -61,6 +61,10 @@ pub struct CreateRequest {
     /// Parent cgroup, relative to the hierarchy root. If empty, the runtime's default parent is
     /// used.
     pub cgroup_parent: String,
+    /// ID of a running container in whose cgroup this one runs, like an exec. That container's
+    /// limits, device rules, pauses and exit then apply, instead of `cgroup_parent` and the spec's
+    /// resources. Killing this container leaves the other one as it is.
+    pub nested_in: Option<String>,
 }
 
 /// Seccomp profile of a container.

@@ -125,6 +125,11 @@ impl Runtime {
 
     /// Returns the container's cgroup.
     fn group(&self, id: &str) -> Group {
+        let outer = fs::read_to_string(outer_file(&self.dir(id))).unwrap_or_default();
+        if !outer.is_empty() {
+            return self.group(&outer).nested(id);
+        }
+
         // The file does not exist if the container uses the default parent.
         let parent = fs::read_to_string(parent_file(&self.dir(id))).unwrap_or_default();
         self.shared.cgroups.group(id, &parent)
@@ -192,9 +197,13 @@ impl Runtime {
     /// # Errors
     ///
     /// Returns an error if the kernel rejects a limit. That limit and the remaining limits are not
-    /// applied.
+    /// applied. A nested container has no limits to update.
     pub fn update(&self, id: &str, limits: &LinuxResources) -> Result<(), RuntimeError> {
         self.check_exists(id)?;
+        if outer_file(&self.dir(id)).exists() {
+            let state = "subject to the limits of another container; update that container";
+            return Err(RuntimeError::State { id: id.to_owned(), state });
+        }
         self.group(id).update(limits)
     }
 
@@ -642,6 +651,11 @@ fn is_timeout(error: &io::Error) -> bool {
 /// Returns the path of the file that records a container's non-default parent cgroup.
 fn parent_file(dir: &Path) -> PathBuf {
     dir.join("cgroup-parent")
+}
+
+/// Returns the path of the file with the ID of the container in which a container is nested.
+fn outer_file(dir: &Path) -> PathBuf {
+    dir.join("nested-in")
 }
 
 /// Returns whether `id` is a single path component that cannot escape its parent directory.

@@ -1,6 +1,7 @@
 //! The repair tools `run --like` and `exec --image`, on a worker's services.
 
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use shoal_tests::{Agent, TestCluster, binary, serial_guard, skip, until};
 
@@ -39,6 +40,8 @@ fn repair_tools_work_on_another_node() {
 
     debug_container_sees_task(manager);
     debug_container_joins_user_namespace(manager);
+    debug_container_counts_toward_limits_of_target(manager);
+    debug_container_shares_fate_of_target(manager);
     debug_container_ends_with_its_session(manager, &mut cluster.workers[0]);
     like_needs_no_task(manager);
 }
@@ -63,6 +66,64 @@ fn debug_container_joins_user_namespace(agent: &Agent) {
 
     let line = "cat $TARGET_ROOT/own && readlink /proc/self/ns/user";
     assert_eq!(agent.must(&["exec", "--image", "busybox", "box", "sh", "-c", line]), namespace);
+}
+
+fn debug_container_counts_toward_limits_of_target(agent: &Agent) {
+    // Either set of 20 processes fits the limit, but not both.
+    let forks = "for n in $(seq 20); do sleep 1000 & done";
+    let script = format!("{forks}; wait");
+    agent.must(&[
+        "run",
+        "-d",
+        "--name",
+        "full",
+        "--pids-limit",
+        "30",
+        "busybox",
+        "sh",
+        "-c",
+        &script,
+    ]);
+    until("the target has forked", || agent.must(&["top", "full"]), |top| top.lines().count() > 21);
+
+    let limited = agent.ctl(&["exec", "--image", "busybox", "full", "sh", "-c", forks]);
+    assert!(limited.stderr.contains("fork"), "{limited:#?}");
+    agent.must(&["rm", "-f", "full"]);
+}
+
+/// In the host's PID namespace, only the cgroup ties the two containers together.
+fn debug_container_shares_fate_of_target(agent: &Agent) {
+    let log = agent.file("ticks", "");
+    let mount = format!("{log}:/ticks");
+    let options = ["--name", "outer", "--pid", "host", "-v", &mount];
+    agent.must(&[&["run", "-d"][..], &options[..], &["busybox", "sleep", "1000"][..]].concat());
+    let written = || std::fs::read(&log).unwrap().len();
+    let is_writing = || {
+        let before = written();
+        std::thread::sleep(Duration::from_millis(200));
+        written() > before
+    };
+
+    let script = "exec 3>>$TARGET_ROOT/ticks; while echo >&3; do sleep 0.01; done";
+    let mut client = Command::new(binary("ctl"))
+        .args(["--host", &format!("unix://{}", agent.socket().display())])
+        .args(["exec", "--image", "busybox", "outer", "sh", "-c", script])
+        .stdin(Stdio::null())
+        .spawn()
+        .unwrap();
+    until("the debug container writes", written, |bytes| *bytes > 0);
+
+    agent.must(&["pause", "outer"]);
+    assert!(!is_writing(), "the pause has not reached the debug container");
+    agent.must(&["unpause", "outer"]);
+
+    assert!(agent.must(&["top", "outer"]).contains("exec 3"));
+    agent.must(&["exec", "--image", "busybox", "outer", "true"]);
+    until("the end of another session leaves it running", is_writing, |writes| *writes);
+
+    agent.must(&["stop", "-t", "5", "outer"]);
+    assert!(!is_writing(), "the debug container has outlived its target");
+    assert!(!client.wait().unwrap().success());
 }
 
 fn debug_container_ends_with_its_session(manager: &Agent, worker: &mut Agent) {

@@ -39,6 +39,8 @@ pub(crate) struct Sandbox {
     /// Gateways of the container's networks, which serve DNS.
     pub(crate) nameservers: Vec<Ipv4Addr>,
     pub(crate) namespaces: Namespaces,
+    /// See [`CreateRequest::nested_in`].
+    pub(crate) nested_in: Option<String>,
     /// Mounts of files injected into this container, such as secrets.
     pub(crate) files: Vec<OciMount>,
     /// Limits for the mounted images that a deployer chose.
@@ -242,6 +244,7 @@ pub(crate) fn build(
         apparmor,
         label: labels.process,
         cgroup_parent: spec.cgroup_parent.clone(),
+        nested_in: sandbox.nested_in.clone(),
     })
 }
 

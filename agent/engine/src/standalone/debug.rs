@@ -2,7 +2,8 @@
 //!
 //! The client chooses only the image and what it could choose for an exec. Everything else comes
 //! from the target, so that the permission to exec is enough. A debug container lasts as long as its
-//! [`DebugSession`], and a restarted agent removes those that it finds.
+//! [`DebugSession`], and a restarted agent removes those that it finds. It is nested in the target's
+//! cgroup, so whatever limits, freezes or kills the target also reaches it.
 
 mod process;
 
@@ -198,10 +199,8 @@ fn debug_spec(
         security,
         // This also protects the target's /etc/hosts and /etc/resolv.conf, which are shared.
         read_only: target.read_only,
-        limits: target.limits,
         ulimits: target.ulimits,
         oom_score_adj: target.oom_score_adj,
-        cgroup_parent: target.cgroup_parent,
         ..ContainerSpec::default()
     }
 }

@@ -225,8 +225,11 @@ impl StandaloneContainers {
             attachments.iter().map(|attachment| (&attachment.network, attachment.address));
         let mut sandbox = Sandbox::new(container::uts_name(&container.id, &spec), networks);
         sandbox.namespaces = self.namespaces(&spec)?;
-        // From another user namespace, the kernel denies access to the target's processes.
-        sandbox.namespaces.joins_user = !record.debug_target.is_empty();
+        if !record.debug_target.is_empty() {
+            sandbox.nested_in = Some(record.debug_target.clone());
+            // From another user namespace, the kernel denies access to the target's processes.
+            sandbox.namespaces.joins_user = true;
+        }
         sandbox.files = self
             .inject_payloads(container, &mut spec, &image, &snapshot, &sandbox.namespaces)
             .await?;

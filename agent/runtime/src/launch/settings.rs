@@ -76,14 +76,16 @@ impl Settings {
         fs::File::options().write(true).open(group.join("cgroup.kill")).ok()
     }
 
-    /// Kills all processes in the container's cgroups, first trying the file from
+    /// Kills all processes in the container's own cgroups, first trying the file from
     /// [`Self::open_kill`].
     pub(crate) fn kill_all(&self, kill: Option<&fs::File>) -> io::Result<()> {
         // If this fails, the fallback below kills the processes.
         let _ = kill.map(|mut kill| kill.write_all(b"1"));
         let v2 = Some(&*self.cgroup).filter(|path| *path != Path::new(""));
         let v1 = self.tasks.iter().filter_map(|file| file.parent());
-        cgroup::kill(&v2.into_iter().chain(v1).collect::<Vec<_>>())
+        // A nested container also joins cgroups of the outer one, which have that container's ID.
+        let own_v1 = v1.filter(|group| group.file_name() == self.dir.file_name());
+        cgroup::kill(&v2.into_iter().chain(own_v1).collect::<Vec<_>>())
     }
 
     /// Opens the v2 cgroup that the container's init is currently in. Init may have moved to a

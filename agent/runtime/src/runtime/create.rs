@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::CapabilitySet;
 
-use super::{Runtime, is_safe_name, parent_file};
+use super::{Runtime, is_safe_name, outer_file, parent_file};
 use crate::cgroup::{CgroupMode, Group};
 use crate::container_types::{
     ContainerState, CreateRequest, Created, Namespace, NamespaceFile, Namespaces, Seccomp,
@@ -83,14 +83,11 @@ impl Runtime {
         let rootfs = dir.join("rootfs");
         fs::create_dir(&rootfs).map_err(RuntimeError::io("create", &rootfs))?;
 
-        let limits = request.spec.linux().as_ref().and_then(|linux| linux.resources().as_ref());
-        let parent = &request.cgroup_parent;
-        if !parent.is_empty() {
-            check_parent(parent)?;
-            let path = parent_file(dir);
-            fs::write(&path, parent).map_err(RuntimeError::io("write", &path))?;
-        }
-        let group = self.shared.cgroups.create(id, parent, limits)?;
+        let outer = request.nested_in.clone();
+        let group = match &outer {
+            Some(outer) => self.create_nested_group(dir, id, outer)?,
+            None => self.create_group(dir, id, &request)?,
+        };
 
         let joined = self.open_joined_namespaces(&request)?;
         let settings = Self::settings(dir, &group, &request);
@@ -104,7 +101,49 @@ impl Runtime {
 
         self.drain_copies(&settings.layer)?;
         let pid = self.shared.spawner.run(shim, &settings, &joined, on_network)?;
+        if let Some(outer) = &outer {
+            // An exit before init had joined the cgroup has not killed it.
+            self.require_running(outer)?;
+        }
         Ok(Created { pid, netns: self.namespace(id, "net")? })
+    }
+
+    fn create_group(
+        &self,
+        dir: &Path,
+        id: &str,
+        request: &CreateRequest,
+    ) -> Result<Group, RuntimeError> {
+        let limits = request.spec.linux().as_ref().and_then(|linux| linux.resources().as_ref());
+        let parent = &request.cgroup_parent;
+        if !parent.is_empty() {
+            check_parent(parent)?;
+            let path = parent_file(dir);
+            fs::write(&path, parent).map_err(RuntimeError::io("write", &path))?;
+        }
+        self.shared.cgroups.create(id, parent, limits)
+    }
+
+    fn create_nested_group(
+        &self,
+        dir: &Path,
+        id: &str,
+        outer: &str,
+    ) -> Result<Group, RuntimeError> {
+        self.require_running(outer)?;
+        let path = outer_file(dir);
+        fs::write(&path, outer).map_err(RuntimeError::io("write", &path))?;
+
+        let group = self.group(id);
+        group.create_nested()?;
+        Ok(group)
+    }
+
+    fn require_running(&self, id: &str) -> Result<(), RuntimeError> {
+        match self.state_of_other(id)? {
+            ContainerState::Running { .. } => Ok(()),
+            _ => Err(RuntimeError::State { id: id.to_owned(), state: "not running" }),
+        }
     }
 
     fn settings(dir: &Path, group: &Group, request: &CreateRequest) -> Settings {

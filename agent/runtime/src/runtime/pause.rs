@@ -52,11 +52,11 @@ impl Runtime {
         }
     }
 
-    /// Pauses the container for a commit. Blocks until all processes are frozen.
+    /// Pauses the container for a commit. Blocks until all processes are frozen, unless it is fenced.
     ///
     /// # Errors
     ///
-    /// Fails like [`Self::pause`].
+    /// Fails like [`Self::pause`], but accepts a fenced container.
     pub fn pause_for_commit(&self, id: &str) -> Result<PauseHold, RuntimeError> {
         self.check_exists(id)?;
         let hold = PauseHold::new(self.freezer(id)?, PauseHolder::Commit);
@@ -100,7 +100,11 @@ impl Runtime {
 
     /// Waits until no backup or commit holds the container. Clients cannot foresee those, so their
     /// commands wait instead of failing.
-    pub(super) async fn wait_for_brief_holds(&self, id: &str) -> Result<(), RuntimeError> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a commit keeps the container paused for two minutes.
+    pub async fn wait_for_brief_holds(&self, id: &str) -> Result<(), RuntimeError> {
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         loop {
             let holders = self.paused_by(id);

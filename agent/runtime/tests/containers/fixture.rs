@@ -93,6 +93,7 @@ impl Fixture {
             apparmor: shoal_runtime::AppArmor::default(),
             label: String::new(),
             cgroup_parent: String::new(),
+            nested_in: None,
         }
     }
 

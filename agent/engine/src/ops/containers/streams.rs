@@ -400,7 +400,11 @@ async fn exec_in_image(
 ) -> Result<OpStream<AttachResponse>, OpError> {
     let words = header.command.join(" ");
     let attributes = [("debugImage", header.image.clone())];
-    let session = api.standalone.create_debug_session(&target, header, caller).await?;
+    let session = api.standalone.create_debug_session(&target, header.clone(), caller).await?;
+
+    // The target may have been paused during the pull.
+    api.node().runtime.wait_for_brief_holds(target.id()).await?;
+    check_exec(api.node(), &target, &header)?;
     let (reader, writer) = match session.start().await {
         Ok(console) => console,
         Err(failure) => return Ok(start_failure(failure.code, failure.message)),
