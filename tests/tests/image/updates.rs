@@ -66,6 +66,13 @@ fn only_a_different_and_signed_image_is_announced_and_applied() {
     let apply = ["image", "updates", "apply", "shop_web"];
     let refused = agent.expect_exit(1, &apply).stderr;
     assert!(refused.contains("sign"), "{refused}");
+
+    agent.must(&["login", "--cluster", "-u", "ann", "-p", "pass", address]);
+    let debug_image = format!("{address}/app@{second}");
+    let debug = ["exec", "--image", &debug_image, "shop_web.1", "true"];
+    let has_no_signature = |stderr: &String| stderr.contains("sign");
+    until("the unsigned debug image is refused", || agent.ctl(&debug).stderr, has_no_signature);
+
     registry.sign("app", &second);
     assert_eq!(check(&agent).trim(), "available");
     let sent = until("the notification", || hook.requests("/hook"), |all| !all.is_empty());
@@ -73,6 +80,7 @@ fn only_a_different_and_signed_image_is_announced_and_applied() {
     let downloads = || registry.requests().matches("GET /v2/app/manifests").count();
     let before = downloads();
     assert_eq!((check(&agent).trim(), downloads()), ("available", before));
+    agent.must(&debug);
     assert_eq!(page(), "one\n");
     agent.must(&apply);
     assert_eq!(page(), "two\n");

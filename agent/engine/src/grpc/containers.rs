@@ -1,11 +1,15 @@
 //! gRPC handlers of the `Containers` service.
 
-use shoal_proto::v1;
 use shoal_proto::v1::containers_server::Containers;
+use shoal_proto::v1::exec_stream_request::Part as ExecPart;
+use shoal_proto::{Feature, v1};
+use shoal_rpc::auth::Principal;
+use shoal_rpc::newer_client::PROTOCOL_KEY;
+use tokio_stream::StreamExt;
 use tonic::{Request, Streaming};
 
 use super::{Reply, ResponseStream, caller_of, input, reply, reply_stream};
-use crate::ops::{ContainerOps, disk_usage};
+use crate::ops::{ContainerOps, OpError, disk_usage};
 use crate::standalone::StandaloneContainers;
 
 /// The `Containers` gRPC service.
@@ -17,6 +21,53 @@ impl ContainersApi {
     /// Creates the service.
     pub fn new(standalone: StandaloneContainers) -> Self {
         Self { ops: ContainerOps::new(standalone) }
+    }
+}
+
+/// Which images the caller of an exec may use for a debug container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum DebugImageAccess {
+    /// The caller is an admin or a manager.
+    All,
+    /// Those of the header's reader, which the gate has set.
+    OfReader,
+    /// The call may have passed a manager of 0.2.0, which forwards the image and even a forged
+    /// reader unchecked. That manager refuses these fields only if the call names a newer protocol.
+    Denied,
+}
+
+impl DebugImageAccess {
+    fn of<T>(request: &Request<T>) -> Self {
+        let protocol = request.metadata().get(PROTOCOL_KEY);
+        let protocol = protocol.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+        // Debug images came with the same protocol as this feature.
+        let was_checked = protocol.is_some_and(|protocol| Feature::RunWithoutTask.is_in(protocol));
+
+        match request.extensions().get::<Principal>() {
+            Some(Principal::ForwardedUser(user)) if !user.is_admin() && !was_checked => {
+                Self::Denied
+            }
+            Some(Principal::User(user) | Principal::ForwardedUser(user)) if !user.is_admin() => {
+                Self::OfReader
+            }
+            _ => Self::All,
+        }
+    }
+
+    /// Passes `request` on, unless it names an image that no manager has authorized.
+    fn check(self, request: v1::ExecStreamRequest) -> Result<v1::ExecStreamRequest, OpError> {
+        let Some(ExecPart::Header(header)) = &request.part else { return Ok(request) };
+        let is_authorized = match self {
+            Self::All => true,
+            Self::OfReader => header.reader.is_some(),
+            Self::Denied => false,
+        };
+        if header.image.is_empty() || is_authorized {
+            return Ok(request);
+        }
+
+        let message = "no manager has authorized the debug image; upgrade all managers first";
+        Err(OpError::Conflict(message.to_owned()))
     }
 }
 
@@ -185,7 +236,9 @@ impl Containers for ContainersApi {
         request: Request<Streaming<v1::ExecStreamRequest>>,
     ) -> Reply<Self::ExecContainerStream> {
         let caller = caller_of(&request);
-        reply_stream(self.ops.exec_container(input(request), caller).await)
+        let access = DebugImageAccess::of(&request);
+        let parts = input(request).map(move |part| access.check(part?));
+        reply_stream(self.ops.exec_container(Box::pin(parts), caller).await)
     }
 
     async fn create_exec(
@@ -335,5 +388,39 @@ impl Containers for ContainersApi {
         request: Request<v1::DiskUsageRequest>,
     ) -> Reply<v1::DiskUsageResponse> {
         reply(disk_usage(&self.ops, caller_of(&request)).await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::UserRole::{Admin, Deployer};
+    use shoal_rpc::auth::User;
+
+    use super::*;
+
+    #[test]
+    fn deployer_needs_a_reader_from_a_manager_that_knows_debug_images() {
+        for (role, protocol, image, has_reader, expected) in [
+            (Admin, "10", "tool", false, true),
+            (Deployer, "11", "tool", true, true),
+            (Deployer, "11", "tool", false, false),
+            (Deployer, "10", "tool", true, false),
+            (Deployer, "", "tool", true, false),
+            (Deployer, "10", "", false, true),
+        ] {
+            let mut call = Request::new(());
+            let user = User::new(v1::Author::default(), role);
+            call.extensions_mut().insert(Principal::ForwardedUser(user));
+            call.metadata_mut().insert(PROTOCOL_KEY, protocol.parse().unwrap());
+            let header = v1::ExecHeader {
+                image: image.to_owned(),
+                reader: has_reader.then(v1::ImageReader::default),
+                ..v1::ExecHeader::default()
+            };
+
+            let request = v1::ExecStreamRequest { part: Some(ExecPart::Header(header)) };
+            let is_accepted = DebugImageAccess::of(&call).check(request).is_ok();
+            assert_eq!(is_accepted, expected, "{role:?} {protocol:?} {image:?} {has_reader}");
+        }
     }
 }
