@@ -84,16 +84,22 @@ impl Freezer {
 
     /// Adds the hold `marker`, freezes the container and waits for its processes to stop, which a
     /// long system call delays. On failure, or after `limit` or [`FREEZE_TIMEOUT`], the hold ends.
+    /// Only a commit, which reads no volumes, can hold a fenced container.
     pub(crate) fn hold(&self, marker: &str, limit: Duration) -> Result<(), RuntimeError> {
-        // A shim of 0.2.0 would thaw the container at the end of the fence.
-        if self.is_fenced() {
+        let is_fenced = self.is_fenced();
+        let is_commit = PauseHolder::from_marker(marker) == Some(PauseHolder::Commit);
+        if is_fenced && !is_commit {
             return Err(RuntimeError::Fenced);
         }
 
         let recorded = self.record(marker).map_err(RuntimeError::io("write", &self.holds_dir()));
-        let held = recorded.and_then(|()| self.freeze_completely(limit));
+        let held = recorded.and_then(|()| match is_fenced {
+            // A process that waits for the suspended volume does not stop before the fence ends.
+            true => self.freeze().map_err(RuntimeError::io("write", &self.file)),
+            false => self.freeze_completely(limit),
+        });
         if held.is_ok() {
-            // A fence that began meanwhile may have found the container running.
+            // A fence that found the container running would thaw it at its end.
             self.remove_marker(THAW_PENDING);
         } else {
             // The first error is the cause.
@@ -298,6 +304,10 @@ mod tests {
             ("+user +fence -user", &[Fence]),
             ("+user +fence -user -fence", &[]),
             ("+user +backup.1 +fence -backup.1 -fence", &[User]),
+            ("+fence +commit.1 -fence", &[Commit]),
+            ("+fence +commit.1 -commit.1", &[Fence]),
+            ("+fence +commit.1 -commit.1 -fence", &[]),
+            ("+fence +commit.1 -fence -commit.1", &[]),
             ("+user +commit.1 stop", &[]),
             ("+user +fence stop", &[Fence]),
             ("+commit.1 +backup.1 restart", &[]),
