@@ -128,6 +128,10 @@ pub(crate) async fn watch_rollout(
             return Err(error);
         }
 
+        if is_failed_retry(&last) {
+            display.print(RETRY_NOTE.to_owned());
+        }
+
         // Explain the failure once, and then show the rollback's progress on a new display.
         let failed_rollout =
             last.rollout.as_ref().filter(|rollout| has_failed_with_rollback(rollout));
@@ -232,6 +236,16 @@ impl Notices {
             }
         }
     }
+}
+
+const RETRY_NOTE: &str = "note: this deploy changes nothing and only retries, so every service \
+                          counts, including any that was already failing";
+
+/// Returns whether a deploy of several services has failed without changing any of them.
+fn is_failed_retry(status: &RolloutStatus) -> bool {
+    let Some(rollout) = &status.rollout else { return false };
+    let is_retry = !rollout.changed && rollout.restored_revision == 0 && !rollout.is_git_sync();
+    is_retry && rollout.state() == StackRolloutState::Failed && status.services.len() > 1
 }
 
 /// Returns whether a deploy with `--rollback-on-failure` has failed.

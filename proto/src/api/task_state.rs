@@ -89,6 +89,12 @@ impl crate::v1::TaskStatus {
         self.routed_ports.iter().find(|port| port.expected && !port.open)
     }
 
+    /// Returns whether the check of the routed ports has found any open port, routed or not.
+    #[must_use]
+    pub fn has_listener(&self) -> bool {
+        self.routed_ports.iter().any(|port| port.open || !port.other_ports.is_empty())
+    }
+
     /// Returns whether an operator has stopped the container and not started it again.
     #[must_use]
     pub fn is_stopped_manually(&self) -> bool {

@@ -85,6 +85,36 @@ fn update_waits_for_ports_that_were_open_and_rolls_back_without_them() {
 
 #[test]
 #[ignore = "make acceptance"]
+fn closed_ports_do_not_keep_a_working_route_down() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let deploy = |code: i32, text: &str| {
+        let file = agent.file("rb.yml", text);
+        agent.expect_exit(code, &["stack", "deploy", "-f", &file, "--rollback-on-failure", "rb"])
+    };
+
+    // Like a setup wizard, port 81 opens only until the volume is configured.
+    let script = format!("test -e /data/done || httpd -p 81 -h /tmp; {SERVE}");
+    let volume = "    volumes: [data:/data]\nvolumes: {data: {x-shoal-replicas: shared}}\n";
+    let wizard = site("first", &script, &[80, 81], "1m") + volume;
+    deploy(0, &wizard);
+    for container in agent.must(&["ps", "-q"]).lines() {
+        agent.must(&["exec", container, "touch", "/data/done"]);
+    }
+    agent.must(&["service", "restart", "rb_web"]);
+    until_served(&agent, "first");
+
+    let error = deploy(1, &wizard.replace("port: 80", "port: 82")).stderr;
+    assert!(error.contains("route p80.test: port 82 refuses connections"), "{error}");
+    until_served(&agent, "first");
+}
+
+#[test]
+#[ignore = "make acceptance"]
 fn pushed_commit_that_exits_without_listening_is_rolled_back() {
     let _turn = serial_guard();
     if skip() {

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use shoal_proto::v1::{HttpRoute, PortGate, RoutedPort, Task, TaskStatus};
+use shoal_proto::v1::{HttpRoute, PortGate, RoutedPort, Task, TaskState, TaskStatus};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -179,6 +179,18 @@ fn is_expected(port: u32, known: &[RoutedPort], gate: Option<&PortGate>) -> bool
 fn is_awaited(port: u32, known: &[RoutedPort], gate: Option<&PortGate>) -> bool {
     let is_open = known.iter().any(|routed| routed.port == port && routed.open);
     !is_open && is_expected(port, known, gate)
+}
+
+/// Stops expecting the closed ports of a waiting task if its open ports suffice.
+pub(super) fn waive_closed_ports(status: &mut TaskStatus, gate: &PortGate) {
+    // The container of a running task waits only after a manual restart, which changes no spec.
+    let needs_one_port = gate.any_routed_port || status.state() == TaskState::Running;
+    let has_open_port = status.routed_ports.iter().any(|port| port.open);
+    if (needs_one_port && has_open_port) || (gate.any_listener && status.has_listener()) {
+        for port in &mut status.routed_ports {
+            port.expected = port.open;
+        }
+    }
 }
 
 /// The numbers of listening and connected TCP sockets in a network namespace, for IPv4 and IPv6.
@@ -348,7 +360,7 @@ mod tests {
 
     #[test]
     fn task_waits_for_ports_unless_they_are_unused() {
-        let gate = PortGate { unused_ports: vec![81] };
+        let gate = PortGate { unused_ports: vec![81], ..PortGate::default() };
         let known = [
             RoutedPort { port: 82, ..RoutedPort::default() },
             RoutedPort { port: 83, expected: true, ..RoutedPort::default() },
@@ -356,6 +368,34 @@ mod tests {
         let expected = |gate| [80, 81, 82, 83].map(|port| is_expected(port, &known, gate));
         assert_eq!(expected(Some(&gate)), [true, false, false, true]);
         assert_eq!(expected(None), [false, false, false, true]);
+    }
+
+    #[test]
+    fn gate_decides_which_open_ports_suffice() {
+        let all = PortGate::default();
+        let routed = PortGate { any_routed_port: true, ..PortGate::default() };
+        let listener = PortGate { any_listener: true, ..PortGate::default() };
+        for (case, gate, state, listens_on, is_ready) in [
+            ("update", &all, TaskState::Starting, Some(80), false),
+            ("manual restart", &all, TaskState::Running, Some(80), true),
+            ("replacement", &routed, TaskState::Starting, Some(80), true),
+            ("replacement on another port", &routed, TaskState::Starting, Some(90), false),
+            ("any listener", &listener, TaskState::Starting, Some(90), true),
+            ("no listener", &listener, TaskState::Starting, None, false),
+        ] {
+            let ports = [80, 81].map(|port| RoutedPort {
+                port,
+                open: listens_on == Some(port),
+                expected: true,
+                other_ports: Vec::from_iter(listens_on),
+                ..RoutedPort::default()
+            });
+            let mut status = TaskStatus { routed_ports: ports.to_vec(), ..TaskStatus::default() };
+            status.set_state(state);
+
+            waive_closed_ports(&mut status, gate);
+            assert_eq!(status.missing_port().is_none(), is_ready, "{case}");
+        }
     }
 
     #[test]

@@ -12,6 +12,27 @@ use crate::store::{Change, Changes, Claim, Conflict, Key, Object, Service, Store
 /// Length of a bcrypt hash in its text form.
 const BCRYPT_LEN: usize = 60;
 
+/// Warns about the working routes that `changes` moves to a port which only new tasks will open.
+pub(super) fn moved_port_warnings(store: &Store, changes: &Changes) -> BTreeSet<String> {
+    let mut warnings = BTreeSet::new();
+    for change in changes.as_slice() {
+        let Change::Put { object: Object::Service(new), .. } = change else { continue };
+        let Some(old) = store.service(new.id) else { continue };
+        if old.spec_version == new.spec_version {
+            continue;
+        }
+
+        for HttpRoute { host, port, .. } in ingress::health::moved_routes(store, old, new) {
+            warnings.insert(format!(
+                "route {host} moves to port {port} at once, also for the running tasks of {}; \
+                 unless they listen on it, its requests fail until a new task is ready",
+                new.spec.name
+            ));
+        }
+    }
+    warnings
+}
+
 /// The reason why a valid route cannot be served.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouteProblem {

@@ -73,6 +73,7 @@ pub fn check_writers(
         ));
     }
     check.warnings.extend(super::host_warnings::collect(store, changes));
+    check.warnings.extend(super::routes::moved_port_warnings(store, changes));
     check.warnings.dedup();
     Ok(check.warnings)
 }

@@ -2,11 +2,15 @@
 //!
 //! A task waits for every port of its service's routes, except for the ports without which an
 //! earlier task has run. A route whose port never opens thus blocks neither updates nor restarts.
+//! If that leaves no port, a task waits for any listener, provided that the earlier task had one.
+//!
+//! A task that only repeats an earlier task needs just one routed port. A port that no longer opens,
+//! such as that of a setup wizard, must not keep the other routes down.
 
 use std::sync::Arc;
 
 use shoal_proto::Feature;
-use shoal_proto::v1::{PortGate, TaskState};
+use shoal_proto::v1::{HttpRoute, PortGate, TaskSpec, TaskState, UpdateState};
 
 use crate::store::{Service, Store, Task, cluster_protocol};
 
@@ -34,13 +38,44 @@ pub(super) fn for_task(store: &Store, task: &Task) -> Option<PortGate> {
 
     // After a rollback, the tasks of the restored spec know better than the newest tasks.
     let reporting = others.iter().filter(|other| !other.status.routed_ports.is_empty());
-    if let Some(model) = reporting.max_by_key(|other| (has_same_spec(other), other.order())) {
-        return Some(PortGate { unused_ports: unused_ports(store, service, model) });
+    let model = reporting.max_by_key(|other| (has_run(other), has_same_spec(other), other.order()));
+    if let Some(model) = model {
+        let unused_ports = unused_ports(store, service, model);
+        if others.iter().any(|other| repeats(service, task, other)) {
+            return Some(PortGate { unused_ports, any_routed_port: true, any_listener: false });
+        }
+
+        let mut routed = service.routes().iter().filter_map(HttpRoute::target_port);
+        let are_all_unused = routed.all(|port| unused_ports.contains(&port.into()));
+        if are_all_unused && model.status.has_listener() {
+            return Some(PortGate { any_listener: true, ..PortGate::default() });
+        }
+        return Some(PortGate { unused_ports, ..PortGate::default() });
     }
 
     // Release 0.2 forgets the ports of a task that has ended. Its service must be able to return.
-    let has_run_before = others.iter().any(|other| has_same_spec(other) && has_run(other));
+    let has_run_before =
+        others.iter().any(|other| has_same_spec(other) && other.status.run_seconds > 0);
     (!has_run_before).then(PortGate::default)
+}
+
+/// Returns whether `task` runs the spec of `earlier` again, and no update is testing that spec.
+fn repeats(service: &Service, task: &Task, earlier: &Task) -> bool {
+    if earlier.spec_version != task.spec_version {
+        // `service restart` is an update that changes nothing but this counter.
+        let force_update = task.spec.force_update;
+        return force_update > earlier.spec.force_update
+            && has_run(earlier)
+            && *task.spec == TaskSpec { force_update, ..TaskSpec::clone(&earlier.spec) };
+    }
+
+    let is_current = task.spec_version == service.spec_version;
+    match service.update.state() {
+        UpdateState::Updating if is_current => false,
+        UpdateState::Paused if is_current => has_run(earlier),
+        // A crash loop pushes the last task that has run out of the history.
+        _ => has_run(earlier) || earlier.state().is_terminal(),
+    }
 }
 
 /// Returns the routed ports that `model` has neither opened nor waited for.
@@ -56,15 +91,15 @@ fn unused_ports(store: &Store, service: &Service, model: &Task) -> Vec<u32> {
     ports
 }
 
-/// Returns whether a task has ended after it was running.
+/// Returns whether a task is running, or has ended after it was running.
 fn has_run(task: &Task) -> bool {
-    task.status.run_seconds > 0
+    task.state() == TaskState::Running || task.status.run_seconds > 0
 }
 
 #[cfg(test)]
 mod tests {
     use shoal_proto::PROTOCOL_VERSION;
-    use shoal_proto::v1::{ClusterState, HttpRoute, RoutedPort};
+    use shoal_proto::v1::{ClusterState, RoutedPort};
 
     use super::*;
     use crate::store::{self, Meta, Revision, RevisionId};
@@ -129,6 +164,45 @@ mod tests {
 
             let gate = for_task(&cluster.store, &Task { spec_version: 2, ..task(9, &web, 1) });
             assert_eq!(gate.map(|gate| gate.unused_ports), unused, "{case}");
+        }
+    }
+
+    #[test]
+    fn one_port_suffices_unless_an_update_tests_the_spec() {
+        for (case, state, earlier_version, restarts, suffices) in [
+            ("crash", UpdateState::Completed, 2, 0, true),
+            ("rollback", UpdateState::RollingBack, 2, 0, true),
+            ("service restart", UpdateState::Updating, 1, 1, true),
+            ("first task of an update", UpdateState::Updating, 1, 0, false),
+            ("later task of an update", UpdateState::Updating, 2, 0, false),
+        ] {
+            let (mut cluster, mut web) = updating_cluster(PROTOCOL_VERSION);
+            web.update.set_state(state);
+            cluster.put(web.clone());
+            let mut earlier = Task { spec_version: earlier_version, ..task(1, &web, 1) };
+            earlier.status.routed_ports = vec![RoutedPort { port: 80, ..RoutedPort::default() }];
+            earlier.status.run_seconds = 60;
+            cluster.put(earlier);
+
+            let mut new = Task { spec_version: 2, ..task(9, &web, 1) };
+            Arc::make_mut(&mut new.spec).force_update += restarts;
+            assert_eq!(for_task(&cluster.store, &new).unwrap().any_routed_port, suffices, "{case}");
+        }
+    }
+
+    #[test]
+    fn update_without_a_used_port_waits_for_a_listener_if_there_was_one() {
+        for (other_ports, waits) in [(vec![90], true), (vec![], false)] {
+            let (mut cluster, _) = updating_cluster(PROTOCOL_VERSION);
+            let web = with_routes(&[80], 2);
+            cluster.put(web.clone());
+            let mut earlier = Task { spec_version: 1, ..task(1, &web, 1) };
+            earlier.status.routed_ports =
+                vec![RoutedPort { port: 80, other_ports, ..RoutedPort::default() }];
+            cluster.put(earlier);
+
+            let gate = for_task(&cluster.store, &task(9, &web, 1)).unwrap();
+            assert_eq!((gate.any_listener, gate.unused_ports.is_empty()), (waits, waits));
         }
     }
 

@@ -166,6 +166,9 @@ impl Worker {
             return;
         }
 
+        if let Some(gate) = &self.task.port_gate {
+            routed_ports::waive_closed_ports(&mut self.status, gate);
+        }
         match (self.status.missing_port().map(describe_wait), self.status.health()) {
             (Some(message), _) => {
                 self.status.message = message;

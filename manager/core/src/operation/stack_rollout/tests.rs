@@ -4,6 +4,7 @@
 mod access_rules;
 mod image_updates;
 mod interruptions;
+mod moved_routes;
 mod prior_failures;
 mod protections;
 mod turns;

@@ -8,6 +8,7 @@ use shoal_proto::v1::{RolloutState, RolloutStatus, ServiceProgress, VolumeOperat
 
 use super::{RolloutOutcome, RolloutTarget};
 use crate::orchestrator::new_ports::{PORT_CONFLICT_TIMEOUT, PORT_REPORT_DELAY};
+use crate::rules::ingress::health::describe_closed_port;
 use crate::store::{Object, Store};
 
 /// Maximum monitor period.
@@ -21,10 +22,12 @@ pub struct Tracker {
     ids: BTreeSet<ServiceId>,
     /// Names of the volumes whose conversions must succeed too.
     conversions: Vec<String>,
+    /// The ports to which working routes have moved, and which must therefore be open.
+    moved_ports: Vec<(ServiceId, u32)>,
     monitor: Duration,
     /// Deadline for the nodes to report conflicts on new ports. The first poll sets it.
     port_report_deadline: Option<Duration>,
-    /// When the current port conflicts fail the rollout.
+    /// When the current port conflicts or closed ports fail the rollout.
     fails_at: Option<Duration>,
     /// When the monitor period ends, if all services have converged.
     stable_at: Option<Duration>,
@@ -40,6 +43,7 @@ impl Tracker {
             targets,
             ids,
             conversions: Vec::new(),
+            moved_ports: Vec::new(),
             monitor,
             port_report_deadline: None,
             fails_at: None,
@@ -51,6 +55,12 @@ impl Tracker {
     #[must_use]
     pub fn with_conversions(self, conversions: Vec<String>) -> Self {
         Self { conversions, ..self }
+    }
+
+    /// Also requires that each of these routed ports is open in a task of its service.
+    #[must_use]
+    pub fn with_moved_ports(self, moved_ports: Vec<(ServiceId, u32)>) -> Self {
+        Self { moved_ports, ..self }
     }
 
     /// Returns whether a change to `object` can change the status.
@@ -70,8 +80,14 @@ impl Tracker {
     pub fn poll(&mut self, store: &Store, now: SystemTime, uptime: Duration) -> RolloutStatus {
         self.start_port_report_timer(store, now, uptime);
 
-        let CombinedStatus { mut status, waits_only_for_ports } =
+        let CombinedStatus { mut status, mut waits_only_for_ports } =
             combine_services(store, &self.targets, now);
+        let closed_ports = self.closed_ports(store);
+        if status.state() == RolloutState::Done && !closed_ports.is_empty() {
+            status.set_state(RolloutState::InProgress);
+            status.reasons = closed_ports;
+            waits_only_for_ports = true;
+        }
         for name in &self.conversions {
             add_conversion(store, name, &mut status);
         }
@@ -89,6 +105,14 @@ impl Tracker {
             status.set_state(RolloutState::InProgress);
         }
         status
+    }
+
+    /// Describes the moved ports that are open in no task.
+    fn closed_ports(&self, store: &Store) -> Vec<String> {
+        let describe = |&(service, port): &(ServiceId, u32)| {
+            describe_closed_port(store, store.service(service)?, port)
+        };
+        self.moved_ports.iter().filter_map(describe).collect()
     }
 
     /// Sets the deadline for port reports, once. Without a new port, there is nothing to wait for.

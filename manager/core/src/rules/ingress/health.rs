@@ -45,6 +45,45 @@ fn port_of<'a>(task: &'a Task, route: &HttpRoute) -> Option<&'a RoutedPort> {
     task.status.routed_ports.iter().find(|port| port.port == route.port)
 }
 
+/// Returns the routes of `new` that had another port in `old`, which is open in a ready task.
+pub(crate) fn moved_routes<'a>(
+    store: &Store,
+    old: &Service,
+    new: &'a Service,
+) -> Vec<&'a HttpRoute> {
+    let mut moved = Vec::new();
+    for route in new.routes().iter().filter(|route| route.target_port().is_some()) {
+        let is_same = |other: &&HttpRoute| other.host == route.host && other.path == route.path;
+        let Some(before) = old.routes().iter().find(is_same) else { continue };
+        if before.port != route.port && is_open(store, old, before.port) {
+            moved.push(route);
+        }
+    }
+    moved
+}
+
+/// Returns whether a ready task reports a routed port as open.
+fn is_open(store: &Store, service: &Service, port: u32) -> bool {
+    let mut reports = ready_tasks(store, service).flat_map(|task| &task.status.routed_ports);
+    reports.any(|report| report.port == port && report.open)
+}
+
+/// Describes a routed port, unless one of the service's ready tasks has it open or there are none.
+pub(crate) fn describe_closed_port(store: &Store, service: &Service, port: u32) -> Option<String> {
+    let route = service.routes().iter().find(|route| route.port == port)?;
+    let task = ready_tasks(store, service).next()?;
+    if is_open(store, service, port) {
+        return None;
+    }
+
+    let name = &service.spec.name;
+    let reason = match port_of(task, route) {
+        Some(report) => refused(name, report).reason,
+        None => format!("port {port} has not been checked yet"),
+    };
+    Some(format!("{name}: route {}: {reason}", route.host))
+}
+
 /// Returns whether a node is about to report the state of the route's port.
 pub(super) fn is_port_check_pending(store: &Store, service: &Service, route: &HttpRoute) -> bool {
     if let Some(auth) = store.auth_service(service, route)
