@@ -57,6 +57,7 @@ use shoal_core::access::Policy;
 use shoal_core::clock_random::Context;
 use shoal_core::consequence::ImageVolumes;
 use shoal_core::dispatch::rate_limit::Limiter;
+use shoal_core::operation::admission::Replacement;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::Author;
@@ -255,16 +256,24 @@ impl Api {
         loop {
             let attempt = self.transact(|store, context, changes| {
                 place.check_open(store)?;
-                let decided = decide(store, context, changes)?;
-                self.authorize_changes(store, changes)?;
-                let verdict = self.review(store, changes, images)?;
-                let warnings = verdict.accept().map_err(|required| self.refusal(&required))?;
-                if let Some(delay) = place.admit(store, context, changes)? {
-                    return Ok(ControlFlow::Continue(delay));
-                }
+                let mut replacement = Replacement::new(store);
+                loop {
+                    let store = &replacement.store().clone();
+                    let decided = decide(store, context, changes)?;
+                    self.authorize_changes(store, changes)?;
+                    let verdict = self.review(store, changes, images)?;
+                    let warnings = verdict.accept().map_err(|required| self.refusal(&required))?;
 
-                self.add_records(store, context, changes);
-                Ok(ControlFlow::Break((decided, warnings)))
+                    match place.admit(store, &mut replacement, context, changes)? {
+                        turns::Admission::Replacing => {}
+                        turns::Admission::Delayed(delay) => return Ok(ControlFlow::Continue(delay)),
+                        turns::Admission::Granted => {
+                            self.add_records(store, context, changes);
+                            replacement.include_in(changes);
+                            return Ok(ControlFlow::Break((decided, warnings)));
+                        }
+                    }
+                }
             });
 
             let (outcome, store) = attempt.await?;

@@ -9,34 +9,40 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_core::clock_random::Context;
-use shoal_core::operation::{admission, control};
+use shoal_core::operation::admission::{self, Replacement};
+use shoal_core::operation::control;
 use shoal_core::orchestrator::activity::{self, RECHECK_INTERVAL, Request, Turn, WAIT_TIMEOUT};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::StatusExt as _;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ErrorReason, Operation};
+use shoal_rpc::client::Presence;
 use tokio::time::Instant;
 use tonic::Status;
 
+pub(super) use self::waiters::{Basis, Ticket, Waiters};
 use self::waiters::{Caller, Ending, MAX_WAITERS, Waiter};
-pub(super) use self::waiters::{Ticket, Waiters};
 use super::Api;
 use super::error::shutting_down;
 use super::operations::FOREIGN_OPERATION;
+use crate::leader_proxy::SILENT_WAIT_TIMEOUT;
 use crate::raft::ProposeError;
 use crate::random;
 
-/// Longest time for which a repeated call with a ticket is held before it is answered.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest time for which a call without a ticket waits. Its client shows nothing meanwhile.
-const SILENT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The result of judging a request's changes.
+pub(super) enum Admission {
+    /// The changes may commit.
+    Granted,
+    /// The request replaces other operations, and must be decided on the state after their end.
+    Replacing,
+    /// The request must wait.
+    Delayed(Delay),
+}
 
-/// The reason why a request must be decided again.
-pub(super) enum Delay {
-    /// The attempt has ended this operation in place of making the request's changes.
-    Replaced(Box<Operation>),
-    /// The request waits for `blocker`.
-    Blocked { blocker: Box<Operation>, requests: Vec<Request> },
+/// A request's wait for `blocker`.
+pub(super) struct Delay {
+    blocker: Box<Operation>,
+    requests: Vec<Request>,
 }
 
 /// A request's place among the waiters. Dropping it gives up the place, unless the client has been
@@ -48,8 +54,6 @@ pub(super) struct Place<'a> {
     since: SystemTime,
     /// When this call arrived.
     arrived_at: Instant,
-    /// Whether the client already knows that it waits.
-    is_repeat: bool,
     is_kept: bool,
 }
 
@@ -59,14 +63,28 @@ impl Api {
         let ticket = self.intent.ticket.clone().unwrap_or_else(|| Ticket::new(random::bits()));
         let caller = self.ticket_holder(&ticket);
         let known_since = self.shared.waiters.lock().since(&caller);
+        let known_basis = self.shared.waiters.lock().basis(&caller);
+        if let Some(basis) = known_basis {
+            self.intent.basis.get_or_init(|| basis);
+        }
+
         Place {
             api: self,
             caller,
             since: known_since.unwrap_or_else(|| SystemTime::now() - ticket.waited),
             arrived_at: Instant::now(),
-            is_repeat: known_since.is_some(),
             is_kept: false,
         }
+    }
+
+    /// Returns whether a request that expects version `expected` of an object, or 0 for any, may
+    /// change it at version `found`. The version may advance during a wait if `spec` stays the same.
+    pub(super) fn is_current(&self, expected: u64, found: u64, spec: Basis) -> bool {
+        if expected == found {
+            self.intent.basis.get_or_init(|| spec);
+            return true;
+        }
+        expected == 0 || self.intent.basis.get() == Some(&spec)
     }
 
     /// Returns a guard that keeps the call's ticket from expiring. A handler may ask a registry or a
@@ -119,18 +137,19 @@ impl Place<'_> {
         ending.map_or(Ok(()), |(own, ending)| Err(self.ending_status(store, &own, &ending)))
     }
 
-    /// Judges `changes`. If the request is delayed, they are withdrawn, and only the changes that
-    /// end the replaced operations remain.
+    /// Judges `changes`, and withdraws them unless they may commit. Adds the operations that they
+    /// replace to `replacement`, if that is still empty.
     pub(super) fn admit(
         &self,
         store: &Store,
+        replacement: &mut Replacement,
         context: &Context<'_>,
         changes: &mut Changes,
-    ) -> Result<Option<Delay>, Status> {
+    ) -> Result<Admission, Status> {
         let intent = &self.api.intent;
         let requests = admission::requests(store, changes, intent.call.origin);
         if requests.is_empty() || intent.is_cancel {
-            return Ok(None);
+            return Ok(Admission::Granted);
         }
 
         let waiter = self.waiter(store, requests, changes);
@@ -151,14 +170,16 @@ impl Place<'_> {
             return self.queue(store, waiter, predecessor, context, changes);
         }
 
-        let Some(first) = replaced.first() else { return Ok(None) };
-        *changes = Changes::default();
-        let reason = format!("replaced by {}", waiter.operation.title());
-        control::replace(store, &replaced, &reason, context, changes);
-        if changes.is_empty() {
-            return self.queue(store, waiter, first.operation.clone(), context, changes);
+        let Some(first) = replaced.first() else { return Ok(Admission::Granted) };
+        if replacement.is_empty() {
+            let reason = format!("replaced by {}", waiter.operation.title());
+            control::replace(&replaced, &reason, context, replacement);
+            if !replacement.is_empty() {
+                *changes = Changes::default();
+                return Ok(Admission::Replacing);
+            }
         }
-        Ok(Some(Delay::Replaced(Box::new(first.operation.clone()))))
+        self.queue(store, waiter, first.operation.clone(), context, changes)
     }
 
     /// Records that the request has been committed, which fails the waiters that would undo it.
@@ -167,44 +188,34 @@ impl Place<'_> {
     }
 
     /// Waits until the request should be decided again. `store` is the state after its last attempt.
-    /// Fails if the wait has expired, or if the client must repeat its call.
+    /// Fails if the wait has expired, or if the client has left or must repeat its call.
     pub(super) async fn wait(&mut self, delay: Delay, store: Store) -> Result<(), Status> {
-        let (blocker, requests) = match delay {
-            Delay::Blocked { blocker, requests } => (blocker, requests),
-            Delay::Replaced(_) if self.arrived_at.elapsed() < SILENT_WAIT_TIMEOUT => return Ok(()),
-            Delay::Replaced(other) => {
-                return Err(self.expiry(&store, &other, SILENT_WAIT_TIMEOUT));
-            }
-        };
+        let Delay { blocker, requests } = delay;
 
         if self.api.intent.ticket.is_none() {
             if self.arrived_at.elapsed() >= SILENT_WAIT_TIMEOUT {
                 return Err(self.expiry(&store, &blocker, SILENT_WAIT_TIMEOUT));
             }
-            return self.hold(&requests, store.version(), RECHECK_INTERVAL).await;
+            self.hold(&requests, store.version()).await?;
+            if self.api.intent.presence.as_ref().is_some_and(Presence::has_ended) {
+                return Err(Status::cancelled("the client disconnected while its request waited"));
+            }
+            return Ok(());
         }
 
         if self.since.elapsed().is_ok_and(|waited| waited >= WAIT_TIMEOUT) {
             return Err(self.expiry(&store, &blocker, WAIT_TIMEOUT));
         }
-        if self.is_repeat {
-            self.hold(&requests, store.version(), HOLD_TIMEOUT).await?;
-            self.check_open(&store)?;
-        }
 
-        // A call outlives its client. Only a new call shows that the user still wants the change.
+        // The call is not held: if this leader died meanwhile, its outcome would be unknown.
+        // A call also outlives its client. Only a new one shows that the user still wants the change.
         self.is_kept = true;
         let message = |title: String| format!("waiting for {title}");
         Err(self.api.conflict(&store, ErrorReason::Waiting, &blocker, message))
     }
 
-    /// Waits for a commit after `version` that lets `requests` proceed, for at most `limit`.
-    async fn hold(
-        &self,
-        requests: &[Request],
-        version: u64,
-        limit: Duration,
-    ) -> Result<(), Status> {
+    /// Waits for a commit after `version` that lets `requests` proceed, or for the next recheck.
+    async fn hold(&self, requests: &[Request], version: u64) -> Result<(), Status> {
         let raft = &self.api.shared.raft;
         let may_proceed = |store: &Store| {
             store.version() > version && !must_wait(store, requests, SystemTime::now())
@@ -214,7 +225,7 @@ impl Place<'_> {
                 if is_running { Ok(()) } else { Err(shutting_down()) }
             }
             () = raft.deposed() => Err(ProposeError::NotLeader { leader: None }.into()),
-            () = tokio::time::sleep(limit) => Ok(()),
+            () = tokio::time::sleep(RECHECK_INTERVAL) => Ok(()),
         }
     }
 
@@ -229,7 +240,9 @@ impl Place<'_> {
             cancelable: true,
             ..described
         };
-        Waiter { requests, operation, since: self.since, needs_admin: self.api.intent.needs_admin }
+        let intent = &self.api.intent;
+        let basis = intent.basis.get().cloned();
+        Waiter { requests, operation, since: self.since, needs_admin: intent.needs_admin, basis }
     }
 
     /// Withdraws `changes`, and enters the request among the waiters.
@@ -240,11 +253,11 @@ impl Place<'_> {
         blocker: Operation,
         context: &Context<'_>,
         changes: &mut Changes,
-    ) -> Result<Option<Delay>, Status> {
+    ) -> Result<Admission, Status> {
         *changes = Changes::default();
         let requests = waiter.requests.clone();
         if self.api.shared.waiters.lock().queue(&self.caller, waiter, &blocker, context.now) {
-            return Ok(Some(Delay::Blocked { blocker: Box::new(blocker), requests }));
+            return Ok(Admission::Delayed(Delay { blocker: Box::new(blocker), requests }));
         }
 
         let message = |title: String| {

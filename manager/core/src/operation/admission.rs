@@ -7,12 +7,59 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use shoal_proto::v1::{NodeAvailability, RunState, VolumeOperationKind};
+use shoal_proto::ServiceId;
+use shoal_proto::v1::{NodeAvailability, RunState, TaskState, VolumeOperationKind};
 
 use crate::consequence::Origin;
 use crate::orchestrator::activity::{self, Action, Request, Scope, Turn};
+use crate::orchestrator::finished_work;
 use crate::rules::revision::replicas;
-use crate::store::{Change, Changes, Key, Node, Object, Service, Stack, Store, Volume};
+use crate::store::{Change, Changes, Key, Node, Object, Service, Stack, Store, Task, Volume};
+
+/// The ends of the operations that a request replaces. The request is decided again on the state
+/// after them, and both commit at once, so no waiter can take its turn in between.
+pub struct Replacement {
+    preview: Store,
+    endings: Changes,
+}
+
+impl Replacement {
+    /// Returns a replacement that has ended nothing.
+    #[must_use]
+    pub fn new(store: &Store) -> Self {
+        Self { preview: store.clone(), endings: Changes::default() }
+    }
+
+    /// Returns the state after the endings.
+    #[must_use]
+    pub fn store(&self) -> &Store {
+        &self.preview
+    }
+
+    /// Returns whether no operation has been ended.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.endings.is_empty()
+    }
+
+    /// Adds an `ending` that was decided on [`Self::store`]. If the store rejects it, its operation
+    /// continues, and the request waits.
+    pub(crate) fn add(&mut self, ending: Changes) {
+        // The version stays, so that no decision refers to an entry that does not exist yet.
+        let version = self.preview.version();
+        if self.preview.apply(version, ending.as_slice().to_vec()).is_ok() {
+            self.endings.merge(ending);
+        }
+    }
+
+    /// Adds the endings to the request's `changes`, which were decided on [`Self::store`].
+    pub fn include_in(self, changes: &mut Changes) {
+        if !self.is_empty() {
+            let requested = std::mem::replace(changes, self.endings);
+            changes.merge(requested);
+        }
+    }
+}
 
 /// Judges `changes`. If they may proceed, they also come to expect the records in which a
 /// conflicting operation would start, so that only one of two concurrent commits succeeds.
@@ -47,11 +94,17 @@ pub fn requests(store: &Store, changes: &Changes, origin: Origin) -> Vec<Request
         return vec![Request { action: Action::Restore, scope: Scope::of_stack(stack) }];
     }
 
-    let mut finder = Finder { store, origin, written: &written, scopes: BTreeMap::new() };
+    let services = written.iter().filter_map(|object| match object {
+        Object::Service(service) => Some(service.id),
+        _ => None,
+    });
+    let services = services.collect();
+    let mut finder = Finder { store, origin, written: &written, services, scopes: BTreeMap::new() };
     for object in &written {
         match object {
             Object::Stack(stack) => finder.stack(stack),
             Object::Service(service) => finder.service(service),
+            Object::Task(task) => finder.task(task),
             Object::Volume(volume) => finder.volume(volume),
             Object::Node(node) => finder.node(node),
             _ => {}
@@ -87,6 +140,8 @@ struct Finder<'a> {
     store: &'a Store,
     origin: Origin,
     written: &'a [&'a Object],
+    /// The services in `written`.
+    services: BTreeSet<ServiceId>,
     scopes: BTreeMap<Action, Scope>,
 }
 
@@ -127,18 +182,50 @@ impl Finder<'_> {
             (old.spec_version, old.job.iteration) != (new.spec_version, new.job.iteration)
         });
 
-        // A migration changes the data of every service.
-        let migrated = self.stack_of(new).filter(|stack| activity::is_migration(stack, new));
-        let migrated = migrated.map(|stack| stack.spec.name.clone());
-        if let Some(stack) = migrated.filter(|_| runs_anew && !new.removing && !new.is_stopped()) {
-            let scope = self.scope(self.update_action());
-            scope.stacks.insert(stack);
-            scope.is_whole = true;
-        }
+        self.migration(new, runs_anew);
 
         let Some(old) = old else { return };
         if let Some(action) = self.service_action(old, new, runs_anew) {
             self.scope(action).add_service(store, old);
+        }
+    }
+
+    /// A task that does not run is written in order to retry or resume it.
+    fn task(&mut self, new: &Task) {
+        let store = self.store;
+        let is_running = |old: &Task| {
+            matches!(old.state(), TaskState::Starting | TaskState::Running) && !old.is_suspended()
+        };
+        let is_service_written = self.services.contains(&new.service);
+        if is_service_written || store.task(new.id).is_some_and(|old| is_running(old)) {
+            return;
+        }
+
+        if let Some(service) = store.service(new.service) {
+            let runs_anew = false;
+            self.migration(service, runs_anew);
+        }
+    }
+
+    /// Any write to a migration with unfinished work may run it, which changes the data of every
+    /// service of its stack.
+    fn migration(&mut self, service: &Service, runs_anew: bool) {
+        let Some(stack) = self.stack_of(service) else { return };
+        let is_off = stack.removing
+            || service.removing
+            || service.is_stopped()
+            || replicas(&service.spec) == Some(0);
+        if is_off || !activity::is_migration(stack, service) {
+            return;
+        }
+
+        let name = stack.spec.name.clone();
+        let is_settled = finished_work::is_complete(self.store, service)
+            || finished_work::is_canceled(self.store, service);
+        if runs_anew || !is_settled {
+            let scope = self.scope(self.update_action());
+            scope.stacks.insert(name);
+            scope.is_whole = true;
         }
     }
 

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{GitSourceState, Operation, OperationKind};
 use shoal_proto::{BackupId, StackId};
 
+use super::admission::Replacement;
 use super::{git_source, stack_restore, stack_rollout};
 use crate::clock_random::Context;
 use crate::orchestrator::activity::{self, Action, Activity, Record, Request, Scope, Stage};
-use crate::store::{Change, Changes, GitSource, Key, Object, Store};
+use crate::store::{Change, Changes, GitSource, Object, Store};
 use crate::volume_operation::{self, OperationError, backup};
 
 /// The reason why an operation is not canceled.
@@ -86,16 +88,16 @@ fn volume_note(store: &Store, activity: &Activity) -> String {
     }
 }
 
-/// Ends the operations of a [`activity::Turn::Replace`], with a `reason` that names the request. Of
-/// two operations that share a record only the first ends, so ask again after the commit.
+/// Adds the ends of the operations of a [`activity::Turn::Replace`] to `replacement`, with a
+/// `reason` that names the request.
 pub fn replace(
-    store: &Store,
     activities: &[Activity],
     reason: &str,
     context: &Context<'_>,
-    changes: &mut Changes,
+    replacement: &mut Replacement,
 ) {
     for activity in activities {
+        let store = replacement.store();
         let mut ending = Changes::default();
         match &activity.record {
             Record::Rollout(id) => {
@@ -113,15 +115,8 @@ pub fn replace(
             | Record::BackupRun(_)
             | Record::BackupSchedule(_) => {}
         }
-
-        if changed_keys(changes).is_disjoint(&changed_keys(&ending)) {
-            changes.append(ending);
-        }
+        replacement.add(ending);
     }
-}
-
-fn changed_keys(changes: &Changes) -> BTreeSet<Key> {
-    changes.as_slice().iter().filter_map(Change::changed).collect()
 }
 
 /// Returns the operation with the given ID, as [`list`] shows it.
@@ -137,6 +132,10 @@ pub fn list(store: &Store, now: SystemTime) -> Vec<Operation> {
     let mut operations = Vec::new();
     for activity in &all {
         let mut operation = activity.operation.clone();
+        if operation.author.is_empty() {
+            operation.author = author_from_events(store, activity).unwrap_or_default();
+        }
+
         let awaited = blocker(store, activity, &all, now);
         if let Some(blocker) = awaited.or_else(|| slot_holder(store, activity, &all, now)) {
             operation.waiting_for = blocker.title();
@@ -147,6 +146,29 @@ pub fn list(store: &Store, now: SystemTime) -> Vec<Operation> {
         operations.push(operation);
     }
     operations
+}
+
+/// Returns the user who has started an update or a migration outside a rollout. Their records name
+/// nobody, but the service has an event at their start.
+fn author_from_events(store: &Store, activity: &Activity) -> Option<String> {
+    /// Longest time between a user's change and the start of the operation that it causes.
+    const START_DELAY: Duration = Duration::from_secs(5);
+
+    let (service, started_at) = match activity.record {
+        Record::Service(id) => (id, activity.operation.started_at?),
+        Record::Task(id) => store.task(id).map(|task| (task.service, task.meta.created_at))?,
+        _ => return None,
+    };
+    let (service, started_at) = (service.to_string(), system_time(&started_at));
+
+    let events = store.history(0);
+    let of_service = events.iter().filter(|event| event.kind == "service" && event.id == service);
+    let by_users = of_service.filter_map(|event| {
+        let distance = abs_diff(system_time(event.time.as_ref()?), started_at);
+        Some((distance, &event.author.as_ref()?.user))
+    });
+    let (distance, user) = by_users.min()?;
+    (distance <= START_DELAY).then(|| user.clone())
 }
 
 /// Describes `requests`, which `changes` start, by their kind, subject and stacks.

@@ -116,9 +116,10 @@ impl Pair {
 
     /// Lets the agents continue until nothing is left.
     fn finish(&mut self) {
-        self.site.release();
         let mut quiet_passes = 0;
         for _ in 0..site::MAX_PASSES {
+            // A drain that has waited commits only now, and the database is bound to its node.
+            self.site.release();
             self.step();
             quiet_passes = if self.leftover().is_none() { quiet_passes + 1 } else { 0 };
             if quiet_passes == 3 {

@@ -16,7 +16,9 @@ pub(crate) mod tests;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use shoal_proto::v1::{Operation, RunState, StackRestorePlan, StackRestoreState, VolumePhase};
+use shoal_proto::v1::{
+    Operation, RunState, StackRestorePlan, StackRestoreState, StackRolloutState, VolumePhase,
+};
 
 pub use start::{Requester, start};
 
@@ -119,6 +121,16 @@ pub(crate) fn cancel(
     let mut notes = vec![format!("stack {stack} keeps its previous data and revision")];
     if !plan.stopped.is_empty() {
         notes.push("the services that the restore has stopped start again".to_owned());
+    }
+
+    // The restore may have replaced a deploy, and with it the automatic rollback.
+    let rollout = store.stack_by_name(stack).and_then(|found| found.rollout.as_ref());
+    let failed = rollout.filter(|rollout| rollout.state() == StackRolloutState::Failed);
+    if failed.is_some_and(|failed| failed.previous_revision != 0 && failed.restored_revision == 0) {
+        notes.push(format!(
+            "the latest deploy has not succeeded and is not rolled back; to undo it, run \
+             \"ctl stack rollback {stack}\""
+        ));
     }
     notes
 }

@@ -80,7 +80,7 @@ pub struct Request {
 pub enum Turn {
     /// Nothing is in the way.
     Proceed,
-    /// These activities must first be canceled.
+    /// These activities must be canceled in the same commit.
     Replace(Vec<Activity>),
     /// This activity must first end, or reach another stage.
     Wait(Box<Activity>),

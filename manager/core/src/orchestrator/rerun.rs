@@ -180,6 +180,10 @@ fn run_again(store: &Store, one_shot: &Service, context: &Context<'_>, changes: 
     if service.is_job() {
         revision::begin_run(&mut service, context);
     } else {
+        // Its dependents stop until it has run, so an earlier cancellation must not hold it.
+        if finished_work::is_canceled(store, one_shot) {
+            service = revision::resumed(one_shot, context);
+        }
         service.job.skipped = false;
         service.job.ended_at = None;
         retire_tasks(store, &mut service, context, changes);

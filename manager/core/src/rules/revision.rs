@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::system_time;
+use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     Health, JobStatus, PortSpec, PublishMode, ServiceSpec, TaskState, UpdateState, UpdateStatus,
@@ -206,6 +206,7 @@ pub fn begin_run(service: &mut Service, context: &Context<'_>) {
     service.job.timed_out = false;
     service.job.missed_run = false;
     service.job.message.clear();
+    service.update.cancellation.clear();
 }
 
 /// Makes the orchestrator reevaluate whether a job's latest run has finished. A run that had ended
@@ -257,12 +258,24 @@ pub fn with_spec(
             new.update = UpdateStatus::default();
             begin_run(&mut new, context);
         }
+    } else if old.job.timed_out && new.spec.schedule.is_none() && has_more_time(&new, old) {
+        new.update = UpdateStatus::default();
+        begin_run(&mut new, context);
     }
 
     let newest = store.revisions(old.id).next_back();
     let number = newest.map_or(0, |newest| newest.id.number) + 1;
     let revision = Some(revision_of(&new, number, origin));
     RevisedService { service: new, revision }
+}
+
+/// Returns whether the time limit of `new` is longer than that of `old`, or has been removed.
+fn has_more_time(new: &Service, old: &Service) -> bool {
+    let limit = |service: &Service| {
+        let limit = service.spec.job_timeout.as_ref().map(std_duration);
+        limit.filter(|limit| !limit.is_zero()).unwrap_or(Duration::MAX)
+    };
+    limit(new) > limit(old)
 }
 
 /// Returns the service with its paused update or rollback resumed. A canceled job runs again.

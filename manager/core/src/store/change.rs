@@ -300,6 +300,38 @@ impl Changes {
         self.list.extend(later.list);
     }
 
+    /// Adds changes that were decided on the state after these, so that both commit at once. An
+    /// object that both write gets its later content, and keeps the version that was read first.
+    pub(crate) fn merge(&mut self, later: Self) {
+        let mut read_versions = BTreeMap::new();
+        for change in &self.list {
+            if let Change::Put { expected, object } = change {
+                read_versions.insert(object.key(), *expected);
+            }
+        }
+
+        for mut change in later.list {
+            let (key, expected) = match &mut change {
+                Change::Expect { key, .. } if read_versions.contains_key(&*key) => continue,
+                Change::Put { object, expected } => (object.key(), expected),
+                Change::Delete { key, expected } => (*key, expected),
+                _ => {
+                    self.list.push(change);
+                    continue;
+                }
+            };
+            if let Some(version) = read_versions.get(&key) {
+                *expected = *version;
+                self.withdraw(|object| object.key() == key);
+            }
+
+            let was_never_stored = matches!(change, Change::Delete { expected: 0, .. });
+            if !was_never_stored {
+                self.list.push(change);
+            }
+        }
+    }
+
     /// Returns whether no changes were recorded.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -23,6 +23,7 @@ pub use policy::PolicyError;
 pub(crate) use policy::{check_stack, repositories_using, secret_users, secrets};
 pub use run::cancel_run;
 pub(crate) use schedule::BackupScheduler;
+pub(super) use schedule::awaits_return;
 pub use schedule::skip_scheduled;
 
 pub(super) use history::record_result;

@@ -45,6 +45,9 @@ impl PendingBackup<'_> {
             }
             Some(blocker) => wait(store, &blocker, self.waiting_since, self.due_at, now),
             None if self.would_replace_result(store, now) => Readiness::Waiting(None),
+            None if super::backup::awaits_return(store, self.volume, now) => {
+                Readiness::Waiting(None)
+            }
             None => Readiness::Ready,
         }
     }

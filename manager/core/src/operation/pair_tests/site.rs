@@ -19,7 +19,7 @@ use super::scenario::{self, READY_LABEL};
 use crate::clock_random::Context;
 use crate::consequence::Origin;
 use crate::control_loops::Control;
-use crate::operation::admission::admit;
+use crate::operation::admission::{Replacement, admit};
 use crate::operation::git_source::machine::{self, Job};
 use crate::operation::git_source::{self, Caller};
 use crate::operation::restore_point::{RestorePoint, VolumePoint};
@@ -229,30 +229,29 @@ impl Site {
         origin: Origin,
         build: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Built,
     ) -> Answer {
-        for _ in 0..3 {
+        let mut replacement = Replacement::new(self.store());
+        for _ in 0..2 {
+            let store = &replacement.store().clone();
             let mut changes = Changes::default();
-            let built = self.cluster.with(|store, context| build(store, context, &mut changes));
+            let built = self.cluster.with(|_, context| build(store, context, &mut changes));
             if let Err(error) = built {
                 return Answer::Refused(error.to_string());
             }
 
-            match admit(self.store(), origin, self.cluster.now, &mut changes) {
+            match admit(store, origin, self.cluster.now, &mut changes) {
                 Turn::Proceed => {
+                    replacement.include_in(&mut changes);
                     self.apply(changes.into_vec());
                     return Answer::Done;
                 }
-                Turn::Replace(replaced) => self.replace(&replaced),
+                Turn::Replace(replaced) => self.cluster.with(|_, context| {
+                    control::replace(&replaced, "replaced by the test", context, &mut replacement);
+                }),
                 Turn::Wait(activity) => return Answer::Waits(activity.stage),
                 Turn::Refuse(activity) => return Answer::Refused(activity.operation.title()),
             }
         }
         panic!("replace: the replaced operation does not end; {}", self.describe());
-    }
-
-    fn replace(&mut self, replaced: &[Activity]) {
-        self.commit(|store, context, changes| {
-            control::replace(store, replaced, "replaced by the test", context, changes);
-        });
     }
 
     /// Cancels an operation, which must succeed exactly if it is listed as cancelable.
@@ -404,6 +403,19 @@ impl Site {
             status.set_health(Health::Healthy);
         }
         Some(Change::Report { task: task.id, status })
+    }
+
+    /// Reports `state` for the newest task of the named service.
+    pub(super) fn report_task(&mut self, name: &str, state: TaskState) {
+        let service = self.service(name).expect("the service exists");
+        let tasks = self.store().service_tasks(service.id);
+        let task = tasks.max_by_key(|task| task.order()).expect("the service has a task");
+
+        let mut status = task.status.clone();
+        status.set_state(state);
+        status.since = Some(timestamp(self.cluster.now));
+        let report = Change::Report { task: task.id, status };
+        self.apply(vec![report]);
     }
 
     fn report_copy(&mut self, volume: &Volume) {

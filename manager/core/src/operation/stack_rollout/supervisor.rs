@@ -13,7 +13,7 @@ use crate::clock_random::Context;
 use crate::consequence::{self, ConsentRequired, Origin, Request};
 use crate::deploy::{DeployError, DeploySummary};
 use crate::image::missing::{self, IsMissing, MissingImage};
-use crate::operation::admission;
+use crate::operation::admission::{self, Replacement};
 use crate::orchestrator::activity::{self, Activity, RECHECK_INTERVAL, Record, Turn, WAIT_TIMEOUT};
 use crate::orchestrator::rollout::{self, RolloutOutcome, Tracker};
 use crate::orchestrator::{one_shots, run_state};
@@ -348,6 +348,44 @@ fn undo_in_turn(
     is_missing: IsMissing<'_>,
     context: &mut Context<'_>,
 ) -> Result<Option<Changes>, UndoError> {
+    let mut replacement = Replacement::new(store);
+    let (mut rollback, mut turn) =
+        judged_undo(store, stack, rollout, expired, is_missing, context)?;
+    if let Turn::Replace(backups) = &turn {
+        yield_backups(stack, backups, context, &mut replacement);
+        (rollback, turn) =
+            judged_undo(replacement.store(), stack, rollout, expired, is_missing, context)?;
+    }
+
+    let blocker = match turn {
+        Turn::Proceed => {
+            replacement.include_in(&mut rollback);
+            return Ok(Some(rollback));
+        }
+        Turn::Refuse(repair) => {
+            let reason = format!("replaced by {}", repair.operation.title());
+            let mut changes = Changes::default();
+            cancellation::end(store, stack, rollout, &reason, context, &mut changes);
+            return Ok(Some(changes));
+        }
+        Turn::Wait(blocker) => Some(*blocker),
+        Turn::Replace(unyielding) => unyielding.into_iter().next(),
+    };
+    match blocker.filter(|_| expired.wait) {
+        Some(blocker) => Err(UndoError::Expired(blocker.operation.title_with_remedy())),
+        None => Ok(None),
+    }
+}
+
+/// Returns the rollback of a failed rollout, and what must happen before it commits.
+fn judged_undo(
+    store: &Store,
+    stack: &Stack,
+    rollout: &StackRollout,
+    expired: Expired,
+    is_missing: IsMissing<'_>,
+    context: &mut Context<'_>,
+) -> Result<(Changes, Turn), UndoError> {
     let mut rollback = undo(store, stack, rollout, is_missing, context)?;
     let mut requests = admission::requests(store, &rollback, Origin::AutomaticRollback);
     for request in &mut requests {
@@ -356,34 +394,23 @@ fn undo_in_turn(
         }
     }
 
-    let mut changes = Changes::default();
-    match admission::admit_as(store, &requests, context.now, &mut rollback) {
-        Turn::Proceed => return Ok(Some(rollback)),
-        Turn::Wait(blocker) if expired.wait => {
-            return Err(UndoError::Expired(blocker.operation.title_with_remedy()));
-        }
-        Turn::Wait(_) => return Ok(None),
-        Turn::Replace(backups) => yield_first_backup(store, stack, &backups, context, &mut changes),
-        Turn::Refuse(repair) => {
-            let reason = format!("replaced by {}", repair.operation.title());
-            cancellation::end(store, stack, rollout, &reason, context, &mut changes);
-        }
-    }
-    Ok((!changes.is_empty()).then_some(changes))
+    let turn = admission::admit_as(store, &requests, context.now, &mut rollback);
+    Ok((rollback, turn))
 }
 
-/// Ends the first of the backups that a rollback replaces. It is repeated afterwards.
-fn yield_first_backup(
-    store: &Store,
+/// Ends the backups that a rollback replaces. They are repeated afterwards.
+fn yield_backups(
     stack: &Stack,
     backups: &[Activity],
     context: &Context<'_>,
-    changes: &mut Changes,
+    replacement: &mut Replacement,
 ) {
-    // Two backups can belong to one run, which a change set can write only once.
-    if let Some(Record::VolumeOperation(id)) = backups.first().map(|backup| &backup.record) {
-        let reason = format!("replaced by the rollback of stack {}", stack.spec.name);
-        volume_operation::yield_backup(store, id, &reason, context, changes);
+    let reason = format!("replaced by the rollback of stack {}", stack.spec.name);
+    for backup in backups {
+        let Record::VolumeOperation(id) = &backup.record else { continue };
+        let mut ending = Changes::default();
+        volume_operation::yield_backup(replacement.store(), id, &reason, context, &mut ending);
+        replacement.add(ending);
     }
 }
 

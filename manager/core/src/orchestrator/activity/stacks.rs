@@ -8,12 +8,16 @@ use shoal_proto::v1::{
 };
 
 use super::{Activity, Record, Scope, Stage, describe, is_within};
-use crate::orchestrator::{counts, manual_stop, one_shots, run_state};
+use crate::orchestrator::{counts, dependency, manual_stop, one_shots, run_state};
 use crate::store::{Service, Stack, Store, Task};
 use crate::volume::mounts;
 
-/// Age at which a rollout counts as failing.
+/// Age at which a rollout or an update counts as failing.
 const ROLLOUT_PATIENCE: Duration = Duration::from_secs(600);
+/// Time for which a task may await its ports, its health or a dependency before its rollout is slow.
+const READINESS_PATIENCE: Duration = Duration::from_secs(20);
+/// Time after a migration in which the one that follows it counts as running before it has started.
+const SUCCESSION_PERIOD: Duration = Duration::from_secs(30);
 /// Time without a node after which a task makes its rollout count as failing.
 const PLACEMENT_PATIENCE: Duration = Duration::from_secs(10);
 /// Time after a start in which its client sees the services converge.
@@ -57,13 +61,28 @@ pub(super) fn of_stack(store: &Store, name: &str, now: SystemTime) -> Vec<Activi
 
     found.extend(active_rollout(stack).map(|active| rollout(store, stack, active, now)));
     for service in store.stack_services(stack.id).filter(|service| !service.removing) {
-        found.extend(of_service(store, service, now));
-        if is_migration(stack, service) {
-            let tasks = store.service_tasks(service.id).filter(|task| is_working(store, task));
-            found.extend(tasks.map(|task| migration(store, stack, service, task)));
+        let migrations = migrations(store, stack, service, now);
+        // A migration stands for the update or start that runs it.
+        if migrations.is_empty() {
+            found.extend(of_service(store, service, now));
         }
+        found.extend(migrations);
     }
     found
+}
+
+/// Returns the service's tasks that run a migration, or are about to continue a sequence of them.
+fn migrations(store: &Store, stack: &Stack, service: &Service, now: SystemTime) -> Vec<Activity> {
+    if !is_migration(stack, service) {
+        return Vec::new();
+    }
+
+    let is_next = dependency::follows_completion(store, service, |task| {
+        is_within(task.status.since, SUCCESSION_PERIOD, now)
+    });
+    let tasks = store.service_tasks(service.id);
+    let working = tasks.filter(|task| is_working(store, task, is_next));
+    working.map(|task| migration(store, stack, service, task)).collect()
 }
 
 /// Returns the service's start, or its update outside a rollout.
@@ -76,7 +95,12 @@ pub(super) fn of_service(store: &Store, service: &Service, now: SystemTime) -> O
 
     let subject = format!("service {name}");
     let (stage, operation) = if is_updating && !is_in_rollout && !service.is_stopped() {
-        (Stage::ServiceUpdate, describe(Kind::Update, name, subject, service.update.started_at))
+        let (stage, progress) = match is_update_failing(store, service, now) {
+            true => (Stage::FailingUpdate, "not converging"),
+            false => (Stage::ServiceUpdate, "converging"),
+        };
+        let update = describe(Kind::Update, name, subject, service.update.started_at);
+        (stage, Operation { progress: progress.to_owned(), ..update })
     } else if is_starting(store, service, now) {
         let start = describe(Kind::Start, name, subject, service.run.changed_at);
         (Stage::Start, Operation { cancelable: false, ..start })
@@ -98,12 +122,18 @@ fn has_data(service: &Service) -> bool {
 }
 
 /// Returns whether the task's command may be running. A task that still waits for its image or for
-/// a dependency can be replaced without harm.
-fn is_working(store: &Store, task: &Task) -> bool {
+/// a dependency can be replaced without harm, unless it `is_next` in a sequence of migrations:
+/// whatever has waited for the previous one would then go ahead just as this one starts.
+fn is_working(store: &Store, task: &Task, is_next: bool) -> bool {
+    let is_about_to_start = is_next && task.failures == 0;
     task.is_live()
-        && matches!(task.state(), TaskState::Starting | TaskState::Running)
+        && (has_started(task) || is_about_to_start)
         && !task.is_suspended()
         && !store.is_lost(task)
+}
+
+fn has_started(task: &Task) -> bool {
+    matches!(task.state(), TaskState::Starting | TaskState::Running)
 }
 
 fn is_starting(store: &Store, service: &Service, now: SystemTime) -> bool {
@@ -183,6 +213,7 @@ fn rollout(store: &Store, stack: &Stack, rollout: &StackRollout, now: SystemTime
     };
     let (stage, progress) = match is_failing(store, rollout, now) {
         true => (Stage::FailingRollout, "not converging"),
+        false if is_slow(store, rollout, now) => (Stage::SlowRollout, "converging"),
         false => (Stage::Rollout, "converging"),
     };
 
@@ -197,19 +228,56 @@ fn rollout(store: &Store, stack: &Stack, rollout: &StackRollout, now: SystemTime
 
 /// Returns whether the rollout is unlikely to succeed without a fix.
 fn is_failing(store: &Store, rollout: &StackRollout, now: SystemTime) -> bool {
-    if !is_within(rollout.started_at, ROLLOUT_PATIENCE, now) {
-        return true;
-    }
+    !is_within(rollout.started_at, ROLLOUT_PATIENCE, now)
+        || awaited_services(store, rollout).any(|service| has_task_in_trouble(store, service, now))
+}
 
-    let is_in_trouble = |task: &Task| {
+/// Returns whether the service's update is unlikely to end without a fix.
+fn is_update_failing(store: &Store, service: &Service, now: SystemTime) -> bool {
+    !is_within(service.update.started_at, ROLLOUT_PATIENCE, now)
+        || has_task_in_trouble(store, service, now)
+        || dependency::unsatisfiable(store, service).is_some()
+        || dependency::needs_failed_one_shot(store, service)
+}
+
+fn has_task_in_trouble(store: &Store, service: &Service, now: SystemTime) -> bool {
+    store.service_tasks(service.id).any(|task| {
         let is_retry = task.failures > 0 && !task.is_healthy();
         let is_unplaced = task.node.is_none()
             && task.waiting_for.is_empty()
             && !is_within(Some(task.meta.created_at), PLACEMENT_PATIENCE, now);
-        task.is_live() && (is_retry || is_unplaced || store.is_lost(task))
-    };
-    let services = rollout.services.iter().filter_map(|awaited| awaited.id.parse().ok());
-    services.flat_map(|id| store.service_tasks(id)).any(|task| is_in_trouble(task))
+        // The task of an earlier spec is about to be replaced, as at the start of a rollback.
+        let is_stuck = service.is_current(task) && (is_retry || is_unplaced);
+        task.is_live() && (is_stuck || store.is_lost(task))
+    })
+}
+
+/// Returns whether a task of the rollout has awaited its ports, its health or a dependency for so
+/// long that the next deploy may be its fix.
+pub(super) fn is_slow(store: &Store, rollout: &StackRollout, now: SystemTime) -> bool {
+    !is_within(rollout.started_at, READINESS_PATIENCE, now)
+        && awaited_services(store, rollout).any(|service| has_slow_task(store, service, now))
+}
+
+fn has_slow_task(store: &Store, service: &Service, now: SystemTime) -> bool {
+    let tasks = store.service_tasks(service.id);
+    let mut unready =
+        tasks.filter(|task| task.is_live() && service.is_current(task) && !task.is_healthy());
+    unready.any(|task| match has_started(task) {
+        true => !is_within(task.status.since, READINESS_PATIENCE, now),
+        false => {
+            !is_within(Some(task.meta.created_at), READINESS_PATIENCE, now)
+                && dependency::unmet(store, service).is_some()
+        }
+    })
+}
+
+fn awaited_services<'a>(
+    store: &'a Store,
+    rollout: &'a StackRollout,
+) -> impl Iterator<Item = &'a Service> {
+    let ids = rollout.services.iter().filter_map(|awaited| awaited.id.parse().ok());
+    ids.filter_map(move |id| store.service(id)).map(|service| &**service)
 }
 
 /// A migration needs its dependencies, and the services with data, which it may use without naming
@@ -217,8 +285,8 @@ fn is_failing(store: &Store, rollout: &StackRollout, now: SystemTime) -> bool {
 fn migration(store: &Store, stack: &Stack, service: &Service, task: &Task) -> Activity {
     let mut scope = Scope::default();
     scope.add_service(store, service);
-    for dependency in run_state::dependencies(store, vec![service], |_| true).into_values() {
-        scope.add_service(store, dependency);
+    for needed in run_state::dependencies(store, vec![service], |_| true).into_values() {
+        scope.add_service(store, needed);
     }
     for stateful in store.stack_services(stack.id).filter(|other| has_data(other)) {
         scope.add_service(store, stateful);
@@ -231,7 +299,7 @@ fn migration(store: &Store, stack: &Stack, service: &Service, task: &Task) -> Ac
     let author = active_rollout(stack).and_then(|rollout| rollout.author.as_ref());
     let operation = Operation {
         author: author.map(|author| author.user.clone()).unwrap_or_default(),
-        progress: "running".to_owned(),
+        progress: if has_started(task) { "running" } else { "starting" }.to_owned(),
         ..describe(Kind::Migration, &key, subject, task.status.since)
     };
     Activity::new(Stage::Migration, scope, Record::Task(task.id), operation)

@@ -8,14 +8,15 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::BackupPolicy;
+use shoal_proto::v1::{BackupPolicy, VolumeOperationKind};
 use shoal_proto::{Timestamp, VolumeId};
 
 use super::{PolicyError, begin, policy, record_attempt};
 use crate::clock_random::{Context, earliest};
 use crate::orchestrator::activity::RECHECK_INTERVAL;
 use crate::orchestrator::manual_stop;
-use crate::store::{Changes, Event, Object, Store, Volume};
+use crate::rules::revision::replicas;
+use crate::store::{Changes, Event, Object, Service, Store, Volume};
 use crate::volume::copy_id;
 use crate::volume_operation::turn::{PendingBackup, Readiness};
 use crate::volume_operation::{OperationError, mirrored};
@@ -78,10 +79,41 @@ pub(super) fn awaits_start(
                 store.service_tasks(service.id).filter(|task| task.status.is_stopped_by_host());
             let boots = stopped.filter_map(|task| store.node(task.node?)?.status.changed_at);
             let mut starts = boots.chain(service.run.changed_at);
-            manual_stop::is_stopped_by_operator(store, service)
+            is_meant_to_be_down(store, service)
                 || has_new_primary
                 || starts.any(|at| abs_diff(now, system_time(&at)) < START_PERIOD)
         })
+}
+
+/// Returns whether the volume's dump needs a service that has yet to return from the volume's last
+/// operation, such as a move.
+pub(in crate::volume_operation) fn awaits_return(
+    store: &Store,
+    volume: &Volume,
+    now: SystemTime,
+) -> bool {
+    let last_kind = volume.operation.as_ref().map(|operation| operation.kind());
+    let may_have_stopped_users = last_kind.is_some_and(|kind| kind != VolumeOperationKind::Backup);
+    let is_recent = abs_diff(now, system_time(&volume.meta.updated_at)) < START_PERIOD;
+    if !may_have_stopped_users || !is_recent {
+        return false;
+    }
+
+    let dump = policy::effective(store, volume, None).ok().and_then(|policy| policy.dump);
+    let Some(service) = dump.and_then(|dump| store.service_by_name(&dump.service)) else {
+        return false;
+    };
+    let mut tasks = store.service_tasks(service.id);
+    !is_meant_to_be_down(store, service) && !tasks.any(|task| task.is_live() && task.is_healthy())
+}
+
+/// Returns whether an operator has stopped, emptied or removed a service, so that no dump can run.
+pub(super) fn is_meant_to_be_down(store: &Store, service: &Service) -> bool {
+    let stack = service.stack.and_then(|id| store.stack(id));
+    service.removing
+        || stack.is_some_and(|stack| stack.removing)
+        || replicas(&service.spec) == Some(0)
+        || manual_stop::is_stopped_by_operator(store, service)
 }
 
 pub(super) fn has_own_schedule(store: &Store, volume: &Volume) -> bool {

@@ -11,7 +11,6 @@ use shoal_proto::v1::{BackupPolicy, BackupRun, BackupRunVolume};
 use super::deploys;
 use super::slots::Slots;
 use crate::clock_random::Context;
-use crate::orchestrator::manual_stop;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Stack, Store, Volume};
 use crate::volume_operation::backup::{begin, policy, schedule};
@@ -234,10 +233,7 @@ pub(super) fn start_next(
 /// Replaces the dump of a database that is not meant to run with a backup of its files.
 fn with_feasible_method(store: &Store, policy: BackupPolicy) -> BackupPolicy {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
-    match service.filter(|service| {
-        manual_stop::is_stopped_by_operator(store, service)
-            || crate::rules::revision::replicas(&service.spec) == Some(0)
-    }) {
+    match service.filter(|service| schedule::is_meant_to_be_down(store, service)) {
         Some(_) => BackupPolicy { dump: None, pause: true, ..policy },
         None => policy,
     }
