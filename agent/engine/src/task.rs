@@ -11,6 +11,7 @@ mod kept_data;
 pub(crate) mod mount_changes;
 pub(crate) mod names;
 mod orphaned;
+mod pre_start;
 mod project_files;
 mod routed_ports;
 pub(crate) mod secrets_configs;

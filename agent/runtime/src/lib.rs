@@ -61,7 +61,7 @@ pub use log::is_log_read;
 pub use log::reader::{LogEntry, LogQuery, LogReader};
 pub use mirror_fence::MirrorDevices;
 pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
-pub use rootfs::volume_populate::{PopulateMode, VolumeFiles};
+pub use rootfs::volume_populate::{PopulateMode, VolumeFiles, keep_volume_owner};
 pub use runtime::pause::PauseHold;
 pub use runtime::timed_pause::TimedPause;
 pub use runtime::{Runtime, RuntimeConfig};

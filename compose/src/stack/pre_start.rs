@@ -4,6 +4,7 @@ use shoal_proto::spec::label::CLONE_HOST_ACCESS_LABEL;
 use shoal_proto::spec::pre_start;
 use shoal_proto::v1::{
     ContainerSpec, Dependency, DependencyCondition, MountType, ServiceSpec, StackService, TaskSpec,
+    VolumeReplicas,
 };
 
 use super::ProjectIndex;
@@ -147,13 +148,18 @@ fn check(section: &Section<'_>, owner: &ServiceSpec, is_per_replica: bool, log: 
 
     for mount in &owner.task().container().mounts {
         let is_anonymous = mount.r#type() == MountType::Volume && mount.source.is_empty();
-        if is_anonymous || (is_per_replica && mount.r#type() == MountType::Tmpfs) {
-            let rule = format!(
-                "the service does not see what the hook writes to {}; use a named volume",
-                mount.target
-            );
-            log.warn(section.location(), format!("{}: {rule}", section.path()));
-        }
+        let is_unshared = is_anonymous || (is_per_replica && mount.r#type() == MountType::Tmpfs);
+        let is_separate = mount.replicas() == VolumeReplicas::Separate && !mount.read_only;
+
+        let target = &mount.target;
+        let rule = if is_unshared {
+            format!("the service does not see what the hook writes to {target}; use a named volume")
+        } else if is_separate && !is_per_replica {
+            format!("only one replica sees what the hook writes to {target}; set per_replica: true")
+        } else {
+            continue;
+        };
+        log.warn(section.location(), format!("{}: {rule}", section.path()));
     }
 }
 
@@ -170,7 +176,8 @@ mod tests {
 
     fn load(web: &str) -> Result<Stack, String> {
         let text = format!(
-            "services:\n  db: {{image: db}}\n  web: {{image: app, {web}}}\nvolumes: {{data: {{}}}}\n"
+            "services:\n  db: {{image: db}}\n  web: {{image: app, {web}}}\n\
+             volumes: {{data: {{}}, own: {{x-shoal-replicas: separate}}}}\n"
         );
         let options = LoadOptions {
             project_name: None,
@@ -227,6 +234,32 @@ mod tests {
             assert_eq!(container.mounts[0].source, "shop_data");
             assert!(spec.ports.is_empty() && container.name.is_empty() && !container.set_command);
             assert!(spec.task().networks[0].aliases.is_empty());
+        }
+    }
+
+    #[test]
+    fn hook_has_default_capabilities_and_a_writable_root() {
+        let hardened = "cap_drop: [ALL], cap_add: [NET_ADMIN], read_only: true";
+        let stack = load(&format!("{hardened}, pre_start: [{{user: root}}]")).unwrap();
+
+        let hook = spec(&stack, "web-pre-start-1").task().container();
+        assert!(hook.cap_drop.is_empty() && hook.cap_add.is_empty() && !hook.read_only);
+        assert!(spec(&stack, "web").task().container().read_only);
+    }
+
+    #[test]
+    fn warns_about_storage_that_a_hook_does_not_share() {
+        for (volume, per_replica, expected) in [
+            ("data:/data", false, None),
+            ("/data", false, Some("use a named volume")),
+            ("own:/data", false, Some("set per_replica: true")),
+            ("own:/data", true, None),
+        ] {
+            let web = format!("volumes: ['{volume}'], pre_start: [{{per_replica: {per_replica}}}]");
+            let warnings = format!("{:?}", load(&web).unwrap().warnings);
+
+            assert_eq!(warnings.contains("the hook writes"), expected.is_some(), "{web}");
+            assert!(warnings.contains(expected.unwrap_or_default()), "{web}: {warnings}");
         }
     }
 

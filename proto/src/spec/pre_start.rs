@@ -20,6 +20,13 @@ pub fn name(owner: &str, number: usize) -> String {
     format!("{owner}-pre-start-{number}")
 }
 
+/// Returns the service whose hook has the [`name`] `hook`, or `None` if that is not such a name.
+#[must_use]
+pub fn owner_name(hook: &str) -> Option<&str> {
+    let (owner, number) = hook.rsplit_once("-pre-start-")?;
+    number.parse::<usize>().is_ok().then_some(owner)
+}
+
 /// Returns whether `spec` runs a `pre_start` hook.
 #[must_use]
 pub fn is_hook(spec: &ServiceSpec) -> bool {
@@ -57,8 +64,9 @@ pub fn mode(hook: &ServiceSpec, owner: &ServiceSpec) -> ServiceMode {
     ServiceMode { mode: Some(Mode::Replicated(ReplicatedMode { replicas })) }
 }
 
-/// Gives `hook` the settings of `owner`, except for its command, the attributes that its [`LABEL`]
-/// lists, and the settings through which it would take the owner's place or traffic.
+/// Gives `hook` the settings of `owner`, except for its command, capabilities and read-only root, the
+/// attributes that its [`LABEL`] lists, and the settings through which it would take the owner's place
+/// or traffic.
 pub fn inherit(hook: &mut ServiceSpec, owner: &ServiceSpec) {
     let mut task = TaskSpec {
         container: Some(container(hook, owner.task().container())),
@@ -118,13 +126,18 @@ fn container(hook: &ServiceSpec, owner: &ContainerSpec) -> ContainerSpec {
         pre_stop: Vec::new(),
         tty: false,
         open_stdin: false,
+        // As in Docker Compose, a hook can do what its owner must not, such as `chown`. These are the
+        // defaults of every service, so they need no permission.
+        cap_add: Vec::new(),
+        cap_drop: Vec::new(),
+        read_only: false,
         ..owner.clone()
     };
 
     if sets(hook, "image") {
         container.image.clone_from(&own.image);
         container.user.clear();
-        // Only the owner's image may populate its volumes.
+        // Only the owner's image may populate its volumes, which the node does before the hook starts.
         for mount in &mut container.mounts {
             mount.no_copy |= mount.r#type() == MountType::Volume;
         }

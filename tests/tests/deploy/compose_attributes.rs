@@ -280,6 +280,41 @@ fn runs_pre_start_hooks_once_for_each_version() {
     assert!(all().starts_with("own more\nsecond\napp\nown more\n"), "{}", all());
 }
 
+#[test]
+fn pre_start_hook_hands_populated_volumes_to_a_hardened_service() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let dockerfile = "FROM busybox\nRUN mkdir /empty /full && echo seed >/full/seed\n";
+    let context = agent.dir().join("context");
+    fs::create_dir(&context).unwrap();
+    fs::write(context.join("Dockerfile"), dockerfile).unwrap();
+    agent.must(&["build", "-t", "app", context.to_str().unwrap()]);
+
+    let file = agent.file(
+        "app.yml",
+        "services:
+  app:
+    image: app
+    command: sleep 1000
+    stop_grace_period: 0s
+    user: '1000:1000'
+    cap_drop: [ALL]
+    volumes: ['empty:/empty', 'full:/full']
+    pre_start:
+      - {image: busybox, user: root, command: 'chown -R 1000:1000 /empty /full'}
+      - {command: 'true'}
+volumes: {empty: {}, full: {}}
+",
+    );
+    agent.must(&["stack", "deploy", "-f", &file, "app"]);
+
+    let write = "touch /empty/new /full/new && grep seed /full/seed && echo more >>/full/seed";
+    agent.must(&["exec", "app_app", "sh", "-c", write]);
+}
+
 /// Returns the node ID and task ID if the service has exactly one running task.
 fn placement(agent: &Agent, service: &str) -> Option<(String, String)> {
     let shown = agent.ctl(&["service", "ps", service, "--format", "api"]).stdout;

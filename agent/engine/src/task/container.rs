@@ -103,11 +103,13 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
     Ok(image)
 }
 
-/// Checks the symlinks in the task's mount sources. Returns the warnings, one per line.
+/// Checks the task's mounts and the symlinks in their sources. Returns the warnings, one per line.
 pub(super) fn check_mounts(node: &Node, task: &Task, image: &Image) -> Result<String, TaskError> {
     // A spec that cannot be expanded yet is checked when the task starts.
     let Ok(spec) = effective_spec(node, task) else { return Ok(String::new()) };
-    Ok(container::check_symlinks(node, &spec, &image.config).map_err(rejected)?.join("\n"))
+    let mut warnings = container::check_symlinks(node, &spec, &image.config).map_err(rejected)?;
+    warnings.extend(super::pre_start::unshared_volumes(task, &spec, image));
+    Ok(warnings.join("\n"))
 }
 
 /// Returns the service's platform that best matches this node, or `None` to use the node's default.
@@ -352,6 +354,7 @@ async fn prepare_storage(
     // Skip volume population if an earlier attempt already initialized this writable layer.
     if !snapshot.is_initialized() {
         container::create_volumes(node, &task.id, spec, &image.config, snapshot).await?;
+        super::pre_start::share_volumes(node, task, spec, image).await?;
         snapshot.set_initialized().map_err(rejected)?;
     }
 

@@ -62,6 +62,19 @@ pub struct VolumeFiles {
     pub is_private: bool,
 }
 
+/// The file in a volume's metadata directory that [`keep_volume_owner`] creates.
+const KEEP_OWNER_FILE: &str = "keep-owner";
+
+/// Keeps an empty directory in an image from replacing the owner and mode of the volume whose metadata
+/// directory is `state_dir`. An image that has files there still populates an empty volume.
+///
+/// # Errors
+///
+/// Returns an error if `state_dir` cannot be written to.
+pub fn keep_volume_owner(state_dir: &Path) -> io::Result<()> {
+    std::fs::write(state_dir.join(KEEP_OWNER_FILE), "")
+}
+
 /// A function that safely removes an untrusted directory tree.
 pub(crate) type Remove = fn(&Path) -> io::Result<()>;
 
@@ -267,6 +280,9 @@ fn stage_copy<'a>(
     // An empty directory, typical for databases, needs only its owner and mode. Skip staging, which
     // requires an fsync.
     if is_empty(&from)? {
+        if volume.state_dir.join(KEEP_OWNER_FILE).exists() {
+            return Ok(None);
+        }
         return copy(&from, files, volume.is_private, space).map(|_| None);
     }
 
@@ -293,6 +309,26 @@ mod tests {
     use super::*;
 
     const REMOVE: Remove = |path| fs::remove_dir_all(path);
+
+    #[test]
+    fn empty_directory_sets_the_mode_unless_it_is_kept() {
+        for (is_kept, expected) in [(false, 0o750), (true, 0o707)] {
+            let fixture = Fixture::new();
+            for (path, mode) in [("image/empty", 0o750), ("volume", 0o707)] {
+                fs::create_dir_all(fixture.path(path)).unwrap();
+                fs::set_permissions(fixture.path(path), fs::Permissions::from_mode(mode)).unwrap();
+            }
+            let volume =
+                VolumeFiles { target: "/empty".into(), ..fixture.volume(PopulateMode::IfEmpty) };
+            if is_kept {
+                keep_volume_owner(&volume.state_dir).unwrap();
+            }
+
+            let mut space = FreeSpaceGuard::lenient();
+            stage_copy(&fixture.image, &volume, &fixture.files, REMOVE, &mut space).unwrap();
+            assert_eq!(fs::metadata(&volume.files).unwrap().mode() & 0o777, expected);
+        }
+    }
 
     /// An image with a `data` directory, and an empty volume.
     struct Fixture {
