@@ -1,7 +1,10 @@
 //! The alert conditions of a service: its tasks, its routes and its update.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use shoal_proto::Timestamp;
+use shoal_proto::api::time::system_time;
+use shoal_proto::spec::pre_start;
 use shoal_proto::v1::AlertCondition::{
     CrashLoop, DeployFailed, JobFailed, JobSkipped, OomKill, RouteFailing, ServiceDown,
     ServiceUnhealthy, ServiceUnschedulable,
@@ -28,6 +31,8 @@ const REBOOT_PERIOD: Duration = Duration::from_secs(90);
 const OTHER_STACK_PERIOD: Duration = Duration::from_secs(90);
 /// Grace period of a service whose start makes normal progress, such as a pull or a migration.
 const SLOW_START_PERIOD: Duration = Duration::from_secs(1800);
+/// Number of overlapping runs that must begin without any run ending for the job to count as hung.
+const HUNG_RUNS: usize = 3;
 
 impl Scan<'_> {
     pub(super) fn service(
@@ -122,7 +127,13 @@ impl Scan<'_> {
         let subject = self.service_subject(service);
         let cause = Cause::of_task(task);
         let step = next_step::not_restarted(task);
-        self.report_failure(ServiceUnhealthy, subject, text, &cause, &step);
+
+        // A failed hook is no outage. If its owner has no running task, that has its own alert.
+        if !pre_start::is_hook(&service.spec) {
+            self.report_failure(ServiceUnhealthy, subject, text, &cause, &step);
+        } else if !self.problems.contains_key(&(DeployFailed, service.id.to_string())) {
+            self.report_failure(JobFailed, subject, text, &cause, &step);
+        }
     }
 
     fn unschedulable(&mut self, service: &Service, task: &Task) {
@@ -208,10 +219,24 @@ impl Scan<'_> {
             self.report_failure(JobFailed, subject, "failed its last run", &cause, &step);
         } else if service.job.ended_at.is_none() {
             match service.spec.schedule.as_ref().map(Schedule::concurrency) {
+                Some(ConcurrencyPolicy::Allow) if runs_pile_up(self.store, service) => {
+                    self.hung_runs(service, "keeps starting runs, but none of them ends");
+                }
                 Some(ConcurrencyPolicy::Allow) => self.overlapped_run(service),
+                Some(ConcurrencyPolicy::Replace) if has_replaced_run(self.store, service) => {
+                    self.hung_runs(service, "did not finish its last run before the next was due");
+                }
                 _ => self.keep(JobFailed, service.id),
             }
         }
+    }
+
+    fn hung_runs(&mut self, service: &Service, text: &str) {
+        let step = format!(
+            "See what it does with `ctl service ps {}`. Fix the job, or schedule it less often.",
+            service.spec.name
+        );
+        self.report(JobFailed, self.service_subject(service), text, &step);
     }
 
     /// Judges a job whose runs may overlap by its newest run that has ended. If all runs hang, the
@@ -278,4 +303,28 @@ impl Scan<'_> {
         let cause = Cause::withheld(&update.message);
         self.report_failure(DeployFailed, subject, outcome, &cause, &step);
     }
+}
+
+/// Returns whether [`HUNG_RUNS`] runs have begun since a run last ended.
+fn runs_pile_up(store: &Store, service: &Service) -> bool {
+    let runs = || store.service_runs(service.id).map(|record| &record.run);
+    let last_end = runs().filter_map(|run| time(run.ended_at)).max();
+    runs().filter(|run| time(run.started_at) > last_end).count() >= HUNG_RUNS
+}
+
+/// Returns whether the schedule began the latest run in place of an unfinished one.
+fn has_replaced_run(store: &Store, service: &Service) -> bool {
+    let job = &service.job;
+    let previous = store.service_runs(service.id).rfind(|record| record.id.number < job.iteration);
+    let Some(previous) = previous.map(|record| &record.run) else { return false };
+
+    // Otherwise, a user has replaced the run.
+    let was_due = time(previous.started_at) < time(job.due_at);
+    let was_unfinished = previous.state() != JobRunState::Succeeded
+        && time(previous.ended_at) >= time(job.started_at);
+    was_due && was_unfinished
+}
+
+fn time(stamp: Option<Timestamp>) -> Option<SystemTime> {
+    stamp.as_ref().map(system_time)
 }

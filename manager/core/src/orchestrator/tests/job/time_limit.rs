@@ -55,3 +55,21 @@ fn overlapping_runs_have_their_own_limits() {
     script.assert_tasks("1:running/shutdown 1:running");
     assert_eq!(first_run_state(&script), JobRunState::Failed);
 }
+
+#[test]
+fn timed_out_run_is_repeated_with_a_longer_limit() {
+    for (seconds, runs) in [(Some(30), 1), (Some(90), 2), (Some(0), 2), (None, 2)] {
+        let mut script = limited(job(1, 1), 60);
+        script.run();
+        script.wait(60);
+
+        let old = script.cluster.store.services().next().unwrap().clone();
+        let job_timeout = seconds.map(Duration::from_secs).map(proto_duration);
+        let spec = ServiceSpec { job_timeout, ..(*old.spec).clone() };
+        let updated = script.cluster.commit(|store, context, changes| {
+            crate::deploy::update_service(store, &old, 0, spec, context, changes)
+        });
+        updated.expect("the update is valid");
+        assert_eq!(script.service().job.iteration, runs, "{seconds:?}");
+    }
+}
