@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{Dependency, DependencyCondition, Health, StackSpec, TaskState, VolumeClaim};
 
-use super::global;
+use super::{finished_work, global, run_state};
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
 /// Describes the first unmet dependency. Returns `None` if the service may start.
@@ -47,6 +47,42 @@ pub(crate) fn pending_one_shots<'a>(
     awaited
         .filter(move |dependency| !is_met(store, dependency))
         .map(|dependency| &*dependency.service)
+}
+
+/// Returns whether `service` is a one-shot that has failed or was canceled, or waits for one,
+/// directly or through other one-shots.
+pub(super) fn needs_failed_one_shot(store: &Store, service: &Service) -> bool {
+    let is_pending = |other: &Service| is_one_shot(store, other) && !has_completed(store, other);
+    if is_pending(service) && has_failed_run(store, service) {
+        return true;
+    }
+    if pending_one_shots(store, service).next().is_none() {
+        return false;
+    }
+
+    let pending = run_state::dependencies(store, vec![service], is_pending);
+    pending.into_values().any(|other| has_failed_run(store, other))
+}
+
+fn has_failed_run(store: &Store, service: &Service) -> bool {
+    let mut states = current_tasks(store, service).map(|task| task.state());
+    finished_work::is_canceled(store, service)
+        || states.any(|state| matches!(state, TaskState::Failed | TaskState::Rejected))
+}
+
+/// Returns whether `service` may start, and has waited for a completed task that `is_recent`.
+pub(super) fn follows_completion(
+    store: &Store,
+    service: &Service,
+    is_recent: impl Fn(&Task) -> bool,
+) -> bool {
+    let dependencies = service.spec.depends_on.iter();
+    let mut awaited_tasks = dependencies
+        .filter(|dependency| dependency.condition() == DependencyCondition::Completed)
+        .filter_map(|dependency| store.service_by_name(&dependency.service))
+        .flat_map(|other| current_tasks(store, other));
+    awaited_tasks.any(|task| task.state() == TaskState::Complete && is_recent(task))
+        && unmet(store, service).is_none()
 }
 
 /// Returns the full names of the services, such as migrations, whose completion others wait for.

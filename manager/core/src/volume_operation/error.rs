@@ -35,6 +35,11 @@ pub enum OperationError {
     WaitExpired(String),
     #[error("the agent restarted during the upload, and {0} has begun since; try again")]
     CaptureLost(String),
+    #[error(
+        "service {service} would not start again until {one_shot} has completed; first deploy a \
+         fix, roll back, or stop {service}"
+    )]
+    IncompleteDependency { service: String, one_shot: String },
     #[error("the cluster was restored from a backup")]
     ClusterRestored,
     /// A node reported that its step failed.

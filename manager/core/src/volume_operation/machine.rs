@@ -14,7 +14,7 @@ use super::{
 };
 use crate::clock_random::Context;
 use crate::mirror;
-use crate::orchestrator::stop;
+use crate::orchestrator::{run_state, stop};
 use crate::store::{Changes, Node, Store, Volume};
 use crate::volume::data_time;
 use crate::volume::placement::newer_copy;
@@ -111,7 +111,10 @@ fn take_turn(
     changes: &mut Changes,
 ) -> Result<bool, OperationError> {
     let waiting_since = match turn::step_readiness(store, volumes, operation, context.now) {
-        Readiness::Ready => return Ok(true),
+        Readiness::Ready => {
+            check_users_can_return(store, volumes, operation)?;
+            return Ok(true);
+        }
         Readiness::Expired(error) => return Err(error),
         Readiness::Waiting(since) => since,
     };
@@ -123,6 +126,29 @@ fn take_turn(
         }
     }
     Ok(false)
+}
+
+/// Checks that a move or backup is not about to stop a service that could not start again. A restore
+/// may be the repair, and a conversion precedes the migrations of its deploy.
+fn check_users_can_return(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+) -> Result<(), OperationError> {
+    let is_checked = matches!(operation.kind(), Kind::Move | Kind::Switch | Kind::OfflineBackup);
+    let precedes_stop = operation.phase() == Online && !operation.captured;
+    if !is_checked || !precedes_stop {
+        return Ok(());
+    }
+
+    let names = volumes.iter().flat_map(|volume| volume.services());
+    for service in names.filter_map(|name| store.service_by_name(name)) {
+        if let Some(one_shot) = run_state::incomplete_dependency(store, service) {
+            let (service, one_shot) = (service.spec.name.clone(), one_shot.to_owned());
+            return Err(OperationError::IncompleteDependency { service, one_shot });
+        }
+    }
+    Ok(())
 }
 
 /// Checks that no takeover, failed step, cluster restore or host shutdown has ended the operation.

@@ -10,8 +10,8 @@ use shoal_proto::v1::{
     BackUpVolumeRequest, BackupDump, BackupPolicy, BackupRunPhase, CloneStackRequest,
     ContainerSpec, Dependency, DependencyCondition, DeployStackRequest, Mount, MoveVolumeRequest,
     NodeAvailability, RestartCondition, RolloutOptions, RunState, ServiceSpec, StackRolloutState,
-    StackSource, StackSpec, StackVolume, StartVolumeImportRequest, UpdateOrder, UpdateState,
-    VolumePhase,
+    StackSource, StackSpec, StackVolume, StartVolumeImportRequest, TaskState, UpdateOrder,
+    UpdateState, VolumePhase,
 };
 
 use super::site::{Answer, Built, SLOW_COMMIT, STACK, Site, VOLUME};
@@ -27,7 +27,7 @@ use crate::orchestrator::run_state::with_state;
 use crate::rules::revision::set_replicas;
 use crate::stack::history::{self, RollbackOptions};
 use crate::stack::{self, Commit};
-use crate::store::{Changes, Service, Store};
+use crate::store::{Changes, Service, Stack, Store};
 use crate::testing::{declared, stack_spec};
 use crate::volume_operation::backup::{self, run};
 use crate::{deploy, volume_operation};
@@ -40,13 +40,15 @@ const RUNNING_VERSION: u32 = 3;
 pub(super) const REQUESTED_VERSION: u32 = 5;
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Exceeds the time for which a backup lets deploys go first.
-const BACKUP_PATIENCE: Duration = Duration::from_secs(125);
+pub(super) const BACKUP_PATIENCE: Duration = Duration::from_secs(125);
+/// Exceeds the time for which a task may be unready before its rollout is slow.
+const READINESS_PATIENCE: Duration = Duration::from_secs(25);
 
-fn container(spec: &mut ServiceSpec) -> &mut ContainerSpec {
+pub(super) fn container(spec: &mut ServiceSpec) -> &mut ContainerSpec {
     spec.task.get_or_insert_default().container.get_or_insert_default()
 }
 
-fn depends_on(name: &str, condition: DependencyCondition) -> Vec<Dependency> {
+pub(super) fn depends_on(name: &str, condition: DependencyCondition) -> Vec<Dependency> {
     let service = format!("{STACK}_{name}");
     vec![Dependency { service, condition: condition.into(), required: true, restart: false }]
 }
@@ -86,16 +88,25 @@ pub(super) fn with_version(mut spec: StackSpec, name: &str, version: u32) -> Sta
     spec
 }
 
+fn require_ready_node(spec: &mut ServiceSpec) {
+    let placement = spec.task.get_or_insert_default().placement.get_or_insert_default();
+    placement.constraints.push(format!("node.labels.{READY_LABEL}==true"));
+}
+
 /// Returns whether the pair can occur. A service's own update is no stage during a rollout.
 pub(super) fn is_possible(action: Action, stage: Stage) -> bool {
-    !(is_automatic_rollback(action) && stage == Stage::ServiceUpdate)
+    !(is_automatic_rollback(action) && matches!(stage, Stage::ServiceUpdate | Stage::FailingUpdate))
 }
 
 /// Returns whether the action needs a rollout to undo, which the stage does not have.
 pub(super) fn needs_stalled_rollout(action: Action, stage: Stage) -> bool {
     let has_rollout = matches!(
         stage,
-        Stage::Migration | Stage::Rollout | Stage::FailingRollout | Stage::DueBackup
+        Stage::Migration
+            | Stage::Rollout
+            | Stage::SlowRollout
+            | Stage::FailingRollout
+            | Stage::DueBackup
     );
     is_automatic_rollback(action) && !has_rollout
 }
@@ -117,6 +128,7 @@ impl Site {
             Stage::Outage | Stage::Transfer => self.begin(Action::Move),
             Stage::StuckTransfer => self.fail_committed_move(),
             Stage::Rollout => assert_eq!(self.deploy(&new_web), Answer::Done),
+            Stage::SlowRollout => self.slow_down_rollout(&new_web),
             Stage::FailingRollout => self.stall_rollout(),
             Stage::Build => {
                 self.head = SLOW_COMMIT;
@@ -128,6 +140,7 @@ impl Site {
                 });
                 assert_eq!(answer, Answer::Done);
             }
+            Stage::FailingUpdate => self.update_service("web", require_ready_node),
             Stage::Start => self.force_database(RunState::Restarting),
             Stage::DueBackup => self.delay_backup(&new_web),
             Stage::QueuedBackup => {
@@ -145,14 +158,35 @@ impl Site {
     pub(super) fn stall_rollout(&mut self) {
         let spec = with_version(app(2), "db", RUNNING_VERSION);
         let mut spec = with_version(spec, "web", RUNNING_VERSION);
-        let task = declared(&mut spec, "web").task.get_or_insert_default();
-        let constraint = format!("node.labels.{READY_LABEL}==true");
-        task.placement.get_or_insert_default().constraints.push(constraint);
+        require_ready_node(declared(&mut spec, "web"));
 
         assert_eq!(self.deploy(&spec), Answer::Done);
         self.run_until("the rollout stalls", |site| {
             site.activity(Stage::FailingRollout).is_some() && site.is_running("db")
         });
+    }
+
+    /// Deploys `spec`, whose new web task starts but does not become healthy.
+    fn slow_down_rollout(&mut self, spec: &StackSpec) {
+        self.is_frozen = true;
+        assert_eq!(self.deploy(spec), Answer::Done);
+        for _ in 0..3 {
+            self.lead();
+        }
+        self.report_task("web", TaskState::Starting);
+        self.cluster.now += READINESS_PATIENCE;
+    }
+
+    /// Changes the named service outside a rollout.
+    pub(super) fn update_service(&mut self, name: &str, edit: impl Fn(&mut ServiceSpec)) {
+        let service = self.service(name).cloned().expect("the service exists");
+        let mut spec = ServiceSpec::clone(&service.spec);
+        edit(&mut spec);
+        let answer = self.change(Origin::Edit, |store, context, changes| {
+            deploy::update_service(store, &service, 0, spec.clone(), context, changes)?;
+            Ok(())
+        });
+        assert_eq!(answer, Answer::Done);
     }
 
     pub(super) fn deploy(&mut self, spec: &StackSpec) -> Answer {
@@ -198,6 +232,13 @@ impl Site {
             self.lead();
         }
         self.cluster.now += BACKUP_PATIENCE;
+
+        // The rollout stands for the latest of many, not for one that is stuck.
+        let mut stack = Stack::clone(self.store().stack_by_name(STACK).expect("the stack exists"));
+        self.commit(|_, context, changes| {
+            stack.rollout.get_or_insert_default().started_at = Some(context.stamp());
+            changes.update(context, stack);
+        });
     }
 
     /// Sets the database's run state without asking for a turn.

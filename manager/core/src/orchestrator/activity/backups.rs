@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::system_time;
-use shoal_proto::v1::{BackupRunPhase, Operation, OperationKind as Kind};
+use shoal_proto::v1::{BackupRunPhase, Operation, OperationKind as Kind, StackRollout};
 
-use super::{Activity, Record, Scope, Stage, WAIT_TIMEOUT, describe, is_within};
+use super::{Activity, Record, Scope, Stage, WAIT_TIMEOUT, describe, is_within, stacks};
 use crate::store::{BackupRun, Store, Volume};
 
 /// Time for which a backup lets further deploys go first.
@@ -25,10 +25,7 @@ pub(super) fn all(store: &Store) -> Vec<Activity> {
 /// Returns the backups that go before the next deploy of the named stack.
 pub(super) fn due(store: &Store, name: &str, now: SystemTime) -> Vec<Activity> {
     let rollout = store.stack_by_name(name).and_then(|stack| stack.rollout.as_ref());
-    let is_delayed_by_rollout = rollout.is_some_and(|rollout| {
-        rollout.is_active() || is_within(rollout.ended_at, HANDOVER_PERIOD, now)
-    });
-    if !is_delayed_by_rollout {
+    if !rollout.is_some_and(|rollout| hands_over(store, rollout, now)) {
         return Vec::new();
     }
 
@@ -55,6 +52,15 @@ pub(super) fn due(store: &Store, name: &str, now: SystemTime) -> Vec<Activity> {
         backup.scope = scope.clone();
     }
     waiting
+}
+
+/// Returns whether a backup can expect its turn from `rollout`. Behind one that is stuck, the backup
+/// cannot start, and would only delay the fix.
+fn hands_over(store: &Store, rollout: &StackRollout, now: SystemTime) -> bool {
+    if !rollout.is_active() {
+        return is_within(rollout.ended_at, HANDOVER_PERIOD, now);
+    }
+    is_within(rollout.started_at, DEPLOY_PRECEDENCE, now) && !stacks::is_slow(store, rollout, now)
 }
 
 /// Runs that came with a restored store never continue.

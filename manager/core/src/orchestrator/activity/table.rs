@@ -117,12 +117,16 @@ pub enum Stage {
     Upload,
     /// The services of a deploy, rollback or image update converge.
     Rollout,
+    /// A rollout has a task that has awaited its ports, its health or a dependency for 20 seconds.
+    SlowRollout,
     /// A rollout has a task that has failed or has no node, or has lasted for 10 minutes.
     FailingRollout,
     /// A sync fetches its commit or builds its images.
     Build,
     /// A service is updated outside a rollout.
     ServiceUpdate,
+    /// Such an update is failing as a rollout would, or awaits a migration that has failed.
+    FailingUpdate,
     /// A service restarts, or a user has just started it.
     Start,
     /// A backup has waited for the stack's rollouts for so long that it goes next.
@@ -133,7 +137,7 @@ pub enum Stage {
 
 impl Stage {
     /// Every stage.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::Removal,
         Self::Restore,
         Self::Migration,
@@ -144,9 +148,11 @@ impl Stage {
         Self::StuckTransfer,
         Self::Upload,
         Self::Rollout,
+        Self::SlowRollout,
         Self::FailingRollout,
         Self::Build,
         Self::ServiceUpdate,
+        Self::FailingUpdate,
         Self::Start,
         Self::DueBackup,
         Self::QueuedBackup,
@@ -182,9 +188,11 @@ pub fn decision(action: Action, stage: Stage) -> Decision {
         Stage::StuckTransfer => during_stuck_transfer(action),
         Stage::Upload => during_upload(action),
         Stage::Rollout => during_rollout(action),
+        Stage::SlowRollout => during_slow_rollout(action),
         Stage::FailingRollout => during_failing_rollout(action),
         Stage::Build => during_build(action),
         Stage::ServiceUpdate => during_service_update(action),
+        Stage::FailingUpdate => during_failing_update(action),
         Stage::Start => during_start(action),
         Stage::DueBackup => during_due_backup(action),
         Stage::QueuedBackup => Decision::Proceed,
@@ -416,6 +424,27 @@ fn during_rollout(action: Action) -> Decision {
     }
 }
 
+/// A commit may be the fix. The rest still waits, because a migration may yet follow.
+fn during_slow_rollout(action: Action) -> Decision {
+    match action {
+        Action::ImageUpdate
+        | Action::Backup
+        | Action::VolumeBackup
+        | Action::Move
+        | Action::Clone
+        | Action::Upgrade => Decision::Wait,
+        Action::Restore => Decision::Replace,
+        Action::Deploy
+        | Action::Sync
+        | Action::Rollback
+        | Action::AutomaticRollback
+        | Action::TimeoutRollback
+        | Action::Stop
+        | Action::Remove => Decision::Supersede,
+        Action::Update | Action::Start | Action::VolumeRestore | Action::Drain => Decision::Proceed,
+    }
+}
+
 /// Whatever may be the fix goes ahead. An image update would say nothing about its image.
 fn during_failing_rollout(action: Action) -> Decision {
     match action {
@@ -481,6 +510,30 @@ fn during_service_update(action: Action) -> Decision {
         | Action::Move
         | Action::Clone
         | Action::Drain => Decision::Proceed,
+    }
+}
+
+/// The update may never end, so it must not keep the data from being saved.
+fn during_failing_update(action: Action) -> Decision {
+    match action {
+        Action::ImageUpdate => Decision::Wait,
+        Action::Deploy
+        | Action::Sync
+        | Action::Rollback
+        | Action::Update
+        | Action::Stop
+        | Action::Remove
+        | Action::Restore => Decision::Supersede,
+        Action::AutomaticRollback
+        | Action::TimeoutRollback
+        | Action::Start
+        | Action::VolumeRestore
+        | Action::Backup
+        | Action::VolumeBackup
+        | Action::Move
+        | Action::Clone
+        | Action::Drain
+        | Action::Upgrade => Decision::Proceed,
     }
 }
 

@@ -50,7 +50,7 @@ fn only_an_explicit_request_or_a_time_limit_interrupts_a_migration_or_dump() {
 
 #[test]
 fn dump_does_not_start_while_its_database_is_replaced() {
-    let stages = [Stage::Rollout, Stage::ServiceUpdate, Stage::Start];
+    let stages = [Stage::Rollout, Stage::SlowRollout, Stage::ServiceUpdate, Stage::Start];
     assert_decisions(&[Action::Backup, Action::VolumeBackup], &stages, &[Wait]);
 }
 
@@ -67,6 +67,7 @@ fn fix_waits_for_no_failing_rollout_upload_or_transfer() {
     let fixes = [Action::Deploy, Action::Sync, Action::Rollback, Action::Update, Action::Start];
     let stages = [Stage::FailingRollout, Stage::Upload, Stage::Transfer, Stage::StuckTransfer];
     assert_decisions(&fixes, &stages, &[Proceed, Supersede]);
+    assert_decisions(&fixes, &[Stage::SlowRollout, Stage::FailingUpdate], &[Proceed, Supersede]);
     assert_decisions(&[Action::Deploy], &[Stage::Rollout], &[Supersede]);
 }
 
@@ -81,13 +82,13 @@ fn due_backup_goes_before_deploys_but_not_before_repairs() {
     let repairs = [Action::Rollback, Action::AutomaticRollback, Action::Restore];
     assert_decisions(&deploys, &[Stage::DueBackup], &[Wait]);
     assert_decisions(&repairs, &[Stage::DueBackup], &[Proceed]);
-    assert_decisions(&[Action::Backup], &[Stage::FailingRollout], &[Proceed]);
+    assert_decisions(&[Action::Backup], &[Stage::FailingRollout, Stage::FailingUpdate], &[Proceed]);
 }
 
 /// Returns the actions with which an operation in `stage` asks before its next step.
 fn next_steps(stage: Stage) -> &'static [Action] {
     match stage {
-        Stage::Rollout | Stage::FailingRollout => {
+        Stage::Rollout | Stage::SlowRollout | Stage::FailingRollout => {
             &[Action::AutomaticRollback, Action::TimeoutRollback]
         }
         Stage::Build => &[Action::Sync],
@@ -102,6 +103,7 @@ fn next_steps(stage: Stage) -> &'static [Action] {
         | Stage::StuckTransfer
         | Stage::Upload
         | Stage::ServiceUpdate
+        | Stage::FailingUpdate
         | Stage::Start => &[],
     }
 }
