@@ -20,8 +20,10 @@ use tonic::{Code, Status};
 use super::Transport;
 use crate::method::{Method, Route};
 
-/// Minimum time between the starts of two attempts. The leader usually holds an attempt for longer.
-const ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause between the first attempts.
+const MIN_PAUSE: Duration = Duration::from_millis(100);
+/// Pause between the attempts of a long wait. The leader keeps a ticket for 5 seconds.
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// Time for which a waiting call is repeated while no leader responds.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -32,6 +34,10 @@ pub struct Wait<'a> {
     pub ticket: &'a str,
     /// The leader's latest message, which names the other operation.
     pub message: &'a str,
+    /// Time since the first attempt.
+    pub waited: Duration,
+    /// Ends when the call has returned or was dropped.
+    pub call: &'a Presence,
 }
 
 /// A request extension that tells a handler which outlives its client whether that client is still
@@ -56,9 +62,20 @@ impl Presence {
 
 type Callback = dyn Fn(Wait<'_>) -> ControlFlow<()> + Send + Sync;
 
+impl Transport {
+    /// Returns a transport whose calls wait like those of [`super::Client::on_wait`].
+    #[must_use]
+    pub fn on_wait(
+        &self,
+        callback: impl Fn(Wait<'_>) -> ControlFlow<()> + Send + Sync + 'static,
+    ) -> Self {
+        repeating(self.clone(), Arc::new(callback))
+    }
+}
+
 /// Returns a transport whose calls to the leader wait for their turn. A call that already has a
 /// ticket is only passed on, because its sender repeats it.
-pub(super) fn repeating(inner: Transport, callback: Arc<Callback>) -> Transport {
+fn repeating(inner: Transport, callback: Arc<Callback>) -> Transport {
     Transport::from_fn(move |request| {
         let inner = inner.clone();
         let callback = Arc::clone(&callback);
@@ -86,11 +103,11 @@ async fn send_in_turn(
     let body = Full::new(body.collect().await?.to_bytes());
     let ticket = new_ticket()?;
     let started_at = Instant::now();
+    let (call, _call_guard) = Presence::with_guard();
     // The time and the message of the latest `WAITING` response.
     let mut latest_wait: Option<(Instant, String)> = None;
 
     loop {
-        let sent_at = Instant::now();
         let mut attempt = Request::from_parts(head.clone(), Body::new(body.clone()));
         attempt.headers_mut().insert(WAIT_KEY, header(&ticket, started_at.elapsed())?);
         let response = transport.send(attempt).await;
@@ -105,11 +122,33 @@ async fn send_in_turn(
         }
 
         // After an attempt with an unknown outcome, the callback must not report "nothing changed".
-        if has_had_no_effect(&status) && callback(Wait { ticket: &ticket, message }).is_break() {
-            return Ok(response);
+        // It is asked again after the pause, because the next attempt may commit.
+        for pause in [Duration::ZERO, pause_after(started_at.elapsed())] {
+            tokio::time::sleep(pause).await;
+            let wait = Wait { ticket: &ticket, message, waited: started_at.elapsed(), call: &call };
+            if has_had_no_effect(&status) && callback(wait).is_break() {
+                return Err(expiry(&status, wait));
+            }
         }
-        tokio::time::sleep_until(sent_at + ATTEMPT_INTERVAL).await;
     }
+}
+
+/// Returns the time until the next attempt of a call that has `waited`. The leader answers at once,
+/// so that no attempt is likely to be in flight when it fails.
+fn pause_after(waited: Duration) -> Duration {
+    (waited / 8).clamp(MIN_PAUSE, MAX_PAUSE)
+}
+
+/// Returns the error of a call that gives up its `wait` after the response `latest`.
+fn expiry(latest: &Status, wait: Wait<'_>) -> Status {
+    let seconds = wait.waited.as_secs();
+    let message = format!("timed out after {seconds} s of {}; nothing has changed", wait.message);
+    let blocker = latest.error_info().unwrap_or_default().name;
+    Status::failed_precondition(message).with_object(
+        ErrorReason::OperationConflict,
+        "operation",
+        blocker.as_str(),
+    )
 }
 
 fn has_had_no_effect(status: &Status) -> bool {
@@ -189,6 +228,13 @@ mod tests {
             let tickets = attempts(call(method), answers, ControlFlow::Continue(())).await;
             assert_eq!(tickets, vec![tickets[0].clone(); expected], "{case}");
             assert_eq!(tickets[0].len(), 12, "{case}");
+        }
+    }
+
+    #[test]
+    fn pause_grows_with_the_wait_but_keeps_the_ticket() {
+        for (waited, expected_millis) in [(0, 100), (8, 1000), (900, 2000)] {
+            assert_eq!(pause_after(Duration::from_secs(waited)).as_millis(), expected_millis);
         }
     }
 

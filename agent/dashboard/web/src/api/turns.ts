@@ -4,8 +4,8 @@ import type { Transport } from "@connectrpc/connect";
 import { ErrorReason } from "@/generated";
 import { errorInfo, errorMessage } from "./errors";
 
-/** The leader holds most attempts for longer. This only prevents a busy loop. */
-const REPEAT_DELAY_MS = 250;
+/** The leader answers at once, and keeps a ticket for 5 seconds. */
+const REPEAT_DELAY_MS = 1500;
 /** Time for which a waiting call is repeated while the cluster has no leader. */
 const ELECTION_TIMEOUT_MS = 60_000;
 const TICKET_BYTES = 6;
