@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
-use std::task::{Context, Waker};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use shoal_proto::v1::{ListOperationsRequest, Operation};
+use shoal_proto::api::time::{abs_diff, system_time};
+use shoal_proto::v1::{ListOperationsRequest, Operation, OperationKind};
+use shoal_rpc::client::Presence;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tonic::Status;
 
@@ -19,17 +21,22 @@ pub(crate) const EXIT_INTERRUPTED: u8 = 130;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for a list of operations that only adds to a command's output.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which a rollout's own migration runs before the output names it.
+const MIGRATION_PATIENCE: Duration = Duration::from_secs(60);
 
 /// The lines about waits that this process has printed.
 static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-/// The ticket of the latest call that has waited, and the interrupts since its wait began.
-static INTERRUPTS: Mutex<Option<(String, Signal)>> = Mutex::new(None);
+/// The ticket of the latest call that has waited.
+static WATCHED_TICKET: Mutex<Option<String>> = Mutex::new(None);
+/// Whether the user has pressed Ctrl-C during a wait.
+static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// Prints what a call waits for, and ends the process after Ctrl-C.
 ///
-/// Ctrl-C takes effect only here, between two attempts, because an attempt in flight may commit.
+/// A request is withdrawn only here, between two attempts, because an attempt in flight may commit.
 pub(crate) fn report_call(wait: Wait<'_>) -> ControlFlow<()> {
-    if is_interrupted(wait.ticket) {
+    watch_interrupts(wait);
+    if IS_INTERRUPTED.load(Ordering::Relaxed) {
         output::note("stopped waiting; the request was withdrawn, and has changed nothing");
         std::process::exit(EXIT_INTERRUPTED.into());
     }
@@ -41,18 +48,28 @@ pub(crate) fn report_call(wait: Wait<'_>) -> ControlFlow<()> {
     ControlFlow::Continue(())
 }
 
-/// Returns whether the user has pressed Ctrl-C since the first call with `ticket`.
-fn is_interrupted(ticket: &str) -> bool {
-    let mut latest = INTERRUPTS.lock();
-    if let Some((known, interrupts)) = latest.as_mut()
-        && known.as_str() == ticket
+/// Starts to watch for Ctrl-C, unless the call has waited before.
+fn watch_interrupts(wait: Wait<'_>) {
+    let previous = WATCHED_TICKET.lock().replace(wait.ticket.to_owned());
+    if previous.as_deref() != Some(wait.ticket)
+        && let Ok(interrupts) = signal(SignalKind::interrupt())
     {
-        return interrupts.poll_recv(&mut Context::from_waker(Waker::noop())).is_ready();
+        tokio::spawn(handle_interrupts(interrupts, wait.call.clone()));
     }
+}
 
-    let interrupts = signal(SignalKind::interrupt()).ok();
-    *latest = interrupts.map(|interrupts| (ticket.to_owned(), interrupts));
-    false
+/// Acknowledges the first Ctrl-C during `call`, and ends the process at the second.
+async fn handle_interrupts(mut interrupts: Signal, call: Presence) {
+    if interrupts.recv().await.is_none() || call.has_ended() {
+        return;
+    }
+    IS_INTERRUPTED.store(true, Ordering::Relaxed);
+    output::note("withdrawing the request; press Ctrl-C again to exit at once");
+
+    if interrupts.recv().await.is_some() && !call.has_ended() {
+        output::note("interrupted; the request may still take effect");
+        std::process::exit(EXIT_INTERRUPTED.into());
+    }
 }
 
 fn is_new(line: &str) -> bool {
@@ -108,15 +125,47 @@ fn describe_wait(waiter: &Operation, listed: &[Operation]) -> Option<String> {
         return None;
     }
     let blocker = listed.iter().find(|operation| operation.id == waiter.waiting_for_id);
+    if blocker.is_some_and(|blocker| is_ordinary_step(waiter, blocker)) {
+        return None;
+    }
+
     let title = blocker.map_or_else(|| waiter.waiting_for.clone(), Operation::title_with_remedy);
     Some(format!("Waiting for {title}"))
 }
 
+/// Returns whether `blocker` is a migration of the rollout `waiter` that does not seem to hang.
+fn is_ordinary_step(waiter: &Operation, blocker: &Operation) -> bool {
+    let is_rollout = matches!(
+        waiter.kind(),
+        OperationKind::Deploy | OperationKind::Rollback | OperationKind::ImageUpdate
+    );
+    let age = blocker.started_at.map(|time| abs_diff(SystemTime::now(), system_time(&time)));
+    let is_recent = age.is_some_and(|age| age < MIGRATION_PATIENCE);
+    is_rollout && blocker.kind() == OperationKind::Migration && is_recent
+}
+
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::OperationKind;
+    use shoal_proto::api::time::timestamp;
 
     use super::*;
+
+    #[test]
+    fn rollout_names_its_own_migration_only_once_it_takes_long() {
+        for (kind, age, expected) in [
+            (OperationKind::Deploy, Duration::ZERO, true),
+            (OperationKind::Deploy, 2 * MIGRATION_PATIENCE, false),
+            (OperationKind::Backup, Duration::ZERO, false),
+        ] {
+            let waiter = Operation { kind: kind.into(), ..Default::default() };
+            let migration = Operation {
+                kind: OperationKind::Migration.into(),
+                started_at: Some(timestamp(SystemTime::now() - age)),
+                ..Default::default()
+            };
+            assert_eq!(is_ordinary_step(&waiter, &migration), expected, "{kind:?} {age:?}");
+        }
+    }
 
     #[test]
     fn wait_names_the_cancel_command_only_of_a_visible_blocker() {
