@@ -30,7 +30,7 @@ const NOT_IN_CONTAINER: &[(&str, &str)] = &[
 
 /// Fields that a Swarm service spec cannot set, by message. An update leaves them unchanged.
 const NOT_IN_SERVICE: &[(&str, &str)] = &[
-    ("ServiceSpec", "depends_on schedule sticky routes image_update"),
+    ("ServiceSpec", "depends_on schedule sticky routes image_update job_timeout"),
     ("UpdateConfig", "progress_deadline"),
     ("PortSpec", "host_ip published_from published_to proxy_protocol"),
     (
@@ -131,6 +131,7 @@ fn every_container_field_survives_a_round_trip() {
     let mut on_host = full_container();
     on_host["HostConfig"]["NetworkMode"] = json!("host");
     on_host["NetworkingConfig"] = Json::Null;
+    on_host["Healthcheck"]["Test"] = json!(["HTTP", "8000/up"]);
     // Without the copy of the request, the view must derive every field from the spec.
     let create = |body: &Json| ContainerConfig { docker_settings: String::new(), ..create(body) };
     let specs = [full_container(), on_host].map(|body| {
@@ -151,8 +152,8 @@ fn every_container_field_survives_a_round_trip() {
 fn every_service_field_survives_a_round_trip() {
     let ports = [1, 2, 3].map(|port| json!({ "TargetPort": 80, "PublishedPort": port }));
     let volume = json!({ "Type": "volume", "VolumeOptions": { "Labels": { "a": "b" } } });
-    let task =
-        json!({ "Networks": [{ "Target": "host" }], "ContainerSpec": { "Mounts": [volume] } });
+    let container = json!({ "Mounts": [volume], "Healthcheck": { "Test": ["HTTP", "8000/up"] } });
+    let task = json!({ "Networks": [{ "Target": "host" }], "ContainerSpec": container });
     let mut specs = Vec::new();
     // These settings exclude others in the full spec.
     for (key, value) in [
