@@ -18504,7 +18504,8 @@ pub struct UpdateNodeRequest {
     /// if mirrored volumes lose their protection.
     #[prost(bool, tag = "6")]
     pub accept_impact: bool,
-    /// Fail with ABORTED unless the node has this version. 0 skips the check.
+    /// Fail with ABORTED unless the node has this version. While the request waits for another
+    /// operation, only a change of the spec fails it. 0 skips the check.
     #[prost(uint64, tag = "7")]
     pub version: u64,
     /// Names of lost nodes to remove from NodeSpec.stands_in_for.
@@ -19202,8 +19203,8 @@ impl ::prost::Name for CreateServiceResponse {
 pub struct UpdateServiceRequest {
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// Service version that the new spec is based on. The update fails if the service has changed
-    /// since. 0 skips the check.
+    /// Service version that the new spec is based on. The update fails with ABORTED if it could undo a
+    /// change of the spec since then. 0 skips the check.
     #[prost(uint64, tag = "2")]
     pub version: u64,
     /// The complete new spec. Without a mode, the service keeps its mode and number of replicas.
@@ -35467,7 +35468,7 @@ pub struct CheckImagesResponse {
     /// For each image, in request order: whether a service needs it and too few other nodes have it.
     #[prost(bool, repeated, tag = "1")]
     pub needed: ::prost::alloc::vec::Vec<bool>,
-    /// The use of each built image, in request order. Empty during a restore, which may need any image.
+    /// The use of each built image, in request order. Empty during a restore of the cluster.
     #[prost(message, repeated, tag = "2")]
     pub built: ::prost::alloc::vec::Vec<BuiltImageUse>,
     /// ID of the cluster that `built` applies to.
