@@ -4,13 +4,17 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
+use shoal_proto::api::operation::WAIT_KEY;
 use shoal_rpc::auth::Principal;
+use shoal_rpc::client::{Presence, Transport};
 use shoal_rpc::method::{Method, Route};
 use tokio::time::Instant;
 use tonic::Status;
@@ -25,6 +29,8 @@ use crate::raft::{Leadership, Raft};
 /// Maximum request size in bytes. A stack is sent with all of its secrets and configs and becomes
 /// one Raft entry.
 pub(crate) const MAX_REQUEST: usize = 17 << 20;
+/// Longest time for which a call without a ticket waits. Its client shows nothing meanwhile.
+pub(crate) const SILENT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The control API service with leader forwarding. Clones share their state.
@@ -42,9 +48,7 @@ impl LeaderProxy {
 
     async fn serve(self, request: Request<Body>) -> Response<Body> {
         match Method::lookup(request.uri().path()).map(|method| method.route) {
-            Ok(Route::Leader) => {
-                self.serve_on_leader(request).await.unwrap_or_else(Status::into_http)
-            }
+            Ok(Route::Leader) => self.serve_write(request).await.unwrap_or_else(Status::into_http),
             Ok(_) => self.serve_locally(request).await,
             Err(status) => status.into_http(),
         }
@@ -57,15 +61,31 @@ impl LeaderProxy {
         }
     }
 
+    /// Serves a request on the leader. Another node cannot see whether the client of a waiting call
+    /// has left, so a follower repeats the call for a client that does not, until it disconnects.
+    async fn serve_write(self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let is_follower = matches!(self.raft.leadership(), Leadership::Follower { .. });
+        let needs_ticket = is_follower && !request.headers().contains_key(WAIT_KEY);
+        let presence = request.extensions().get::<Presence>().filter(|_| needs_ticket).cloned();
+        let Some(presence) = presence else { return self.serve_on_leader(request).await };
+
+        let (head, body) = request.into_parts();
+        let body = Body::new(Full::new(read_message(body).await?));
+        let leader = Transport::from_fn(move |request| {
+            let proxy = self.clone();
+            async move { proxy.serve_on_leader(request).await }
+        });
+        let repeating = leader.on_wait(move |wait| {
+            let gives_up = presence.has_ended() || wait.waited >= SILENT_WAIT_TIMEOUT;
+            if gives_up { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        Ok(repeating.send(Request::from_parts(head, body)).await)
+    }
+
     async fn serve_on_leader(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         Principal::forward(&mut head);
-        // Every request is a single message, so it can be buffered and replayed.
-        let body = Limited::new(body, MAX_REQUEST).collect().await;
-        let body = body.map_err(|error| {
-            Status::invalid_argument(format!("cannot read the request: {error}"))
-        })?;
-        let body = body.to_bytes();
+        let body = read_message(body).await?;
 
         let build_request = |uri: http::Uri| {
             let mut request = Request::new(Body::new(Full::new(body.clone())));
@@ -153,6 +173,14 @@ impl LeaderProxy {
             "lost contact with the leader at {address} during the request{cause}; check whether \
              the change was applied, and try again if not"
         )))
+    }
+}
+
+/// Reads a request's body. Every request is a single message, so it can be buffered and replayed.
+async fn read_message(body: Body) -> Result<Bytes, Status> {
+    match Limited::new(body, MAX_REQUEST).collect().await {
+        Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) => Err(Status::invalid_argument(format!("cannot read the request: {error}"))),
     }
 }
 

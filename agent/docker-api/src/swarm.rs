@@ -43,10 +43,16 @@ pub(crate) fn routes() -> Router<Api> {
 
 /// Returns the `version` parameter of an update, if it is the version in `meta`.
 fn current_version(query: &Query, meta: Option<Meta>) -> Result<u64> {
+    let version = given_version(query)?;
+    if version == meta.unwrap_or_default().version { Ok(version) } else { Err(out_of_sequence()) }
+}
+
+/// Returns the `version` parameter of an update. It is never 0, for which the leader checks nothing.
+fn given_version(query: &Query) -> Result<u64> {
     match query.parse::<u64>("version")? {
         None => Err(ApiError::bad_request("invalid version: pass the object's Version.Index")),
-        Some(version) if version == meta.unwrap_or_default().version => Ok(version),
-        Some(_) => Err(out_of_sequence()),
+        Some(0) => Err(out_of_sequence()),
+        Some(version) => Ok(version),
     }
 }
 

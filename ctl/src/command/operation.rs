@@ -7,7 +7,9 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use shoal_docker::object;
 use shoal_proto::ByteSize;
-use shoal_proto::v1::{CancelOperationRequest, Operation, OperationKind, VolumeOperationRequest};
+use shoal_proto::v1::{
+    CancelOperationRequest, GetStackRequest, Operation, OperationKind, VolumeOperationRequest,
+};
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::Client;
@@ -75,7 +77,13 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 }
 
 async fn list(client: &Client, args: List) -> anyhow::Result<ExitCode> {
-    let mut operations = waits::operations(client, &args.stack.unwrap_or_default()).await?;
+    let stack = args.stack.unwrap_or_default();
+    let mut operations = waits::operations(client, &stack).await?;
+    if operations.is_empty() && !stack.is_empty() {
+        // Fails for an unknown name. A sync or a restore is listed before it has created its stack.
+        client.stacks.clone().get_stack(GetStackRequest { stack }).await?;
+    }
+
     if !args.ids.quiet {
         add_copied_bytes(client, &mut operations).await;
     }

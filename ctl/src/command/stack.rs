@@ -307,11 +307,14 @@ fn state(summary: &StackSummary) -> String {
 
     let rollout =
         stack.and_then(|stack| stack.rollout.as_ref()).filter(|_| summary.stopped_services == 0);
+    let is_canceled = rollout.is_some_and(|rollout| !rollout.cancellation.is_empty());
     let remark = match rollout.map(|rollout| rollout.state()) {
         Some(StackRolloutState::InProgress) => " (deploying)",
+        Some(StackRolloutState::Failed) if is_canceled => " (deploy canceled)",
         Some(StackRolloutState::Failed) => " (deploy failed)",
         Some(StackRolloutState::RollingBack) => " (rolling back)",
         Some(StackRolloutState::RolledBack) => " (rolled back)",
+        Some(StackRolloutState::RollbackFailed) if is_canceled => " (rollback canceled)",
         Some(StackRolloutState::RollbackFailed) => " (rollback failed)",
         _ => "",
     };

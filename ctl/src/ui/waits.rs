@@ -9,11 +9,10 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{ListOperationsRequest, Operation, OperationKind};
-use shoal_rpc::client::Presence;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tonic::Status;
 
-use crate::client::{Client, Wait};
+use crate::client::{Client, Presence, Wait};
 use crate::ui::output;
 
 /// Exit code after Ctrl-C (128 + SIGINT).

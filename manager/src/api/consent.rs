@@ -1,5 +1,7 @@
 //! Applies the review of consequences to requests, and reports a refusal to the client.
 
+use std::sync::{Arc, OnceLock};
+
 use http::Request;
 use shoal_core::consequence::{self, Call, ConsentRequired, ImageVolumes, Origin, Verdict};
 use shoal_core::image::missing;
@@ -7,11 +9,12 @@ use shoal_core::store::{Changes, Store};
 use shoal_proto::api::consequence::{ACCEPT_KEY, Consent, UnknownKind};
 use shoal_proto::api::operation::WAIT_KEY;
 use shoal_proto::v1::UserRole;
+use shoal_rpc::client::Presence;
 use shoal_rpc::method::Method;
 use tonic::Status;
 
 use super::Api;
-use super::turns::Ticket;
+use super::turns::{Basis, Ticket};
 use crate::raft::ProposeError;
 
 /// The RPC that a user has called, and the consequences that the user accepts.
@@ -23,6 +26,10 @@ pub(super) struct Intent {
     pub(super) abandoned_paths: Vec<String>,
     /// Set if the client repeats the call while it waits for another operation.
     pub(super) ticket: Option<Ticket>,
+    /// Set if the call outlives its client.
+    pub(super) presence: Option<Presence>,
+    /// The spec that belongs to the request's version, once an attempt has seen that version.
+    pub(super) basis: Arc<OnceLock<Basis>>,
     /// Whether only admins may call the RPC.
     pub(super) needs_admin: bool,
     /// Whether the RPC ends an operation. It never waits, even if it starts services again.
@@ -45,6 +52,8 @@ impl Intent {
             consent,
             abandoned_paths: Vec::new(),
             ticket: ticket(request)?,
+            presence: request.extensions().get::<Presence>().cloned(),
+            basis: Arc::default(),
             needs_admin: role.is_ok_and(|role| role == UserRole::Admin),
             is_cancel: matches!(method, "CancelOperation" | "CancelVolumeOperation"),
         })

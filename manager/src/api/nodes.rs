@@ -12,6 +12,7 @@ use shoal_proto::{NodeId, StatusExt};
 use tonic::{Response, Status};
 
 use super::error::not_found;
+use super::turns::Basis;
 use super::{Api, labels};
 use crate::raft::Raft;
 
@@ -77,8 +78,8 @@ impl Api {
         let ((id, before), store) = self
             .change(|store, context, changes| {
                 let node = lookup::node(store, &request.node).map_err(not_found)?;
-                let is_outdated = request.version != 0 && request.version != node.meta.version;
-                if is_outdated {
+                let basis = Basis::Node(Box::new(node.spec.clone()));
+                if !self.is_current(request.version, node.meta.version, basis) {
                     let name = &node.spec.name;
                     return Err(Status::aborted(format!("node {name} has changed; try again")));
                 }

@@ -1,5 +1,7 @@
 //! Control API handlers for individual services.
 
+use std::sync::Arc;
+
 use shoal_core::clock_random::Context;
 use shoal_core::deploy;
 use shoal_core::deploy::WriterOptions;
@@ -15,6 +17,7 @@ use shoal_rpc::newer_client::PROTOCOL_KEY;
 use tonic::{Request, Status};
 
 use super::error::{deploy_status, missing_field, not_found};
+use super::turns::Basis;
 use super::{Api, stack_size};
 
 fn spec<T>(spec: Option<T>) -> Result<T, Status> {
@@ -85,6 +88,9 @@ impl Api {
                 if let Some(protocol) = protocol {
                     deploy::restore_unknown_fields(protocol, &service.spec, &mut spec);
                 }
+                let basis = Basis::Service(Arc::clone(&service.spec));
+                let is_current = self.is_current(version, service.meta.version, basis);
+                let version = if is_current { service.meta.version } else { version };
                 deploy::update_service(store, service, version, spec, context, changes)
                     .map_err(deploy_status)?;
                 self.join_labeled_stack(store, context, changes)?;

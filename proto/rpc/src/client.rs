@@ -13,7 +13,6 @@ mod transport;
 mod wait;
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::consequence::{ACCEPT_KEY, Consent};
@@ -154,13 +153,13 @@ impl Client {
     /// allows. Other clients' calls fail after a minute.
     ///
     /// `callback` runs between two attempts, at least every few seconds. If it breaks, the call fails
-    /// without having changed anything.
+    /// with a timeout, without having changed anything.
     #[must_use]
     pub fn on_wait(
         &self,
         callback: impl Fn(Wait<'_>) -> ControlFlow<()> + Send + Sync + 'static,
     ) -> Self {
-        let transport = wait::repeating(self.transport.clone(), Arc::new(callback));
+        let transport = self.transport.on_wait(callback);
         Self { is_remote: self.is_remote, is_proxied: self.is_proxied, ..Self::new(transport) }
     }
 

@@ -3,7 +3,10 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::thread;
 
+use shoal_proto::v1::{GetServiceRequest, UpdateServiceRequest};
+use shoal_tests::api_client::connect;
 use shoal_tests::{Agent, binary, serial_guard, skip, until};
 
 /// A `ctl stack deploy` that runs in the background.
@@ -50,6 +53,40 @@ impl Deploy {
     }
 }
 
+/// Updates wait for a migration outside a deploy. Its cancellation changes the service's version.
+fn check_waiting_updates(agent: &Agent) {
+    let update =
+        |args: &str| agent.must(&["service", "update", "-d", "--args", args, "shop_migrate"]);
+    let list = || agent.must(&["operation", "ls", "--format", "{{.ID}} by {{.Author}}."]);
+    update("sleep 600");
+    let listed = until("the migration runs again", list, |rows| rows.contains("migration-"));
+    let row = listed.lines().find(|row| row.starts_with("migration-")).unwrap();
+    let (migration, author) = row.split_once(" by ").unwrap();
+    assert_ne!(author, ".");
+
+    // This client sends no ticket, and disconnects when its runtime is dropped.
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut control = runtime.block_on(connect(agent)).control;
+    runtime.spawn(async move {
+        let service = "shop_migrate".to_owned();
+        let found = control.get_service(GetServiceRequest { service: service.clone() }).await;
+        let mut spec = found.unwrap().into_inner().service.unwrap().spec.unwrap();
+        spec.task.get_or_insert_default().force_update += 1;
+        let request = UpdateServiceRequest { service, spec: Some(spec), ..Default::default() };
+        drop(control.update_service(request).await);
+    });
+    until("the raw update waits", list, |rows| rows.contains("update-"));
+    drop(runtime);
+    until("the raw update is withdrawn", list, |rows| !rows.contains("update-"));
+
+    thread::scope(|scope| {
+        scope.spawn(|| update("echo repaired"));
+        until("the update waits", list, |rows| rows.contains("update-"));
+        agent.must(&["operation", "cancel", migration]);
+    });
+    assert!(agent.must(&["service", "inspect", "shop_migrate"]).contains("repaired"));
+}
+
 #[test]
 fn hung_migration_is_listed_and_its_cancellation_lets_the_fix_deploy() {
     let _turn = serial_guard();
@@ -58,7 +95,9 @@ fn hung_migration_is_listed_and_its_cancellation_lets_the_fix_deploy() {
     }
     let agent = Agent::start();
     agent.import_busybox();
-    let ids = || agent.must(&["operation", "ls", "-q", "shop"]);
+    let ids = || agent.must(&["operation", "ls", "-q"]);
+    let unknown = agent.ctl(&["operation", "ls", "shop"]);
+    assert!(unknown.code == 1 && unknown.stderr.contains("shop"), "{unknown:?}");
 
     let mut hung = Deploy::start(&agent, "hung", "sleep 600");
     let listed = until("the migration is listed", ids, |ids| ids.contains("migration-"));
@@ -71,8 +110,13 @@ fn hung_migration_is_listed_and_its_cancellation_lets_the_fix_deploy() {
     withdrawn.interrupt();
     assert_eq!(withdrawn.exit_code(), Some(130));
     let printed = withdrawn.wait_for("has changed nothing");
+    assert!(printed.contains("press Ctrl-C again"), "{printed}");
     assert_eq!(printed.matches("Waiting for the migration").count(), 1, "{printed}");
     assert!(!agent.must(&["service", "inspect", "shop_migrate"]).contains("\"500\""));
+
+    let node = agent.must(&["node", "ls", "-q"]);
+    let drain = agent.ctl(&["node", "drain", "--force", "--timeout", "1ms", node.trim()]);
+    assert!(drain.code == 1 && drain.stderr.contains("nothing has changed"), "{drain:?}");
 
     let mut fix = Deploy::start(&agent, "fix", "echo done");
     fix.wait_for(&remedy);
@@ -83,4 +127,6 @@ fn hung_migration_is_listed_and_its_cancellation_lets_the_fix_deploy() {
     assert_eq!(fix.exit_code(), Some(0));
     until("no operation is left", ids, |ids| ids.trim().is_empty());
     assert_eq!(agent.ctl(&["operation", "cancel", migration]).code, 1);
+
+    check_waiting_updates(&agent);
 }

@@ -66,10 +66,12 @@ pub(super) async fn update(
     document: Document,
 ) -> Result<Json<Value>> {
     let service = find(&mut api, &id).await?;
-    let version = current_version(&query, service.meta)?;
+    // The leader judges it. `docker stack deploy` reads all versions before its first update waits.
+    let version = super::given_version(&query)?;
     let is_rollback =
         choice("rollback", &query.string("rollback"), &[("none", false), ("previous", true)])?;
     if is_rollback {
+        current_version(&query, service.meta)?;
         let request = RollbackServiceRequest { service: service.id, ..Default::default() };
         let warnings = api.client.control.rollback_service(request).await?.into_inner().warnings;
         return Ok(Json(json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })));

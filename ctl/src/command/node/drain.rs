@@ -2,6 +2,7 @@
 
 mod wait;
 
+use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use shoal_proto::v1::{NodeAvailability, UpdateNodeRequest};
 use super::impact;
 use crate::client::Client;
 use crate::command::volume::relocate;
-use crate::ui::output;
 use crate::ui::rollout_progress::interrupted;
+use crate::ui::{output, waits};
 use wait::Evacuation;
 
 /// Options for `ctl node drain`.
@@ -30,12 +31,19 @@ pub(crate) struct Drain {
     /// Exit without waiting for the tasks to run on other nodes
     #[arg(short, long)]
     detach: bool,
-    /// Maximum time to wait for the tasks, after any volumes have moved; 0 waits indefinitely
+    /// Maximum time to wait for another operation (at most 15m), and then for the tasks; 0 sets no limit
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration::parse)]
     timeout: Duration,
 }
 
 pub(super) async fn run(client: &mut Client, args: Drain) -> anyhow::Result<ExitCode> {
+    let timeout = args.timeout;
+    let client = &mut client.on_wait(move |wait| {
+        waits::report_call(wait)?;
+        let has_expired = !timeout.is_zero() && wait.waited >= timeout;
+        if has_expired { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+
     if args.move_volumes {
         let code = relocate::empty_node(client, &args.node, args.force).await?;
         if code != ExitCode::SUCCESS {

@@ -96,7 +96,7 @@ pub fn create_service(
 /// # Errors
 ///
 /// Returns an error if the spec is invalid or conflicts with existing objects, or if `version` is
-/// neither 0 nor the service's current version.
+/// not 0 and the update could undo a change of the spec since that version.
 pub fn update_service(
     store: &Store,
     service: &Service,
@@ -109,7 +109,7 @@ pub fn update_service(
     if service.removing {
         return Err(DeployError::ServiceRemoving { service: name });
     }
-    if version != 0 && version != service.meta.version {
+    if version != 0 && is_stale(store, service, version, &spec) {
         return Err(DeployError::Stale { service: name });
     }
 
@@ -136,6 +136,19 @@ pub fn update_service(
 
     new.put(store, context, changes);
     routes::check(store, changes)
+}
+
+/// Returns whether `spec`, which is based on `version` of the service, could undo a later change.
+/// A new status also changes the version, but adds no revision. Neither does a scale, so the mode
+/// is compared.
+fn is_stale(store: &Store, service: &Service, version: u64, spec: &ServiceSpec) -> bool {
+    if version >= service.meta.version {
+        return version != service.meta.version;
+    }
+
+    let latest = store.revisions(service.id).next_back();
+    let is_revised = latest.is_none_or(|revision| revision.meta.created_version > version);
+    is_revised || spec.mode != service.spec.mode
 }
 
 /// Options for [`roll_back_service`].

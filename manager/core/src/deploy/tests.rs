@@ -518,6 +518,33 @@ fn service_without_stack_uses_default_network() {
 }
 
 #[test]
+fn accepts_an_earlier_version_unless_the_spec_has_changed_since() {
+    let mut cluster = Cluster::default();
+    cluster
+        .commit(|store, context, changes| {
+            create_service(store, service_spec("web", 1), context, changes)
+        })
+        .unwrap();
+    let seen = (**cluster.store.service_by_name("web").unwrap()).clone();
+    let mut reported = seen.clone();
+    reported.update.message = "completed".to_owned();
+    let ((), changes) = cluster.propose(|_, context, changes| changes.update(context, reported));
+    cluster.apply(changes);
+
+    let earlier = seen.meta.version;
+    for (version, is_accepted) in [(u64::MAX, false), (earlier, true), (earlier, false)] {
+        let service = (**cluster.store.service_by_name("web").unwrap()).clone();
+        let mut spec = (*seen.spec).clone();
+        spec.task.get_or_insert_default().force_update += 1;
+        let (updated, changes) = cluster.propose(|store, context, changes| {
+            update_service(store, &service, version, spec, context, changes)
+        });
+        cluster.apply(changes);
+        assert_eq!(updated.is_ok(), is_accepted, "{version}: {updated:?}");
+    }
+}
+
+#[test]
 fn rejects_update_based_on_stale_version() {
     let mut cluster = Cluster::default();
     cluster

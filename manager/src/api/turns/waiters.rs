@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_core::orchestrator::activity::{Action, Request, WAIT_TIMEOUT};
 use shoal_proto::api::time::abs_diff;
-use shoal_proto::v1::Operation;
+use shoal_proto::v1::{NodeSpec, Operation, ServiceSpec};
 
 /// Maximum number of waiting requests per user.
 pub(super) const MAX_WAITERS: usize = 64;
@@ -51,6 +51,13 @@ pub(in crate::api) struct Caller {
     pub(super) ticket: String,
 }
 
+/// The spec on which an update is based.
+#[derive(Debug, Clone, PartialEq)]
+pub(in crate::api) enum Basis {
+    Service(Arc<ServiceSpec>),
+    Node(Box<NodeSpec>),
+}
+
 /// A request as of its latest attempt.
 #[derive(Debug, Clone)]
 pub(in crate::api) struct Waiter {
@@ -60,6 +67,7 @@ pub(in crate::api) struct Waiter {
     pub(super) since: SystemTime,
     /// Whether only admins may call the request's RPC.
     pub(in crate::api) needs_admin: bool,
+    pub(super) basis: Option<Basis>,
 }
 
 /// The reason why a waiting request fails.
@@ -148,6 +156,11 @@ impl Waiters {
     /// Returns when a known request was first made.
     pub(super) fn since(&self, caller: &Caller) -> Option<SystemTime> {
         self.entries.get(caller).map(|entry| entry.waiter.since)
+    }
+
+    /// Returns the spec on which a known request is based.
+    pub(super) fn basis(&self, caller: &Caller) -> Option<Basis> {
+        self.entries.get(caller)?.waiter.basis.clone()
     }
 
     /// Returns a guard that keeps a known request from expiring.

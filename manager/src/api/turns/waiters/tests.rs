@@ -16,6 +16,7 @@ fn request(action: Action, service: &str, since: u64) -> (Caller, Waiter) {
         operation: Operation { id: since.to_string(), ..Operation::default() },
         since: at(since),
         needs_admin: false,
+        basis: None,
     };
     (Caller { user: "ann".to_owned(), ticket: since.to_string() }, waiter)
 }

@@ -68,7 +68,8 @@ export function Rollout({ stack }: { stack: Stack }) {
   const deployed = latest.value;
   if (deployed?.stack?.id === stack.id) return <RolloutCard key={deployed} deployed={deployed} />;
   const rollout = stack.rollout;
-  const failure = rollout && FAILURES[rollout.state];
+  const isCanceled = rollout?.state === StackRolloutState.FAILED && rollout.cancellation !== "";
+  const failure = isCanceled ? "was canceled" : rollout && FAILURES[rollout.state];
   if (!rollout || !failure) return null;
   const action = rollout.restoredRevision
     ? `rollback to revision ${rollout.restoredRevision}`
