@@ -110,9 +110,6 @@ fn ended_operation(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
         _ if !ended.cancellation.is_empty() => {
             entry(&format!("{}_canceled", ended.kind())).with("reason", &ended.cancellation)
         }
-        _ if !ended.cancellation.is_empty() => {
-            entry(&format!("{}_canceled", ended.kind())).with("reason", &ended.cancellation)
-        }
         error => entry(&format!("{}_failed", ended.kind()))
             .with("error", error.lines().next().unwrap_or_default()),
     })
