@@ -372,7 +372,9 @@ impl Builder {
                 let is_for_deploy = spec.for_deploy;
                 let keep = move |store: &Arc<Inner>| {
                     let (id, digest) = output::store_images(store, images, &names, &owners)?;
-                    if !is_for_deploy {
+                    if is_for_deploy {
+                        store.record_deploy_build(&digest, names.first())?;
+                    } else {
                         store.keep_for_tags(&id, &names)?;
                     }
                     Ok((id, digest))

@@ -529,6 +529,22 @@ impl Inner {
         })
     }
 
+    /// Records that a deploy has built the images of the manifest or index `digest` as `tag`, so that
+    /// they expire even if the deploy is refused.
+    pub(crate) fn record_deploy_build(
+        self: &Arc<Self>,
+        digest: &Digest,
+        tag: Option<&Reference>,
+    ) -> Result<(), ImageError> {
+        self.add(|index| {
+            for image in index.images.values_mut().filter(|image| image.documents.contains(digest))
+            {
+                image.retention.record_deploy_build(tag);
+            }
+            Ok(())
+        })
+    }
+
     /// Looks up an image by ID and reads its config from disk.
     pub(crate) fn image(&self, id: &Digest) -> Result<Option<Image>, ImageError> {
         let index = self.catalog.current();

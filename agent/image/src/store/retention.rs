@@ -21,6 +21,10 @@ pub(crate) struct Retention {
     created_at: Option<SystemTime>,
     /// The ID of the cluster in which a deploy built the image. No other cluster may remove it.
     cluster: Option<String>,
+    /// Whether a deploy has built the image since the last response of a leader.
+    is_new_deploy_build: bool,
+    /// The fully qualified tags of the deploys that may still commit the image.
+    pending_tags: BTreeSet<String>,
     /// Whether a revision has ever had the image.
     pub(crate) was_deployed: bool,
     /// The fully qualified tags under which deploys built the image.
@@ -37,12 +41,19 @@ impl Retention {
     }
 
     /// Records that this node has created the image, possibly again from the build cache. Its
-    /// `names` count as a user's until a deploy commits them.
+    /// `names` count as a user's until a deploy that has built them commits or times out.
     pub(crate) fn record_creation(&mut self, names: &[Reference], now: SystemTime) {
         self.created_at = Some(now);
         for name in names.iter().map(Reference::to_string) {
             self.deploy_tags.remove(&name);
         }
+    }
+
+    /// Records that the creation was part of a deploy, which may never commit it. `tag` is the name
+    /// of its services' image.
+    pub(crate) fn record_deploy_build(&mut self, tag: Option<&Reference>) {
+        self.is_new_deploy_build = true;
+        self.pending_tags.extend(tag.map(Reference::to_string));
     }
 
     pub(crate) fn record_user_tag(&mut self, tag: &Reference) {
@@ -51,9 +62,11 @@ impl Retention {
 
     /// Records a response of the leader of `cluster`.
     pub(crate) fn record_use(&mut self, cluster: &str, usage: &BuiltImageUse, now: SystemTime) {
+        let is_new_deploy_build = std::mem::take(&mut self.is_new_deploy_build);
         if self.cluster.as_deref() != Some(cluster) {
-            self.cluster = usage.from_deploy.then(|| cluster.to_owned());
+            self.cluster = (usage.from_deploy || is_new_deploy_build).then(|| cluster.to_owned());
             self.deploy_tags.clear();
+            self.pending_tags.retain(|_| is_new_deploy_build);
         }
         self.recent_in.clone_from(&usage.recent_in);
 
@@ -63,6 +76,7 @@ impl Retention {
         self.was_deployed |= usage.revision_version > 0;
         if is_committed || !self.is_newer_than(COMMIT_TIMEOUT, now) {
             self.created_at = None;
+            self.deploy_tags.append(&mut self.pending_tags);
             self.deploy_tags.extend(usage.deploy_tags.iter().cloned());
         }
     }
@@ -104,6 +118,11 @@ mod tests {
             ("build current tag old", (true, false)),
             ("build current other-cluster", (false, false)),
             ("build old", (true, true)),
+            ("build for-deploy unknown", (false, false)),
+            ("build for-deploy unknown hour unknown", (true, true)),
+            ("build for-deploy hour unknown", (true, true)),
+            ("build for-deploy tag hour unknown", (true, false)),
+            ("build for-deploy unknown hour other-cluster", (false, false)),
             ("old", (true, true)),
         ] {
             let (mut retention, mut now) = (Retention::default(), SystemTime::UNIX_EPOCH);
@@ -116,6 +135,7 @@ mod tests {
             for event in events.split(' ') {
                 match event {
                     "build" => retention.record_creation(&[TAG.parse().unwrap()], now),
+                    "for-deploy" => retention.record_deploy_build(Some(&TAG.parse().unwrap())),
                     "tag" => retention.record_user_tag(&TAG.parse().unwrap()),
                     "hour" => now += COMMIT_TIMEOUT,
                     "unknown" => retention.record_use("a", &unknown, now),
