@@ -22,6 +22,7 @@ use shoal_core::image::locations::ImageLocations;
 use shoal_core::network;
 use shoal_core::node::{self, Registration};
 use shoal_core::rules::lookup::LookupError;
+use shoal_core::stack::built_images;
 use shoal_core::standalone_container::{self, AttachError, AttachmentRequest};
 use shoal_core::store::{Changes, Store};
 use shoal_core::volume_operation;
@@ -90,6 +91,8 @@ struct Shared {
     calls: Throttle<NodeId>,
     liveness: Mutex<Liveness>,
     image_locations: Mutex<ImageLocations>,
+    /// Shared by the nodes that ask about their built images at one version of the store.
+    image_references: Mutex<built_images::References>,
     feed: Arc<Feed>,
     confirmation: Confirmation,
     /// Origin of the dispatcher's monotonic timestamps.
@@ -104,6 +107,7 @@ impl Dispatcher {
             calls: Throttle::default(),
             liveness: Mutex::default(),
             image_locations: Mutex::default(),
+            image_references: Mutex::default(),
             feed: Feed::start(raft.published()),
             confirmation: Confirmation::new(),
             origin: Instant::now(),

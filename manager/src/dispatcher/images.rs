@@ -5,13 +5,13 @@ use std::time::SystemTime;
 use shoal_core::dispatch::rate_limit::log_write_cost;
 use shoal_core::image::locations::{self, BlobQuery, ContentKey, RequiredImages, SessionToken};
 use shoal_core::image::replicas;
-use shoal_core::stack::built_images;
 use shoal_core::store::{Store, removed_image};
 use shoal_proto::NodeId;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
-    BlobSource, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, FindBlobRequest,
-    FindBlobResponse, ImageReport, KnownImage, ReportRemovedImagesRequest,
+    BlobSource, BuiltImage, BuiltImageUse, CheckImagesRequest, CheckImagesResponse,
+    EndSearchRequest, FindBlobRequest, FindBlobResponse, ImageReport, KnownImage,
+    ReportRemovedImagesRequest,
 };
 use tonic::Status;
 
@@ -82,6 +82,16 @@ impl Dispatcher {
         Ok(())
     }
 
+    fn uses_of(&self, store: &Store, images: &[BuiltImage]) -> Vec<BuiltImageUse> {
+        if images.is_empty() {
+            return Vec::new();
+        }
+
+        let mut references = self.shared.image_references.lock();
+        references.refresh(store);
+        references.uses(images)
+    }
+
     pub(super) async fn needed_images(
         &self,
         node: NodeId,
@@ -90,7 +100,7 @@ impl Dispatcher {
         self.require_leader()?;
         // The node deletes images, so a deposed leader must not respond from an outdated store.
         let store = linearizable_read::barrier(&self.shared.raft).await?;
-        let built = built_images::uses(&store, &request.built);
+        let built = self.uses_of(&store, &request.built);
         let cluster =
             store.cluster().ok_or_else(|| Status::unavailable("no cluster exists yet"))?;
         let cluster_id = cluster.state.id.clone();

@@ -1,6 +1,7 @@
 //! Checks a deployer's change set before it is committed. This covers every way to write a spec,
 //! including rollbacks and updates of secrets.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::v1::{
@@ -9,8 +10,8 @@ use shoal_proto::v1::{
 
 use super::{Denied, GrantKind, OWNER_LABEL, Policy};
 use crate::rules::revision;
-use crate::stack::history;
-use crate::store::{Change, Changes, Key, Network, Object, Payload, Service, Stack};
+use crate::stack::{built_images, history};
+use crate::store::{Change, Changes, Key, Network, Object, Payload, Service, Stack, StackRevision};
 use crate::volume::mounts;
 
 impl Policy<'_> {
@@ -86,7 +87,7 @@ impl Policy<'_> {
 
     /// Marks a service's image tag as untrusted if the user may not write that tag, and limits its
     /// images. Labels a new payload outside a stack with the stack that its name belongs to.
-    fn annotate(&self, object: &mut Object) {
+    pub(super) fn annotate(&self, object: &mut Object) {
         match object {
             Object::Service(service) => {
                 let old = self.store.service(service.id).map(|old| old.image());
@@ -95,6 +96,7 @@ impl Policy<'_> {
                 }
                 self.limit_images(service);
             }
+            Object::StackRevision(revision) => self.drop_foreign_builds(revision),
             Object::Payload(payload) if payload.stack.is_none() => {
                 let name = payload.spec.name.clone();
                 if self.store.newest_payload(payload.kind(), &name).is_none()
@@ -105,6 +107,27 @@ impl Policy<'_> {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Forgets the builds that `revision` claims for tags that the user may not write, because nodes
+    /// remove what deploys have built. The builds that the stack has already recorded remain.
+    fn drop_foreign_builds(&self, revision: &mut Arc<StackRevision>) {
+        let earlier = self.store.stack_revisions(revision.id.stack);
+        let recorded: BTreeSet<(&str, &str)> =
+            earlier.flat_map(|earlier| built_images::built_by(earlier)).collect();
+        let foreign: BTreeSet<String> = built_images::built_by(revision)
+            .filter(|&(tag, digest)| !recorded.contains(&(tag, digest)))
+            .filter(|&(tag, _)| self.check_tag(tag).is_err())
+            .map(|(_, digest)| digest.to_owned())
+            .collect();
+        if foreign.is_empty() {
+            return;
+        }
+
+        let Some(source) = &mut Arc::make_mut(revision).source else { return };
+        for build in source.builds.iter_mut().filter(|build| foreign.contains(&build.digest)) {
+            build.digest.clear();
         }
     }
 

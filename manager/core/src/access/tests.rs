@@ -384,6 +384,38 @@ fn image_tags_belong_to_their_stack() {
 }
 
 #[test]
+fn revision_records_only_builds_of_tags_that_the_deployer_may_write() {
+    use crate::store::{Meta, Object, StackRevision, StackRevisionId};
+
+    let cluster = &mut Cluster::default();
+    deploy_as_admin(cluster, stack_spec("a", &["web"]));
+    let stack = cluster.store.stack_by_name("a").unwrap().id;
+    let digest = format!("sha256:{}", "0".repeat(64));
+
+    for (tag, is_recorded) in [("a-web:1", true), ("b-web:1", false), ("tools:1", false)] {
+        let mut snapshot = stack_spec("a", &["web"]);
+        container(&mut snapshot, "web").image = format!("{tag}@{digest}");
+        let builds = vec![v1::SourceBuild { digest: digest.clone(), ..Default::default() }];
+        let mut object = Object::from(StackRevision {
+            id: StackRevisionId { stack, number: 9 },
+            meta: Meta::default(),
+            snapshot,
+            undeclared: Vec::new(),
+            source: Some(v1::StackSource { builds, ..Default::default() }),
+            author: None,
+            edits: v1::StackEdits::default(),
+            origin: String::new(),
+            description: String::new(),
+        });
+
+        Policy::new(&cluster.store, &deployer(&[])).annotate(&mut object);
+        let Object::StackRevision(revision) = object else { unreachable!() };
+        let builds = crate::stack::built_images::built_by(&revision).count();
+        assert_eq!(builds > 0, is_recorded, "{tag}");
+    }
+}
+
+#[test]
 fn image_lookup_cannot_use_the_login_of_another_stack() {
     let cluster = &mut Cluster::default();
     for (stack, is_allowed) in [("a", true), ("b", false)] {

@@ -10,50 +10,70 @@ use shoal_proto::v1::{BuiltImage, BuiltImageUse, MountType, ServiceSpec};
 
 use super::history::previous_revision;
 use crate::rules::revision;
-use crate::store::{Service, Stack, StackRevision, Store};
+use crate::store::{Restore, Service, Stack, StackRevision, Store};
 
-/// Returns the use of each of `images`, or nothing while a restore may need images that no revision
-/// has yet.
-#[must_use]
-pub fn uses(store: &Store, images: &[BuiltImage]) -> Vec<BuiltImageUse> {
-    let is_restoring =
-        store.recovery().is_some() || store.restores().any(|restore| restore.plan.is_some());
-    if images.is_empty() || is_restoring {
-        return Vec::new();
-    }
+/// Minimum number of digits of an image ID. A shorter name would keep the images of other stacks.
+const SHORT_ID_LEN: usize = 12;
 
-    let mut references = References::default();
-    for stack in store.stacks() {
-        references.add_stack(store, stack);
-    }
-    for service in store.services() {
-        references.add_service(store, service);
-    }
-    images.iter().map(|image| references.use_of(store, image)).collect()
-}
-
-/// What the revisions that refer to an image in one way have in common.
-#[derive(Default)]
-struct Usage<'a> {
-    deploy_tags: BTreeSet<&'a str>,
-    recent_in: BTreeSet<&'a str>,
-    revision_version: u64,
-}
-
-/// The images of all kept revisions.
-#[derive(Default)]
-struct References<'a> {
+/// The images that revisions and restores refer to, at one version of the store.
+#[derive(Debug, Default)]
+pub struct References {
+    version: u64,
+    /// Whether the cluster is being restored, which may need images that no revision has yet.
+    is_recovering: bool,
     /// By digest, or by fully qualified tag if the image is not pinned.
-    by_name: BTreeMap<String, Usage<'a>>,
+    by_name: BTreeMap<String, Usage>,
     /// By the hexadecimal digits of an image ID, which may be shortened.
-    by_id: BTreeMap<&'a str, Usage<'a>>,
+    by_id: BTreeMap<String, Usage>,
     /// The repositories that deploys build into. They also have the images of expired revisions and
     /// of refused deploys.
     built_repositories: BTreeSet<String>,
+    /// See [`removed_with_volumes`].
+    removed_stacks: BTreeSet<String>,
 }
 
-impl<'a> References<'a> {
-    fn add_stack(&mut self, store: &'a Store, stack: &'a Stack) {
+/// What the revisions that refer to an image in one way have in common.
+#[derive(Debug, Default)]
+struct Usage {
+    deploy_tags: BTreeSet<String>,
+    recent_in: BTreeSet<String>,
+    revision_version: u64,
+}
+
+impl References {
+    /// Reads all revisions of `store`, unless it has not changed since the last call.
+    pub fn refresh(&mut self, store: &Store) {
+        if self.version == store.version() {
+            return;
+        }
+
+        *self = Self {
+            version: store.version(),
+            is_recovering: store.recovery().is_some(),
+            removed_stacks: removed_with_volumes(store),
+            ..Self::default()
+        };
+        for stack in store.stacks() {
+            self.add_stack(store, stack);
+        }
+        for service in store.services() {
+            self.add_service(store, service);
+        }
+        for restore in store.restores() {
+            self.add_restore(restore);
+        }
+    }
+
+    /// Returns the use of each of `images`, or nothing while the cluster is being restored.
+    #[must_use]
+    pub fn uses(&self, images: &[BuiltImage]) -> Vec<BuiltImageUse> {
+        if self.is_recovering {
+            return Vec::new();
+        }
+        images.iter().map(|image| self.use_of(image)).collect()
+    }
+
+    fn add_stack(&mut self, store: &Store, stack: &Stack) {
         let newest = store.stack_revisions(stack.id).rev().take(2);
         let mut recent: BTreeSet<u64> = newest.map(|revision| revision.id.number).collect();
         recent.extend(previous_revision(store, stack));
@@ -63,12 +83,17 @@ impl<'a> References<'a> {
             let recent_in = recent.contains(&revision.id.number).then_some(&*stack.spec.name);
             for spec in revision.snapshot.services.iter().flat_map(|service| &service.spec) {
                 self.add_spec(spec, revision.meta.created_version, recent_in);
-                self.add_build(revision, spec);
+            }
+
+            for (tag, digest) in built_by(revision) {
+                let usage = self.by_name.entry(digest.to_owned()).or_default();
+                usage.deploy_tags.insert(image_name::fully_qualified(tag));
+                self.built_repositories.insert(image_name::repository(tag));
             }
         }
     }
 
-    fn add_service(&mut self, store: &'a Store, service: &'a Service) {
+    fn add_service(&mut self, store: &Store, service: &Service) {
         let stack = service.stack.and_then(|id| store.stack(id));
         let stack = stack.map_or("", |stack| &*stack.spec.name);
         self.add_spec(&service.spec, service.meta.created_version, Some(stack));
@@ -86,8 +111,16 @@ impl<'a> References<'a> {
         }
     }
 
+    /// Adds the revision that an unfinished restore is going to deploy.
+    fn add_restore(&mut self, restore: &Restore) {
+        let Some(stack) = restore.plan.as_ref().and_then(|plan| plan.spec.as_ref()) else { return };
+        for spec in stack.services.iter().flat_map(|service| &service.spec) {
+            self.add_spec(spec, restore.meta.created_version, Some(restore.status.stack.as_str()));
+        }
+    }
+
     /// Adds the images that `spec` runs or mounts.
-    fn add_spec(&mut self, spec: &'a ServiceSpec, version: u64, recent_in: Option<&'a str>) {
+    fn add_spec(&mut self, spec: &ServiceSpec, version: u64, recent_in: Option<&str>) {
         let container = spec.task().container();
         let mounted = container.mounts.iter().filter(|mount| mount.r#type() == MountType::Image);
 
@@ -99,84 +132,85 @@ impl<'a> References<'a> {
             self.by_name.entry(key).or_default().add(version, recent_in);
 
             let digits = hex_digits(name);
-            if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-                self.by_id.entry(digits).or_default().add(version, recent_in);
+            if digits.len() >= SHORT_ID_LEN && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+                self.by_id.entry(digits.to_owned()).or_default().add(version, recent_in);
             }
         }
     }
 
-    /// Records the image of `spec` as built, if the deploy of `revision` built it.
-    fn add_build(&mut self, revision: &StackRevision, spec: &'a ServiceSpec) {
-        let Some((tag, digest)) = spec.task().container().image.split_once('@') else { return };
-        let mut builds = revision.source.iter().flat_map(|source| &source.builds);
-        if builds.any(|build| build.digest == digest) {
-            self.by_name.entry(digest.to_owned()).or_default().deploy_tags.insert(tag);
-            self.built_repositories.insert(image_name::repository(tag));
-        }
-    }
-
-    fn use_of(&self, store: &Store, image: &BuiltImage) -> BuiltImageUse {
+    fn use_of(&self, image: &BuiltImage) -> BuiltImageUse {
         let names = image.digests.iter().chain(&image.tags);
-        let mut found: Vec<&Usage<'_>> = names.filter_map(|name| self.by_name.get(name)).collect();
+        let mut found: Vec<&Usage> = names.filter_map(|name| self.by_name.get(name)).collect();
         for (prefix, usage) in &self.by_id {
-            if image.digests.iter().any(|digest| hex_digits(digest).starts_with(*prefix)) {
+            if image.digests.iter().any(|digest| hex_digits(digest).starts_with(prefix.as_str())) {
                 found.push(usage);
             }
         }
 
-        let mut recent_in: BTreeSet<&str> =
-            found.iter().flat_map(|usage| usage.recent_in.iter().copied()).collect();
-        let former = image.recent_in.iter().map(String::as_str);
-        recent_in.extend(former.filter(|stack| is_removed_with_volumes(store, stack)));
+        let mut recent_in: BTreeSet<&String> =
+            found.iter().flat_map(|usage| &usage.recent_in).collect();
+        recent_in.extend(image.recent_in.iter().filter_map(|name| self.removed_stacks.get(name)));
 
-        let deploy_tags = found.iter().flat_map(|usage| usage.deploy_tags.iter().copied());
-        let deploy_tags: Vec<String> = deploy_tags.map(image_name::fully_qualified).collect();
+        let deploy_tags: Vec<String> =
+            found.iter().flat_map(|usage| &usage.deploy_tags).cloned().collect();
         let is_in_built_repository =
             image.repositories.iter().any(|name| self.built_repositories.contains(name));
 
         BuiltImageUse {
             from_deploy: !deploy_tags.is_empty() || is_in_built_repository,
             deploy_tags,
-            recent_in: recent_in.into_iter().map(str::to_owned).collect(),
+            recent_in: recent_in.into_iter().cloned().collect(),
             revision_version: found.iter().map(|usage| usage.revision_version).max().unwrap_or(0),
         }
     }
 }
 
-impl<'a> Usage<'a> {
-    fn add(&mut self, version: u64, recent_in: Option<&'a str>) {
+impl Usage {
+    fn add(&mut self, version: u64, recent_in: Option<&str>) {
         // The version 0 stands for an image that no revision has.
         self.revision_version = self.revision_version.max(version).max(1);
-        self.recent_in.extend(recent_in);
+        self.recent_in.extend(recent_in.map(str::to_owned));
     }
+}
+
+/// Returns the tag and the digest of each image that the deploy of `revision` has built.
+pub(crate) fn built_by(revision: &StackRevision) -> impl Iterator<Item = (&str, &str)> {
+    let builds = revision.source.iter().flat_map(|source| &source.builds);
+    let built: BTreeSet<&str> = builds.map(|build| build.digest.as_str()).collect();
+
+    let specs = revision.snapshot.services.iter().flat_map(|service| &service.spec);
+    let pinned = specs.filter_map(|spec| spec.task().container().image.split_once('@'));
+    pinned.filter(move |&(_, digest)| !digest.is_empty() && built.contains(digest))
 }
 
 fn hex_digits(id: &str) -> &str {
     id.strip_prefix("sha256:").unwrap_or(id)
 }
 
-/// Returns whether only the data of the stack `name` is left. Volumes outlive their stack, so they
-/// are matched by name.
-fn is_removed_with_volumes(store: &Store, name: &str) -> bool {
-    if store.stack_by_name(name).is_some_and(|stack| !stack.removing) {
-        return false;
+/// Returns the names that a stack may have had of which only the data is left. Volumes outlive their
+/// stack, so they are matched by name.
+fn removed_with_volumes(store: &Store) -> BTreeSet<String> {
+    let mut stacks = BTreeSet::new();
+    for volume in store.volumes() {
+        let services = volume.users.iter().map(|user| &user.service);
+        for name in services.chain([&volume.name]) {
+            stacks.extend(name.match_indices('_').map(|(end, _)| name[..end].to_owned()));
+        }
     }
 
-    let prefix = format!("{name}_");
-    store.volumes().any(|volume| {
-        let mut users = volume.users.iter().map(|user| &user.service);
-        volume.name.starts_with(&prefix) || users.any(|service| service.starts_with(&prefix))
-    })
+    stacks.retain(|name: &String| store.stack_by_name(name).is_none_or(|stack| stack.removing));
+    stacks
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::VolumeId;
+    use shoal_proto::v1::{StackRestore, StackRestorePlan};
+    use shoal_proto::{StackId, VolumeId};
 
     use super::*;
     use crate::deploy::{create_service, update_service};
-    use crate::store::Volume;
-    use crate::testing::{Cluster, service_spec};
+    use crate::store::{Meta, Volume};
+    use crate::testing::{Cluster, declared, service_spec, stack_spec};
 
     fn digest(number: usize) -> String {
         format!("sha256:{}", format!("{number:02}").repeat(32))
@@ -191,7 +225,9 @@ mod tests {
     fn use_of(cluster: &Cluster, number: usize, recent_in: &[&str]) -> BuiltImageUse {
         let recent_in = recent_in.iter().map(|&stack| stack.to_owned()).collect();
         let image = BuiltImage { digests: vec![digest(number)], recent_in, ..Default::default() };
-        uses(&cluster.store, &[image]).remove(0)
+        let mut references = References::default();
+        references.refresh(&cluster.store);
+        references.uses(&[image]).remove(0)
     }
 
     #[test]
@@ -222,6 +258,39 @@ mod tests {
             assert_eq!(!usage.recent_in.is_empty(), is_recent, "image {number}");
             assert!(!usage.from_deploy, "no deploy has built image {number}");
         }
+    }
+
+    #[test]
+    fn only_an_id_of_at_least_twelve_digits_keeps_an_image() {
+        for (name, is_kept) in [
+            ("1", false),
+            ("sha256:1", false),
+            ("11111111111", false),
+            ("111111111111", true),
+            ("sha256:111111111111", true),
+        ] {
+            let mut references = References::default();
+            references.add_spec(&spec(name.to_owned()), 1, Some("pin"));
+
+            let image = BuiltImage { digests: vec![digest(11)], ..Default::default() };
+            assert_eq!(references.use_of(&image).revision_version > 0, is_kept, "{name}");
+        }
+    }
+
+    #[test]
+    fn unfinished_restore_keeps_only_the_images_of_its_revision() {
+        let mut stack = stack_spec("shop", &["web"]);
+        declared(&mut stack, "web").task = spec(format!("app:1@{}", digest(1))).task;
+        let mut cluster = Cluster::default();
+        cluster.put(Restore {
+            id: StackId::from_bits(7),
+            meta: Meta::default(),
+            status: StackRestore { stack: "shop".to_owned(), ..Default::default() },
+            plan: Some(StackRestorePlan { spec: Some(stack), ..Default::default() }),
+        });
+
+        assert_eq!(use_of(&cluster, 1, &[]).recent_in, ["shop"]);
+        assert_eq!(use_of(&cluster, 2, &[]).revision_version, 0);
     }
 
     #[test]
