@@ -345,7 +345,10 @@ impl Scan<'_> {
                 "Check the managers' clocks, start the host, and readmit it with its data: `ctl node \
                  reclaim {name}`. If it was lost or stolen, run `ctl node rm {name}` instead."
             );
-            let text = format!("is down, and cannot reconnect because {cause}");
+            let text = format!(
+                "is down, and cannot reconnect because {cause}; unless the host was lost or stolen, \
+                 run `ctl node reclaim {name}`"
+            );
             self.report(NodeDown, subject(), &text, &step).news = vec![cause.to_string()];
             return;
         }

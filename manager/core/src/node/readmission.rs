@@ -109,6 +109,12 @@ mod tests {
         cluster.now += DAY * 100;
         assert_eq!(readmitted_key(&worker, cluster.now), None);
 
+        let mut still_ready = worker.clone();
+        still_ready.status.set_state(NodeState::Ready);
+        let early = cluster
+            .commit(|store, context, changes| reclaim(store, &still_ready, "", context, changes));
+        assert!(matches!(early, Err(ReclaimError::NotDownYet(_, Lockout::Expired))), "{early:?}");
+
         let response =
             cluster.commit(|store, context, changes| reclaim(store, &worker, "", context, changes));
         assert!(response.unwrap().readmitted);

@@ -12,7 +12,7 @@ use shoal_proto::v1::{NodeSpec, NodeState, ReclaimNodeResponse, VolumeState};
 use super::readmission::readmit;
 use super::{NodeError, remove_entry};
 use crate::clock_random::Context;
-use crate::rules::lockout::lockout;
+use crate::rules::lockout::{Lockout, invalid_certificate, lockout};
 use crate::rules::version::UpgradeRequired;
 use crate::store::{Changes, Node, Object, Store, Volume};
 
@@ -33,6 +33,9 @@ pub enum ReclaimError {
     /// The host's present node is not connected.
     #[error("node {0} is down; start its agent, and specify the node that the host has joined as")]
     Down(String),
+    /// The worker cannot reconnect, but has not missed enough heartbeats to count as down.
+    #[error("node {0} is not marked as down yet, although {1}; try again in a minute")]
+    NotDownYet(String, Lockout),
     /// The host has none of the former node's volumes.
     #[error(
         "node {node} has none of the volumes of {former}; check that it is the same host and uses \
@@ -76,6 +79,13 @@ pub fn reclaim(
     let node = successor(store, node);
     if former.is_empty() && lockout(node, context.now).is_some() {
         return readmit(store, node, context, changes);
+    }
+    // Managers that have just started still have the state from before the outage.
+    if former.is_empty()
+        && let Some(cause) = invalid_certificate(node, context.now)
+        && matches!(find_former(store, node, joined_as(node)), Err(ReclaimError::NotFound(_)))
+    {
+        return Err(ReclaimError::NotDownYet(node.spec.name.clone(), cause));
     }
     if node.status.state() != NodeState::Ready || node.description.volumes_outdated {
         return Err(ReclaimError::Down(node.spec.name.clone()));

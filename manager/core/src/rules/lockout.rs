@@ -18,12 +18,17 @@ pub enum Lockout {
     NotYetValid,
 }
 
-/// Returns why a worker that is down cannot reconnect, if its certificate is the cause. Managers
-/// issue their own certificates, so they are never locked out.
+/// Returns why a worker that is down cannot reconnect, if its certificate is the cause.
 #[must_use]
 pub fn lockout(node: &Node, now: SystemTime) -> Option<Lockout> {
+    invalid_certificate(node, now).filter(|_| node.status.state() == NodeState::Down)
+}
+
+/// Returns why the certificate of a worker's last session is not valid. Managers issue their own
+/// certificates, so they are never locked out.
+pub(crate) fn invalid_certificate(node: &Node, now: SystemTime) -> Option<Lockout> {
     let is_worker = node.spec.role() == NodeRole::Worker && node.raft_id.is_none();
-    if !is_worker || node.status.state() != NodeState::Down {
+    if !is_worker {
         return None;
     }
 
