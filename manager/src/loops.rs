@@ -62,7 +62,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
     let mut loops = vec![
         always("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
         unless_paused("addresses", Box::new(crate::floating_addresses::AddressLoop::new(env))),
-        always("control", Box::new(control::ControlLoop::new(env.uptime()))),
+        always("control", Box::new(control::ControlLoop::new(env))),
         always("platforms", Box::new(platform_lookup::PlatformLoop::new(env))),
         unless_paused("image_updates", Box::new(crate::image_updates::ImageUpdateLoop::new(env))),
         always("restores", Box::<restores::RestoreLoop>::default()),

@@ -8,13 +8,14 @@ mod removals;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::v1::{ServiceSpec, UpdateFailureAction};
 use shoal_proto::{ServiceId, StackId, VolumeId};
 
 use crate::allocator::Allocator;
 use crate::clock_random::{Context, earliest};
 use crate::mirror::Mirrors;
 use crate::orchestrator::{self, LeaderState};
-use crate::rules::{node_shutdown, payload_version};
+use crate::rules::{node_shutdown, payload_version, revision};
 use crate::scheduler::Scheduler;
 use crate::store::{Change, Changes, Conflict, Event, Key, Node, Object, Store, Volume};
 use crate::volume_operation::backup::{BackupScheduler, policy};
@@ -277,6 +278,24 @@ impl Control {
             // The changes may fail to commit, so check again until a run finds nothing to change.
             self.has_storage_changes = !changes.is_empty();
             view.stage(changes);
+        }
+    }
+
+    /// Keeps the next pass from rolling a service back to a spec for which `lacks_image` is true.
+    pub fn observe_images(&mut self, store: &Store, lacks_image: impl Fn(&ServiceSpec) -> bool) {
+        self.leader_state.without_image.clear();
+
+        let queued = self.services.iter().chain(self.waiting.keys());
+        for service in queued.filter_map(|id| store.service(*id)) {
+            let action = service.spec.update.as_ref().map(|update| update.failure_action());
+            if action != Some(UpdateFailureAction::Rollback) {
+                continue;
+            }
+
+            let targets =
+                [revision::previous(store, service), revision::rollback_target(store, service)];
+            let blocked = targets.into_iter().flatten().filter(|target| lacks_image(&target.spec));
+            self.leader_state.without_image.extend(blocked.map(|target| target.id));
         }
     }
 

@@ -7,7 +7,9 @@ use shoal_core::image::missing;
 use shoal_core::operation::restore_point::RestorePoint;
 use shoal_core::operation::stack_restore::{self, Requester, RestoreError};
 use shoal_core::store::{Changes, Store};
-use shoal_proto::v1::{ErrorReason, RestoreStackRequest, StackRestore, StackRestoreState};
+use shoal_proto::v1::{
+    ErrorReason, RestoreStackRequest, SavedState, StackRestore, StackRestoreState,
+};
 use tonic::Status;
 
 use super::Api;
@@ -31,7 +33,7 @@ impl Api {
 
         // Download no image for a restore that would be refused.
         let store = self.store().await?;
-        let planned = {
+        let mut planned = {
             let mut random = random::bits;
             let mut changes = Changes::default();
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
@@ -42,6 +44,7 @@ impl Api {
             planned
         };
         if request.dry_run {
+            planned.warnings.extend(self.preview_images(&store, &point, &request.stack)?);
             return Ok(StackRestore { state: StackRestoreState::Unspecified.into(), ..planned });
         }
 
@@ -53,6 +56,27 @@ impl Api {
         });
         let (restore, _) = started.await?;
         Ok(restore)
+    }
+
+    /// Like [`Self::check_unsaved_images`], without a download. Returns a warning instead of an error
+    /// if only the download can tell.
+    fn preview_images(
+        &self,
+        store: &Store,
+        point: &RestorePoint,
+        stack: &str,
+    ) -> Result<Option<String>, Status> {
+        let Some(backup) = &point.backup else { return Ok(None) };
+        let is_complete = backup.incomplete_stacks.iter().all(|name| name != stack);
+        let result = store.backup_run(&backup.id).and_then(|record| record.run.saved.as_ref());
+        if let Some(saved) = saved_images(&point.images, is_complete, result) {
+            return self.check_unsaved_images(store, point, &saved).map(|()| None);
+        }
+
+        let refusal = self.check_unsaved_images(store, point, &[]).err();
+        Ok(refusal.map(|status| {
+            format!("if the incomplete backup lacks an image, this will fail: {}", status.message())
+        }))
     }
 
     /// Refuses a revision with an image that neither the backup nor a node has. This manager may not
@@ -124,6 +148,21 @@ impl Api {
     }
 }
 
+/// Returns those of `images` that a backup has, or `None` if it is incomplete and this cluster has no
+/// `result` of its run.
+fn saved_images(
+    images: &[String],
+    is_complete: bool,
+    result: Option<&SavedState>,
+) -> Option<Vec<String>> {
+    if is_complete {
+        return Some(images.to_vec());
+    }
+
+    let missing = &result?.missing_images;
+    Some(images.iter().filter(|name| !missing.contains_key(*name)).cloned().collect())
+}
+
 /// Refuses a backup that lacks a part of the stack, unless the request names that backup.
 fn check_complete(point: &RestorePoint, request: &RestoreStackRequest) -> Result<(), Status> {
     if let Some(backup) = point.backup.as_ref().filter(|_| request.backup.is_empty())
@@ -136,4 +175,23 @@ fn check_complete(point: &RestorePoint, request: &RestoreStackRequest) -> Result
         )));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dry_run_counts_on_the_images_that_the_backup_has_saved() {
+        let images = ["web".to_owned(), "db".to_owned()];
+        let missing_images = [("db".to_owned(), "not found".to_owned())].into();
+        let result = SavedState { missing_images, ..SavedState::default() };
+
+        for (is_complete, result, expected) in
+            [(true, None, Some("web db")), (false, Some(&result), Some("web")), (false, None, None)]
+        {
+            let saved = saved_images(&images, is_complete, result).map(|names| names.join(" "));
+            assert_eq!(saved.as_deref(), expected);
+        }
+    }
 }

@@ -1,45 +1,55 @@
 //! Runs the orchestrator, allocator and scheduler. The logic is in [`shoal_core::control_loops`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_core::control_loops::Control;
+use shoal_core::image::missing;
 use shoal_core::store::{Change, Store};
 
-use super::{Loop, Now, Step};
+use super::{Environment, Loop, Now, Step};
 use crate::raft::{Commit, ProposeError};
 
 /// Maximum sleep while a timer is pending.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 const LOG_TARGET: &str = "shoal_manager::leader";
 
-pub(super) struct ControlLoop(Control);
+pub(super) struct ControlLoop {
+    env: Arc<dyn Environment>,
+    control: Control,
+}
 
 impl ControlLoop {
-    pub(super) fn new(uptime: Duration) -> Self {
+    pub(super) fn new(env: &Arc<dyn Environment>) -> Self {
         let mut control = Control::new(&Store::default());
-        control.take_over(uptime);
-        Self(control)
+        control.take_over(env.uptime());
+        Self { env: Arc::clone(env), control }
     }
 }
 
 impl Loop for ControlLoop {
     fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
-        let pass = self.0.run(store, now.uptime, &mut now.context);
+        let is_missing = |image| self.env.is_image_missing(store, image);
+        self.control.observe_images(store, |spec| {
+            missing::check_specs(store, std::iter::once(spec), &is_missing).is_err()
+        });
+
+        let pass = self.control.run(store, now.uptime, &mut now.context);
         Step { changes: pass.changes, wake_at: pass.wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)) }
     }
 
     fn observe(&mut self, commit: &Commit) -> bool {
-        self.0.observe(&commit.store, &commit.events);
+        self.control.observe(&commit.store, &commit.events);
         true
     }
 
     fn resync(&mut self, store: &Store) {
-        self.0.resync(store);
+        self.control.resync(store);
     }
 
     fn committed(&mut self, commit: Option<&Commit>) {
         if commit.is_some() {
-            self.0.committed();
+            self.control.committed();
         }
     }
 
@@ -51,17 +61,17 @@ impl Loop for ControlLoop {
     ) -> Vec<Change> {
         match error {
             ProposeError::Conflict(conflict) => {
-                if let Some(remaining) = self.0.handle_conflict(store, changes, conflict) {
+                if let Some(remaining) = self.control.handle_conflict(store, changes, conflict) {
                     return remaining;
                 }
             }
-            ProposeError::TooLarge { .. } => self.0.shrink_batch(),
+            ProposeError::TooLarge { .. } => self.control.shrink_batch(),
             ProposeError::Storage(_) | ProposeError::Members(_) => {
                 tracing::error!(target: LOG_TARGET, %error, "the control loops cannot commit");
             }
             _ => {}
         }
-        self.0.resync(store);
+        self.control.resync(store);
         Vec::new()
     }
 }

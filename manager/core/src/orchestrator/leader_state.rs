@@ -25,6 +25,8 @@ pub struct LeaderState {
     ahead_since: BTreeMap<TaskId, Duration>,
     /// When a conflict that would roll back each revision was first seen.
     port_conflict_since: BTreeMap<RevisionId, Duration>,
+    /// The rollback targets whose image no node has, as of the start of the pass.
+    pub(crate) without_image: BTreeSet<RevisionId>,
     /// When a task was last moved to another node.
     pub(super) moved_at: Option<Duration>,
     /// Sorted task counts per topology level before each service's last move.

@@ -116,7 +116,8 @@ pub(super) fn reconcile(
 ) -> (bool, Option<SystemTime>) {
     let Some(latest) = revision::with_new_ports(store, service) else { return (false, None) };
     let conflicts = conflicts(store, service, &revision::new_ports(store, service));
-    let target = rollback_target(store, service, &conflicts);
+    let target = rollback_target(store, service, &conflicts)
+        .filter(|target| !leader_state.without_image.contains(&target.id));
     let lasted = leader_state.port_conflict_for(latest.id, target.is_some());
 
     let Some((node, conflict)) = conflicts.first() else {

@@ -39,6 +39,8 @@ pub(super) enum RollbackBlocked {
     PublicRoute { service: String, lost: String },
     #[error("there is no earlier revision")]
     NoEarlierRevision,
+    #[error("no reachable node has the earlier image; deploy that version again to build it")]
+    MissingImage,
     #[error("its earlier version would run again, and release the services that wait for it")]
     OneShot,
     #[error("port {port} is now used by service {owner}")]
@@ -153,6 +155,8 @@ struct Updater<'a> {
     now: SystemTime,
     /// Whether an update or rollback is running, and not paused.
     in_progress: bool,
+    /// Whether no node has the image that a rollback of the update would restore.
+    lacks_earlier_image: bool,
 }
 
 fn is_rollback(service: &Service) -> bool {
@@ -212,7 +216,11 @@ pub(super) fn plan(
     let rules = UpdateRules::from_config(config(service));
     let began = service.update.started_at.as_ref().map(system_time);
     let in_progress = matches!(state, UpdateState::Updating | UpdateState::RollingBack);
-    let updater = Updater { store, service, rules, began, now: context.now, in_progress };
+    let lacks_earlier_image = in_progress
+        && revision::rollback_target(store, service)
+            .is_some_and(|earlier| leader_state.without_image.contains(&earlier.id));
+    let now = context.now;
+    let updater = Updater { store, service, rules, began, now, in_progress, lacks_earlier_image };
 
     if !in_progress {
         leader_state.stop_tracking(slots.values().flatten().map(|task| task.id));
@@ -620,6 +628,9 @@ impl Updater<'_> {
         }
         let earlier = revision::rollback_target(store, service);
         let earlier = earlier.ok_or(RollbackBlocked::NoEarlierRevision)?;
+        if self.lacks_earlier_image {
+            return Err(RollbackBlocked::MissingImage);
+        }
         check_rollback(store, service, earlier)?;
         Ok(earlier)
     }

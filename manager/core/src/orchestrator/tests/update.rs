@@ -190,6 +190,21 @@ fn rollback_is_blocked_by_http_ingress() {
 }
 
 #[test]
+fn rollback_is_blocked_by_a_missing_image() {
+    let action = UpdateFailureAction::Rollback.into();
+    let mut script = Script::new(1, UpdateConfig { failure_action: action, ..config() });
+    script.deploy("app:bad");
+    let earlier = revision::rollback_target(&script.cluster.store, &script.service()).unwrap().id;
+    script.memory.without_image.insert(earlier);
+
+    script.fail("web.1", TaskState::Rejected);
+    script.wait(1);
+    let update = script.service().update;
+    assert_eq!(update.state(), UpdateState::Paused, "{update:?}");
+    assert!(update.message.contains("no reachable node has the earlier image"), "{update:?}");
+}
+
+#[test]
 fn rollback_is_blocked_by_container_name_conflict() {
     let action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(1, UpdateConfig { failure_action: action, ..config() });
