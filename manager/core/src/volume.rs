@@ -33,7 +33,7 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::NodeState;
 pub use shoal_proto::volume::{copy_id, describe, node_copy};
 
-pub use admin::{Busy, VolumeError, adopt, remove, reset};
+pub use admin::{Busy, VolumeError, adopt, recovered, remove, reset};
 pub use difference::VerifyRefusal;
 pub use mirror_copy::check_adoption;
 pub(crate) use mirror_copy::is_choice;

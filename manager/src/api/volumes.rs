@@ -5,8 +5,7 @@ use std::time::SystemTime;
 use shoal_core::node::{self, ReclaimError};
 use shoal_core::rules::lockout::lockout;
 use shoal_core::rules::lookup;
-use shoal_core::store::{Store, Volume};
-use shoal_core::volume::{self, VolumeError};
+use shoal_core::volume::{self, VolumeError, recovered};
 use shoal_core::{mirror, view};
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{
@@ -26,15 +25,6 @@ fn to_status(error: VolumeError) -> Status {
         VolumeError::Loss(_) => refused.with_reason(ErrorReason::DataAtRisk),
         _ => refused,
     }
-}
-
-/// Converts the result of an adoption or a reset. A record remembers the stale copies of removed
-/// nodes in case their hosts rejoin, but the user can do nothing about those copies.
-fn recovered(store: &Store, volume: &Volume) -> ClusterVolume {
-    let is_member = |id: &str| id.parse().ok().and_then(|id| store.node(id)).is_some();
-    let mut record = volume.without_secret();
-    record.stale_copies.retain(|copy| is_member(&copy.node_id));
-    record
 }
 
 impl Api {

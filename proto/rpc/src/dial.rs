@@ -78,3 +78,22 @@ pub fn describe_unreachable(address: &str, error: &Error) -> String {
 pub fn root_cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreachable_node_without_an_address_is_explained_by_the_restore() {
+        let error = node_endpoint("not an address", NodeId::from_bits(1), ClientTlsConfig::new());
+        let Err(error) = error else { panic!("the address is invalid") };
+
+        for (address, start) in [
+            ("", "has not connected since the cluster was restored;"),
+            ("10.0.0.2:7000", "cannot be reached at 10.0.0.2:7000: "),
+        ] {
+            let text = describe_unreachable(address, &error);
+            assert!(text.starts_with(start), "{text}");
+        }
+    }
+}

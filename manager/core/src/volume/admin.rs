@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{NodeState, VolumeOperation, VolumeOperationKind, VolumePhase, VolumeState};
+use shoal_proto::v1::{
+    ClusterVolume, NodeState, VolumeOperation, VolumeOperationKind, VolumePhase, VolumeState,
+};
 
 use super::{VerifyRefusal, copy_id, data_time, describe, mirror_copy, ready_node};
 use crate::clock_random::Context;
@@ -273,4 +275,35 @@ pub fn remove(store: &Store, text: &str, changes: &mut Changes) -> Result<Volume
 
     changes.delete(&Object::Volume(Arc::clone(volume)));
     Ok((**volume).clone())
+}
+
+/// Converts the result of an adoption or a reset. A record remembers the stale copies of removed
+/// nodes in case their hosts rejoin, but the user can do nothing about those copies.
+#[must_use]
+pub fn recovered(store: &Store, volume: &Volume) -> ClusterVolume {
+    let is_member = |id: &str| id.parse().ok().and_then(|id| store.node(id)).is_some();
+    let mut record = volume.without_secret();
+    record.stale_copies.retain(|copy| is_member(&copy.node_id));
+    record
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::VolumeId;
+    use shoal_proto::v1::StaleCopy;
+
+    use super::*;
+    use crate::testing::{Cluster, node};
+
+    #[test]
+    fn result_omits_the_stale_copies_of_removed_nodes() {
+        let mut cluster = Cluster::default();
+        cluster.put(node(1));
+        let [present, removed] = [node(1), node(2)]
+            .map(|node| StaleCopy { node_id: node.id.to_string(), ..StaleCopy::default() });
+        let mut volume = Volume::with_id(VolumeId::from_bits(1), "data");
+        volume.stale_copies = vec![removed, present.clone()];
+
+        assert_eq!(recovered(&cluster.store, &volume).stale_copies, [present]);
+    }
 }
