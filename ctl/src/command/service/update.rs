@@ -7,7 +7,9 @@ use clap::Args;
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
     GetServiceRequest, ListNetworksRequest, RunState, Service, ServiceSpec, UpdateServiceRequest,
+    UpdateServiceResponse,
 };
+use tonic::{Code, Status};
 
 use super::options::{Networks, Options, ShellWords};
 use super::update_rm_flags::Removals;
@@ -17,6 +19,9 @@ use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::ui::consent::with_consent;
 use crate::ui::output;
+
+/// How often an update is sent if other changes keep coming first.
+const MAX_ATTEMPTS: u32 = 5;
 
 /// Update a service and wait for it to converge.
 #[derive(Debug, Args)]
@@ -95,41 +100,20 @@ impl Update {
 }
 
 pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<ExitCode> {
-    let service = get(client, &args.service).await?;
     let networks = match args.options.has_networks() || args.removals.has_networks() {
         true => network_ids(client).await?,
         false => Networks::new(),
     };
-    let old = service.spec.unwrap_or_default();
-    let mut spec = old.clone();
-    args.apply(&mut spec, &networks)?;
-
-    let mut consent = args.accept.consent();
     if args.rollback {
-        if spec != old {
-            bail!(
-                "--rollback cannot be combined with other changes; apply them in a separate update"
-            );
-        }
-        let secrets = &args.rollback_secrets;
-        return rollback::roll_back(client, args.service, None, secrets, consent, &args.wait).await;
+        return roll_back(client, args, &networks).await;
     }
     if args.rollback_secrets.choice() != shoal_proto::v1::SecretChoice::Unspecified {
         bail!("--keep-secrets and --restore-secrets require --rollback");
     }
 
-    if args.image.is_some() {
-        args.options.pin(client, &mut spec, Some(&old)).await;
-    }
-    let version = service.meta.unwrap_or_default().version;
-    let registry_auth = args.options.login(&spec);
-    let request =
-        UpdateServiceRequest { service: service.id, version, spec: Some(spec), registry_auth };
-    let response = with_consent(client, &mut consent, async |client| {
-        client.control.update_service(request.clone()).await
-    })
-    .await?
-    .into_inner();
+    let mut consent = args.accept.consent();
+    let response = repeat_if_stale(async || submit(client, &args, &networks, &mut consent).await);
+    let response = response.await?;
 
     output::warnings(&response.warnings);
     let Some(changed) = response.service else {
@@ -137,6 +121,66 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     };
     output::line(&args.service)?;
     args.wait.for_service(client, changed, MONITOR_PERIOD).await
+}
+
+async fn roll_back(
+    client: &mut Client,
+    args: Update,
+    networks: &Networks,
+) -> anyhow::Result<ExitCode> {
+    let old = get(client, &args.service).await?.spec.unwrap_or_default();
+    let mut spec = old.clone();
+    args.apply(&mut spec, networks)?;
+    if spec != old {
+        bail!("--rollback cannot be combined with other changes; apply them in a separate update");
+    }
+
+    let consent = args.accept.consent();
+    let secrets = &args.rollback_secrets;
+    rollback::roll_back(client, args.service, None, secrets, consent, &args.wait).await
+}
+
+/// Applies the flags to the service's current spec, and sends the result.
+async fn submit(
+    client: &mut Client,
+    args: &Update,
+    networks: &Networks,
+    consent: &mut Consent,
+) -> anyhow::Result<UpdateServiceResponse> {
+    let service = get(client, &args.service).await?;
+    let old = service.spec.unwrap_or_default();
+    let mut spec = old.clone();
+    args.apply(&mut spec, networks)?;
+    if args.image.is_some() {
+        args.options.pin(client, &mut spec, Some(&old)).await;
+    }
+
+    let version = service.meta.unwrap_or_default().version;
+    let registry_auth = args.options.login(&spec);
+    let request =
+        UpdateServiceRequest { service: service.id, version, spec: Some(spec), registry_auth };
+    let response = with_consent(client, consent, async |client| {
+        client.control.update_service(request.clone()).await
+    });
+    Ok(response.await?.into_inner())
+}
+
+/// Repeats `update`, which reads a service and changes it, if another change came in between. That
+/// is usual when several updates wait for the same operation.
+async fn repeat_if_stale<T>(
+    mut update: impl AsyncFnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    for _ in 1..MAX_ATTEMPTS {
+        match update().await {
+            Err(error) if is_stale(&error) => {}
+            result => return result,
+        }
+    }
+    update().await
+}
+
+fn is_stale(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::Aborted)
 }
 
 /// Replace all tasks of one or more services (same as "ctl service update --force").
@@ -176,18 +220,24 @@ async fn restart_one(client: &mut Client, name: String, wait: &Wait) -> anyhow::
         let consent = Consent::default();
         return run_state::set_services(client, vec![name], RunState::Started, consent, wait).await;
     }
+
+    let changed = repeat_if_stale(async || force_update(client, &name).await).await?;
+    output::line(&name)?;
+    wait.for_service(client, changed, MONITOR_PERIOD).await
+}
+
+async fn force_update(client: &mut Client, name: &str) -> anyhow::Result<Service> {
+    let service = get(client, name).await?;
     let mut spec = service.spec.unwrap_or_default();
     spec.task.get_or_insert_default().force_update += 1;
-    let version = service.meta.unwrap_or_default().version;
+
     let request = UpdateServiceRequest {
         service: service.id,
-        version,
+        version: service.meta.unwrap_or_default().version,
         spec: Some(spec),
         registry_auth: None,
     };
-    let changed = client.control.update_service(request).await?.into_inner().service;
-    output::line(&name)?;
-    wait.for_service(client, changed.unwrap_or_default(), MONITOR_PERIOD).await
+    Ok(client.control.update_service(request).await?.into_inner().service.unwrap_or_default())
 }
 
 async fn get(client: &mut Client, name: &str) -> anyhow::Result<Service> {
