@@ -1,1 +1,0 @@
-import{a as o,b as r}from"/assets/chunk-KOVOUT3B.js";import"/assets/chunk-XERTQE7Y.js";import"/assets/chunk-2CQOAUHX.js";import"/assets/chunk-U73NFHUF.js";import"/assets/chunk-OJ72DCGN.js";import"/assets/chunk-6Q2AW4V4.js";import"/assets/chunk-43UFCIMQ.js";import"/assets/chunk-PLOHJGVZ.js";import"/assets/chunk-H53MN3RS.js";export{o as AddDomainDialog,r as RemoveDomainDialog};
