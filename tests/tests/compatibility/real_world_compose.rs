@@ -26,8 +26,8 @@ use stub_image::Programs;
 
 /// Maximum number of projects deployed concurrently, to limit CPU contention.
 const MAX_CONCURRENT: usize = 5;
-/// Attributes tested in `attributes` instead, because they need a disk or leave a cgroup behind.
-const TESTED_SEPARATELY: [&str; 2] = ["blkio_config", "cgroup_parent"];
+/// Attributes with their own tests, because they need a disk, leave a cgroup behind or add services.
+const TESTED_SEPARATELY: [&str; 3] = ["blkio_config", "cgroup_parent", "pre_start"];
 /// Projects deployed by default.
 const DEFAULT_PROJECTS: [&str; 6] = [
     "01-nextcloud-aio",

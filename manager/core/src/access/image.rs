@@ -129,6 +129,8 @@ impl Policy<'_> {
         if let Some(entitlement) = spec.entitlements.first() {
             self.require_host(&format!("the entitlement {entitlement}"))?;
         }
+        // A plan names the owners of its untagged images, but a deployer's are decided below.
+        spec.owners.clear();
         self.check_fields(spec)?;
         self.check_ulimits(&spec.ulimits)?;
         if !matches!(spec.network.as_str(), "" | "default" | "none") {
