@@ -266,7 +266,9 @@ impl Api {
 
                     match place.admit(store, &mut replacement, context, changes)? {
                         turns::Admission::Replacing => {}
-                        turns::Admission::Delayed(delay) => return Ok(ControlFlow::Continue(delay)),
+                        turns::Admission::Delayed(delay) => {
+                            return Ok(ControlFlow::Continue(delay));
+                        }
                         turns::Admission::Granted => {
                             self.add_records(store, context, changes);
                             replacement.include_in(changes);
