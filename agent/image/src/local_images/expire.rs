@@ -172,11 +172,15 @@ impl Inner {
             && self.content.users(&image.id).is_empty()
     }
 
-    /// Returns whether a deploy may just have resolved the image's tag, or a user may just have pulled
-    /// it by its digest.
+    /// Returns whether a deploy may just have resolved the image's tag or may still commit it, or a user
+    /// may just have pulled it by its digest.
     fn may_be_used_soon(&self, image: &Superseded) -> bool {
-        let may_be_requested =
-            self.catalog.current().is_tagged(&image.id) || !image.retention.was_deployed;
+        let is_tagged = self.catalog.current().is_tagged(&image.id);
+        if is_tagged && image.retention.may_be_committed(SystemTime::now()) {
+            return true;
+        }
+
+        let may_be_requested = is_tagged || !image.retention.was_deployed;
         let idle = self.content.last_used(&image.id).and_then(|used| used.elapsed().ok());
         may_be_requested && idle.is_none_or(|idle| idle < RECENT_USE_TIMEOUT)
     }

@@ -12,6 +12,8 @@ use crate::oci::reference::Reference;
 
 /// Time that a deploy may take from building an image to committing it.
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Time after which a deploy counts as abandoned, even if it had a long build or asked a question.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// The relation of an image to deploys. The default is an image that is never removed for its age.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,10 +77,17 @@ impl Retention {
         let is_committed = is_first_deploy || !usage.recent_in.is_empty();
         self.was_deployed |= usage.revision_version > 0;
         if is_committed || !self.is_newer_than(COMMIT_TIMEOUT, now) {
-            self.created_at = None;
             self.deploy_tags.append(&mut self.pending_tags);
             self.deploy_tags.extend(usage.deploy_tags.iter().cloned());
         }
+        if is_committed || !self.may_be_committed(now) {
+            self.created_at = None;
+        }
+    }
+
+    /// Returns whether a slow deploy may still commit the image.
+    pub(crate) fn may_be_committed(&self, now: SystemTime) -> bool {
+        self.is_newer_than(ABANDON_TIMEOUT, now)
     }
 
     /// Returns whether only a deploy has given the image the fully qualified `tag`.
@@ -102,6 +111,21 @@ mod tests {
     use super::*;
 
     const TAG: &str = "docker.io/library/shop-web:latest";
+
+    #[test]
+    fn slow_deploy_may_commit_for_a_day() {
+        let built_at = SystemTime::UNIX_EPOCH;
+        for (age, revision_version, expected) in
+            [(COMMIT_TIMEOUT, 0, true), (COMMIT_TIMEOUT, 1, false), (ABANDON_TIMEOUT, 0, false)]
+        {
+            let mut retention = Retention::default();
+            retention.record_creation(&[], built_at);
+
+            let usage = BuiltImageUse { revision_version, ..BuiltImageUse::default() };
+            retention.record_use("a", &usage, built_at + age);
+            assert_eq!(retention.may_be_committed(built_at + age), expected, "{age:?}");
+        }
+    }
 
     #[test]
     fn only_what_a_deploy_has_built_and_left_behind_is_superseded() {
