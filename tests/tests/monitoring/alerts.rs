@@ -158,6 +158,7 @@ fn hung_job_times_out_and_does_not_fail_a_deploy_of_another_service() {
         return;
     }
     let agent = Agent::start();
+    agent.import_busybox();
     let file = |version: u32| {
         let text = format!(
             "services:
