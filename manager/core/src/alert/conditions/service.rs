@@ -21,7 +21,7 @@ use crate::orchestrator::diagnosis::{Diagnosis, diagnose};
 use crate::orchestrator::{counts, host_shutdown};
 use crate::rules::ingress::health::{Reports, ready_tasks};
 use crate::rules::ingress::maintenance;
-use crate::store::{Service, Task};
+use crate::store::{Service, Store, Task};
 
 /// Time that a service gets to recover after the planned interruption of a service that it may use.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(60);
