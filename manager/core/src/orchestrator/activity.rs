@@ -43,7 +43,7 @@ pub struct Activity {
 }
 
 /// The record that holds the state of an [`Activity`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Record {
     /// The stack's rollout.
     Rollout(StackId),
@@ -169,7 +169,7 @@ pub fn all(store: &Store, now: SystemTime) -> Vec<Activity> {
 
     let by_age = found.into_iter().map(|activity| {
         let started_at = activity.operation.started_at.as_ref().map(system_time);
-        ((started_at, activity.operation.id.clone()), activity)
+        ((started_at, activity.operation.id.clone(), activity.record.clone()), activity)
     });
     BTreeMap::from_iter(by_age).into_values().collect()
 }

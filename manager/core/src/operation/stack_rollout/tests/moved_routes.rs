@@ -6,8 +6,12 @@ use super::*;
 
 fn routed(version: u32, host: &str, port: u32) -> StackSpec {
     let mut spec = app(version);
-    declared(&mut spec, "web").routes =
-        vec![HttpRoute { host: host.to_owned(), port, ..HttpRoute::default() }];
+    declared(&mut spec, "web").routes = vec![HttpRoute {
+        host: host.to_owned(),
+        path: "/".to_owned(),
+        port,
+        ..HttpRoute::default()
+    }];
     spec
 }
 

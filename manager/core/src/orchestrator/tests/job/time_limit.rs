@@ -1,6 +1,7 @@
 //! The time limit of a job's runs.
 
-use shoal_proto::v1::JobRunState;
+use shoal_proto::PROTOCOL_VERSION;
+use shoal_proto::v1::{ClusterState, JobRunState};
 
 use super::*;
 
@@ -60,6 +61,8 @@ fn overlapping_runs_have_their_own_limits() {
 fn timed_out_run_is_repeated_with_a_longer_limit() {
     for (seconds, runs) in [(Some(30), 1), (Some(90), 2), (Some(0), 2), (None, 2)] {
         let mut script = limited(job(1, 1), 60);
+        let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
+        script.cluster.put(crate::store::Cluster { meta: Default::default(), state });
         script.run();
         script.wait(60);
 
