@@ -45,6 +45,9 @@ pub enum Feature {
     /// The records of operations name their author, their cancellation and the start of a wait, a
     /// volume keeps the results of earlier operations, and a failed operation raises an alert.
     OperationRecords,
+    /// A Git source stores domains, an override file, the references between its variables and what
+    /// its syncs find out about the project.
+    GitProjectSettings,
 }
 
 impl Feature {
@@ -60,6 +63,7 @@ impl Feature {
             | Self::JobLimits
             | Self::PortGate
             | Self::ExpiringImages
+            | Self::GitProjectSettings
             | Self::HttpHealthChecks
             | Self::KeptAnonymousVolumes
             | Self::RestoreOntoPresentData

@@ -334,6 +334,7 @@ fn new_request(
         expected_revision: options.expected_revision,
         source: Some(stored),
         git_sync: source.git_sync().map_or(0, |(number, _)| number),
+        git_findings: source.git_findings(),
         abandoned_paths: Vec::new(),
     }
 }

@@ -115,6 +115,7 @@ impl GitSources for Api {
             source: Some((&**source).into()),
             webhook_secret: source.secrets.webhook_secret.clone(),
             plan: source.plan.clone(),
+            override_file: source.secrets.override_file.clone(),
             polled_at: self.git()?.polled_at(source.id),
         }))
     }

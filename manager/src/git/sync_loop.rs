@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
+use shoal_core::operation::git_source::findings::needs_rules_check;
 use shoal_core::operation::git_source::machine::{self, GitError, Job, JobResult};
 use shoal_core::store::{Changes, GitSource, Object, Store};
 use shoal_proto::GitSourceId;
@@ -108,7 +109,9 @@ impl SyncLoop {
                 None => Job::Unavailable,
             };
             let head = self.heads.get(&old.id);
-            let is_idle = !is_active(old) && machine::retry_at(old).is_none();
+            let is_idle = !is_active(old)
+                && machine::retry_at(old).is_none()
+                && !needs_rules_check(store, old);
             if is_idle && head.is_none() && !matches!(job, Job::Ended(_)) {
                 continue;
             }

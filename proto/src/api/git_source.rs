@@ -5,6 +5,12 @@ use crate::v1::{GitCommit, GitSourceState, GitSync, StackRollout};
 
 /// Precedes the stack's name in the user name of its Git source.
 pub const USER_PREFIX: &str = "git:";
+/// The name of the compose file that a sync generates for a repository with only a Dockerfile.
+pub const GENERATED_FILE: &str = "shoal.generated.yaml";
+/// The name that a source's override file has in the project.
+pub const OVERRIDE_FILE: &str = "shoal.override.yaml";
+/// The name of the compose file that adds a source's domains to the project.
+pub const DOMAINS_FILE: &str = "shoal.domains.yaml";
 
 impl GitCommit {
     /// Returns the first seven digits of the hash.

@@ -5,6 +5,7 @@
 
 mod edit;
 mod error;
+pub mod findings;
 pub mod machine;
 mod obstacle;
 mod requests;

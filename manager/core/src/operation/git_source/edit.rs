@@ -10,7 +10,7 @@ use super::requests::{
     MAX_EDITORS, add_editor, new_webhook_secret, next_generation, require_grants, resume,
     set_owner_name, untrusted_editors,
 };
-use super::{Caller, SourceError, validate};
+use super::{Caller, SourceError, findings, validate};
 use crate::access::{Denied, token};
 use crate::clock_random::Context;
 use crate::store::{Changes, GitSource, Meta, Store};
@@ -57,7 +57,7 @@ pub fn set(
 
     let old = match store.git_source(&request.stack) {
         Some(old) => GitSource::clone(old),
-        None if request.spec.is_some() => blank(&request.stack, context),
+        None if request.spec.is_some() => blank(store, &request.stack, context),
         None => return Err(SourceError::Missing(request.stack.clone())),
     };
     let has_other_generation =
@@ -95,12 +95,17 @@ pub fn set(
     Ok(())
 }
 
-fn blank(stack: &str, context: &mut Context<'_>) -> GitSource {
+fn blank(store: &Store, stack: &str, context: &mut Context<'_>) -> GitSource {
+    let status = v1::GitSource {
+        stack: stack.to_owned(),
+        has_current_rules: findings::is_active(store),
+        ..v1::GitSource::default()
+    };
     GitSource {
         id: GitSourceId::from_random(context.bits()),
         meta: Meta::default(),
         spec: GitSourceSpec::default(),
-        status: v1::GitSource { stack: stack.to_owned(), ..v1::GitSource::default() },
+        status,
         secrets: GitSecrets::default(),
         owner: None,
         choices: GitSyncChoices::default(),

@@ -13,7 +13,7 @@ use shoal_proto::v1::{
 };
 
 use super::obstacle::{hold, turn};
-use super::{enter, queue};
+use super::{enter, findings, queue};
 use crate::clock_random::Context;
 use crate::orchestrator::activity::{Activity, Turn, WAIT_TIMEOUT};
 use crate::rules::version::records_operations;
@@ -150,6 +150,9 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
     }
     if !source.has_current_sync() {
         queue_head(source, context);
+    }
+    if findings::needs_rules_check(store, source) {
+        findings::queue_rules_check(source, context);
     }
     if retry_at(source).is_some_and(|at| at <= context.now) {
         enter(source, Pending, context);

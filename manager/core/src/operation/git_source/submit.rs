@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 
 use super::machine::describe_commit;
 use super::obstacle::hold;
-use super::{SourceError, enter};
+use super::{SourceError, enter, findings};
 use crate::clock_random::Context;
 use crate::consequence::{self, ImageVolumes, Origin, Request};
 use crate::deploy::{DeployError, DeploySummary, git_source_id, keep_rotated_secrets};
@@ -109,7 +109,9 @@ pub fn await_approval(
     let sync = source.status.sync.clone().unwrap_or_default();
     // An approval covers only the consequences that the reviewer has seen.
     let is_accepted = match sync.reviewed_by.is_empty() {
-        true => found.is_empty() && !source.spec.require_approval,
+        true => {
+            found.is_empty() && !source.spec.require_approval && !findings::checks_rules(&source)
+        }
         false => found.iter().all(|consequence| sync.consequences.contains(consequence)),
     };
     if is_accepted {
@@ -129,6 +131,7 @@ pub fn await_approval(
     sync.consequences = found;
     sync.reviewed_by.clear();
     source.plan = Some(bounded(plan));
+    findings::record(store, &mut source, request);
     Ok(Some(source))
 }
 
@@ -146,6 +149,7 @@ fn find_consequences(
     let verdict = consequence::review(store, deploy, circumstances)?;
     let mut found: Vec<String> =
         verdict.unaccepted.into_iter().map(|consequence| consequence.description).collect();
+    found.extend(findings::consequences(store, source, request));
 
     if source.choices.secrets() == SecretChoice::Unspecified {
         let name = stack_name(request);
@@ -215,6 +219,7 @@ pub fn record(
     }
 
     let mut source = syncing(store, request)?;
+    findings::record_deploy(store, &mut source, request);
     let sync = enter(&mut source, GitSourceState::Deploying, context);
     if let Some(stack) = changes.stack_mut() {
         sync.stack_id = stack.id.to_string();
