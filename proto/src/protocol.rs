@@ -38,6 +38,9 @@ pub enum Feature {
     AlreadyFailingServices,
     /// A job's runs can have a time limit, and a skipped run raises an alert.
     JobLimits,
+    /// A Git sync can wait for missing grants, variables and files, a source records who requires its
+    /// approvals, and it can have the grant for the Docker socket.
+    GitMissingInputs,
     /// A task waits for its routed ports, and its status records that.
     PortGate,
     /// A build can say that it is part of a deploy, so that its image expires.
@@ -61,6 +64,7 @@ impl Feature {
             | Self::Readmission
             | Self::AlreadyFailingServices
             | Self::JobLimits
+            | Self::GitMissingInputs
             | Self::PortGate
             | Self::ExpiringImages
             | Self::GitProjectSettings
