@@ -43,6 +43,8 @@ pub enum Feature {
     GitMissingInputs,
     /// A task waits for its routed ports, and its status records that.
     PortGate,
+    /// A Git source records the inputs of its stack, and posts statuses on its commits.
+    GitResults,
     /// A build can say that it is part of a deploy, so that its image expires.
     ExpiringImages,
     /// The records of operations name their author, their cancellation and the start of a wait, a
@@ -66,6 +68,7 @@ impl Feature {
             | Self::JobLimits
             | Self::GitMissingInputs
             | Self::PortGate
+            | Self::GitResults
             | Self::ExpiringImages
             | Self::GitProjectSettings
             | Self::HttpHealthChecks
