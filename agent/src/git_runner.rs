@@ -1,5 +1,6 @@
 //! Connects the leader's Git sources to the engine, which fetches, and to the deploy of a checkout.
 
+mod default_branches;
 mod deploy_key;
 
 use std::sync::{Arc, OnceLock};
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use shoal_deploy::checkout::{self, CommitDeploy};
+use shoal_deploy::checkout::{self, Additions, CommitDeploy};
 use shoal_deploy::upload::trial::ParserLimit;
 use shoal_engine::host::memory_limits::Helper;
 use shoal_engine::{FetchError, GitClient, Node, RemoteRepository};
@@ -17,6 +18,7 @@ use shoal_proto::v1::{ComposeProject, ProjectFile};
 use shoal_rpc::auth::Principal;
 use shoal_rpc::client::Client;
 
+use self::default_branches::DefaultBranches;
 use crate::api::UserApi;
 
 /// How long the builds and the submission of a commit may take.
@@ -29,24 +31,47 @@ pub(crate) struct LocalGitRunner {
     git: GitClient,
     parser_limit: ParserLimit,
     api: OnceLock<UserApi>,
+    default_branches: DefaultBranches,
 }
 
 impl LocalGitRunner {
     pub(crate) fn new(node: Node) -> Arc<Self> {
         let parser_limit = parser_limit(&node);
-        Arc::new(Self { git: GitClient::new(node), parser_limit, api: OnceLock::new() })
+        Arc::new(Self {
+            git: GitClient::new(node),
+            parser_limit,
+            api: OnceLock::new(),
+            default_branches: DefaultBranches::default(),
+        })
     }
 
     /// Sets the API that syncs call, which is created after the manager's settings.
     pub(crate) fn connect(&self, api: UserApi) {
         self.api.get_or_init(|| api);
     }
+
+    /// Returns the short name of the branch or tag that `reference` selects.
+    async fn reference_name(
+        &self,
+        remote: &GitRemote,
+        reference: &str,
+    ) -> Result<String, GitError> {
+        let known = || self.default_branches.short_name(&remote.url, reference);
+        // A new leader can start a sync before its first poll.
+        if known().is_none() {
+            self.list_refs(remote).await?;
+        }
+        Ok(known().unwrap_or_default())
+    }
 }
 
 #[tonic::async_trait]
 impl GitRunner for LocalGitRunner {
     async fn list_refs(&self, remote: &GitRemote) -> Result<GitRefs, GitError> {
-        self.git.list_refs(&repository(remote)?).await.map_err(|error| convert(remote, &error))
+        let listed = self.git.list_refs(&repository(remote)?).await;
+        let refs = listed.map_err(|error| convert(remote, &error))?;
+        self.default_branches.record(&remote.url, &refs);
+        Ok(refs)
     }
 
     async fn sync(&self, job: SyncJob) -> Result<(), GitError> {
@@ -58,7 +83,15 @@ impl GitRunner for LocalGitRunner {
         let (commit, archive) = fetched.map_err(|error| convert(&job.remote, &error))?;
         log.set_commit(commit.clone());
 
+        let additions = Additions {
+            commit: commit.id.clone(),
+            reference: self.reference_name(&job.remote, &spec.reference).await?,
+            domains: job.domains,
+            override_file: job.override_file,
+            has_earlier_rules: job.has_earlier_rules,
+        };
         let secret_file = |(path, content)| ProjectFile { path, content, executable: false };
+        let results = log.clone();
         let request = CommitDeploy {
             stack: job.stack,
             sync: job.number,
@@ -72,8 +105,13 @@ impl GitRunner for LocalGitRunner {
                 profiles: spec.profiles,
                 variables: job.variables,
             },
+            additions,
             choices: job.files,
+            requires_approval: spec.require_approval,
             parser_limit: self.parser_limit.clone(),
+            deployed_inputs: job.deployed_inputs,
+            report_inputs: Box::new(move |hash| results.set_inputs(hash)),
+            can_retry: job.can_retry,
             log: Arc::new(move |line: &str| log.line(line)),
         };
 

@@ -7,6 +7,7 @@ mod handle;
 mod log;
 mod polls;
 mod runner;
+mod statuses;
 mod sync_loop;
 
 pub use handle::GitHandle;
@@ -14,4 +15,5 @@ pub use log::SyncLog;
 pub use runner::{GitRemote, GitRunner, SyncJob};
 pub use shoal_core::operation::git_source::DeployKey;
 pub use shoal_core::operation::git_source::machine::{GitError, GitRefs};
+pub(crate) use statuses::StatusLoop;
 pub(crate) use sync_loop::SyncLoop;

@@ -39,7 +39,7 @@ use shoal_proto::v1::{
     SavedState,
 };
 
-use crate::git::{GitHandle, SyncLoop};
+use crate::git::{GitHandle, StatusLoop, SyncLoop};
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
 use crate::{
     alerts, backup_checks, ca_rotation, certificates, encryption, membership, platform_lookup,
@@ -78,7 +78,10 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         always("ca_rotation", Box::<ca_rotation::RotationLoop>::default()),
         always("encryption", Box::<encryption::EncryptionLoop>::default()),
     ];
-    loops.extend(env.git().map(|git| unless_paused("git", Box::new(SyncLoop::new(env, git)))));
+    if let Some(git) = env.git() {
+        loops.push(unless_paused("git", Box::new(SyncLoop::new(env, git))));
+        loops.push(unless_paused("commit_statuses", Box::<StatusLoop>::default()));
+    }
     loops
 }
 

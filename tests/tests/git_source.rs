@@ -5,4 +5,6 @@ mod disk_use;
 mod fetch;
 mod limits;
 mod pushes;
+mod results;
 mod scenarios;
+mod settings;

@@ -2,15 +2,25 @@
 //!
 //! The repository is untrusted. Its paths only select among the entries of one archive, and it has
 //! the same limits and the same trial parse as an [`upload`](crate::upload).
+//!
+//! A sync loads the project, asks the leader whether it may continue, builds the images, and only then
+//! writes files and submits the stack.
 
+mod additions;
 mod build_log;
 mod builds;
 mod context;
+mod draft;
+mod findings;
+mod inputs;
+mod layout;
+mod preview;
 mod source;
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests;
 mod tree;
+mod variables;
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -18,11 +28,14 @@ use std::sync::Arc;
 use shoal_proto::v1::{ComposeProject, FileChoices, GitCommit, StackSource};
 use shoal_rpc::client::Client;
 use tokio::sync::{oneshot, watch};
-use tonic::{Code, Status};
+use tonic::Code;
 
+pub use self::additions::Additions;
+use self::draft::Parser;
+use self::preview::Preview;
 pub(crate) use self::source::Checkout;
 use self::tree::ROOT;
-use crate::upload::{PARSER, PARSER_STACK_BYTES, deploy_options, trial};
+use crate::upload::{PARSER_STACK_BYTES, deploy_options, trial};
 use crate::{DeployError, DeployOptions, DeployState, Event, absolute, shorten_paths};
 
 /// Receives one line of progress, warnings or build output.
@@ -42,10 +55,21 @@ pub struct CommitDeploy {
     pub directory: String,
     /// The source's settings. Its `files` are secret files, which are added to the commit's files.
     pub project: ComposeProject,
+    /// What the source adds to the project.
+    pub additions: Additions,
     /// Decisions about mounted files that a task has changed.
     pub choices: FileChoices,
+    /// Whether every change waits for approval, so that the commit must have no effect before it.
+    pub requires_approval: bool,
     /// The memory limit for parsing the commit.
     pub parser_limit: trial::ParserLimit,
+    /// The hash of the stack's inputs. A commit that has the same is not deployed.
+    pub deployed_inputs: Option<String>,
+    /// Receives the hash of the commit's inputs.
+    pub report_inputs: Box<dyn FnOnce(String) + Send>,
+    /// Whether a temporary error leads to another attempt. The last attempt leaves an image that the
+    /// leader cannot resolve to the nodes, which may have it or reach its registry.
+    pub can_retry: bool,
     /// The sync's log.
     pub log: LogSink,
 }
@@ -62,11 +86,14 @@ pub struct CommitError {
 
 impl From<DeployError> for CommitError {
     fn from(error: DeployError) -> Self {
-        use Code::{Aborted, Cancelled, DeadlineExceeded, Unavailable};
+        use Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
         let (message, is_transient) = match &error {
             DeployError::Rpc(status) => (
                 status.message().to_owned(),
-                matches!(status.code(), Aborted | Cancelled | DeadlineExceeded | Unavailable),
+                matches!(
+                    status.code(),
+                    Aborted | Cancelled | DeadlineExceeded | ResourceExhausted | Unavailable
+                ),
             ),
             other => (other.to_string(), matches!(other, DeployError::Seed { .. })),
         };
@@ -113,8 +140,13 @@ async fn submit(
         archive,
         directory,
         project,
+        additions,
         choices,
+        requires_approval,
         parser_limit,
+        deployed_inputs,
+        report_inputs,
+        can_retry,
         log,
     } = request;
     let note = |text: String| shorten_paths(ROOT, &text).lines().for_each(&*log);
@@ -122,26 +154,41 @@ async fn submit(
     let directory = absolute(ROOT, directory.trim_start_matches('/'));
     let settings = StackSource { directory, project: Some(project), ..StackSource::default() };
 
-    // A process with limits parses the commit first, so that it cannot exhaust this one's memory.
-    let permit = PARSER.acquire().await;
-    let copy = archive.try_clone().map_err(|error| Status::unavailable(error.to_string()))?;
-    trial::check(&name, &settings, Some(copy), &parser_limit)?;
-    let (mut checkout, mut stack) = Checkout::parse(&name, settings, archive, Some(caller))?;
-    drop(permit);
-    checkout.sync = (sync, commit);
+    let parser =
+        Parser { stack: &name, additions: &additions, archive, limit: &parser_limit, caller };
+    let draft = draft::load(settings, async |settings| parser.parse(settings).await).await?;
+    if let Some((checkout, stack)) =
+        draft.project.as_ref().filter(|_| !draft.missing.lacks_values())
+    {
+        if let Some(hash) = inputs::hash(checkout, stack) {
+            let is_unchanged = deployed_inputs.as_ref() == Some(&hash);
+            report_inputs(hash);
+            if is_unchanged {
+                note("The commit changes none of the stack's inputs".to_owned());
+                return Ok(());
+            }
+        }
+        stack.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
+    }
 
-    stack.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
-    checkout.check_mounts(&stack)?;
-    crate::read_files(&checkout, &mut stack)?;
+    let mut preview = Preview {
+        client: client.clone(),
+        stack: &name,
+        sync: (sync, commit),
+        choices: &choices,
+        requires_approval,
+    };
+    let (mut checkout, mut stack) = preview.admit(draft).await?;
+    if can_retry {
+        preview.require_images(&checkout, &stack).await?;
+    }
 
     if !stack.builds.is_empty() {
         builds::run(&mut client, &mut checkout, &mut stack, &log).await?;
     }
 
-    let state = DeployState::fetch(client.clone(), name).await?;
-    // The leader sets the options that can remove or replace anything.
-    let options =
-        DeployOptions { files: choices, is_upload: false, ..deploy_options(None, &state) };
+    let state = DeployState::fetch(client.clone(), name.clone()).await?;
+    let options = sync_options(&choices, &state);
     let events = |event: Event| note(event.to_string());
     let deployed =
         crate::deploy(&mut client, &checkout, &mut stack, &state, options, &events).await?;
@@ -149,4 +196,9 @@ async fn submit(
     deployed.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
     deployed.notes.into_iter().for_each(note);
     Ok(())
+}
+
+/// Returns the options of a sync. The leader sets those that can remove or replace anything.
+fn sync_options(choices: &FileChoices, state: &DeployState) -> DeployOptions {
+    DeployOptions { files: choices.clone(), is_upload: false, ..deploy_options(None, state) }
 }

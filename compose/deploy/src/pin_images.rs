@@ -2,6 +2,7 @@
 //! the tag moves.
 
 mod other_nodes;
+mod unavailable;
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::{CredentialLookup, Event, EventSink};
 pub(crate) use other_nodes::pull_private;
+pub(crate) use unavailable::require_new_images;
 
 /// When to resolve an image's tag to a digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -176,7 +176,7 @@ struct Review<'a> {
     written: &'a BTreeSet<Key>,
     /// The kind, the object and the description of each consequence.
     found: BTreeSet<(Kind, String, String)>,
-    /// The descriptions of effects that are too uncertain for a question. They become warnings.
+    /// The descriptions of effects that are too uncertain or too far off for a question. They become warnings.
     suspected: BTreeSet<String>,
 }
 

@@ -28,6 +28,7 @@ struct State {
     /// Number of bytes that preceded `text`.
     dropped: usize,
     commit: Option<GitCommit>,
+    inputs: String,
     /// The lines of the token and of the secret files.
     secrets: Vec<String>,
     /// The lines of the variables.
@@ -92,6 +93,11 @@ impl SyncLog {
         self.0.lock().commit = Some(commit);
     }
 
+    /// Records the hash of the commit's inputs.
+    pub fn set_inputs(&self, hash: String) {
+        self.0.lock().inputs = hash;
+    }
+
     /// Returns the lines from byte `offset` on, and advances `offset` past them.
     pub(crate) fn read(&self, offset: &mut usize) -> String {
         let state = self.0.lock();
@@ -112,7 +118,7 @@ impl SyncLog {
         }
         let start = state.start_of_last(MAX_STORED_BYTES);
         let log = format!("{}{}", if start > 0 { OMISSION } else { "" }, &state.text[start..]);
-        JobResult { commit: state.commit.clone(), error, log }
+        JobResult { commit: state.commit.clone(), inputs: state.inputs.clone(), error, log }
     }
 }
 

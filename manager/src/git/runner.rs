@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use shoal_core::operation::git_source::inputs;
 use shoal_core::store::GitSource;
-use shoal_proto::v1::{Author, FileChoices, GitSourceSpec, UserRole};
+use shoal_proto::api::git_source::MAX_SYNC_ATTEMPTS;
+use shoal_proto::v1::{Author, FileChoices, GitDomain, GitSourceSpec, UserRole};
 use shoal_rpc::auth::User;
 
 use super::{DeployKey, GitError, GitRefs, SyncLog};
@@ -75,12 +77,22 @@ pub struct SyncJob {
     pub commit: String,
     /// The source's settings.
     pub spec: GitSourceSpec,
-    /// Variables for interpolation. They take precedence over env files.
+    /// Variables that act as the project's `.env`.
     pub variables: BTreeMap<String, String>,
     /// Files that are added to the checkout, by path relative to the project directory.
     pub secret_files: BTreeMap<String, Vec<u8>>,
+    /// Routes that are added to the project.
+    pub domains: Vec<GitDomain>,
+    /// A compose file that is merged over those of the commit. Empty if there is none.
+    pub override_file: String,
+    /// Whether the source is from release 0.2, so that the sync must report what it does differently.
+    pub has_earlier_rules: bool,
     /// Decisions about mounted files that a task has changed.
     pub files: FileChoices,
+    /// The hash of the stack's inputs. The job ends without a deploy if the commit has the same.
+    pub deployed_inputs: Option<String>,
+    /// Whether a temporary error would lead to another attempt.
+    pub can_retry: bool,
     /// Receives progress, warnings and build output.
     pub log: SyncLog,
 }
@@ -98,7 +110,12 @@ impl SyncJob {
             spec: source.spec.clone(),
             variables: source.secrets.variables.clone(),
             secret_files: source.secrets.files.clone(),
+            domains: source.status.domains.clone(),
+            override_file: source.secrets.override_file.clone(),
+            has_earlier_rules: !source.status.has_current_rules,
             files: source.choices.files.clone().unwrap_or_default(),
+            deployed_inputs: inputs::deployed(source).map(str::to_owned),
+            can_retry: source.attempt().1 < MAX_SYNC_ATTEMPTS,
             log,
         }
     }

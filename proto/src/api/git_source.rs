@@ -1,7 +1,15 @@
 //! Names and states of Git sources.
 
-use super::time::std_duration;
-use crate::v1::{GitCommit, GitSourceState, GitSync, StackRollout};
+mod missing;
+
+use std::time::{Duration, SystemTime};
+
+use std::collections::BTreeMap;
+
+use super::time::{std_duration, system_time};
+use crate::v1::{
+    CommitResult, GitCommit, GitForgeKind, GitSourceState, GitSync, StackRollout, VariableTemplate,
+};
 
 /// Precedes the stack's name in the user name of its Git source.
 pub const USER_PREFIX: &str = "git:";
@@ -11,6 +19,12 @@ pub const GENERATED_FILE: &str = "shoal.generated.yaml";
 pub const OVERRIDE_FILE: &str = "shoal.override.yaml";
 /// The name of the compose file that adds a source's domains to the project.
 pub const DOMAINS_FILE: &str = "shoal.domains.yaml";
+
+/// Seconds before each further attempt of a sync. Together, they outlast most CI runs that push an
+/// image for the commit.
+const RETRY_DELAYS: [u64; 14] = [5, 10, 20, 30, 60, 60, 60, 60, 120, 120, 120, 180, 180, 180];
+/// The attempt in which a temporary error fails a sync.
+pub const MAX_SYNC_ATTEMPTS: u32 = RETRY_DELAYS.len() as u32 + 1;
 
 impl GitCommit {
     /// Returns the first seven digits of the hash.
@@ -25,6 +39,35 @@ impl GitSync {
     #[must_use]
     pub fn commit_id(&self) -> &str {
         self.commit.as_ref().map_or("", |commit| &commit.id)
+    }
+
+    /// Returns when the next attempt is due, if the sync waits for one.
+    #[must_use]
+    pub fn retry_at(&self) -> Option<SystemTime> {
+        let failed_at = self.updated_at.filter(|_| self.state() == GitSourceState::Retrying)?;
+        let delay = RETRY_DELAYS.get(self.attempts.saturating_sub(1) as usize)?;
+        Some(system_time(&failed_at) + Duration::from_secs(*delay))
+    }
+}
+
+impl CommitResult {
+    /// Returns whether another result will follow for the commit.
+    #[must_use]
+    pub fn is_pending(self) -> bool {
+        matches!(self, Self::InProgress | Self::AwaitingApproval | Self::Retrying)
+    }
+}
+
+impl GitForgeKind {
+    /// Returns the product's name.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Unspecified => "unknown",
+            Self::Gitea => "Gitea",
+            Self::Github => "GitHub",
+            Self::Gitlab => "GitLab",
+        }
     }
 }
 
@@ -47,6 +90,21 @@ impl GitSourceState {
             Self::Held => "held",
             Self::Unreachable => "unreachable",
         }
+    }
+}
+
+impl VariableTemplate {
+    /// Returns the pieces of the value in order, or `None` if `variables` lacks one of them.
+    #[must_use]
+    pub fn pieces<'a>(&'a self, variables: &'a BTreeMap<String, String>) -> Option<Vec<&'a str>> {
+        let mut pieces = Vec::new();
+        for pair in self.parts.chunks(2) {
+            pieces.push(pair[0].as_str());
+            if let Some(name) = pair.get(1) {
+                pieces.push(variables.get(name)?.as_str());
+            }
+        }
+        Some(pieces)
     }
 }
 

@@ -157,6 +157,9 @@ fn build(error: &BuildError, message: String) -> Status {
         BuildError::ContextNotLocal(_) => Status::failed_precondition(message),
         BuildError::Dockerfile(_) | BuildError::Request(_) => Status::invalid_argument(message),
         BuildError::RegistryUnavailable(_) => Status::unavailable(message),
+        BuildError::Temporary(_) => {
+            Status::unknown(message).with_reason(shoal_proto::v1::ErrorReason::Temporary)
+        }
         BuildError::Stopped => Status::cancelled(message),
         BuildError::Panicked(_) => Status::internal(message),
         BuildError::Step(_)

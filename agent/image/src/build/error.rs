@@ -8,7 +8,8 @@ use shoal_dockerfile::{Diagnostic, Errors, SourceLocation};
 use shoal_proto::panic_scope::Panicked;
 
 use super::merged_layers::check_path_length;
-use crate::error::ImageError;
+use crate::RegistryError;
+use crate::error::{ImageError, is_full};
 use shoal_files::truncate_text::excerpt;
 
 /// An error that aborts a build. The message includes the Dockerfile location where applicable.
@@ -26,6 +27,10 @@ pub enum BuildError {
     /// A step cannot pull its image because the registry is unavailable. A retry may succeed.
     #[error(transparent)]
     RegistryUnavailable(Diagnostic),
+    /// The cause is outside the build's files, such as a full disk or a base image that is not pushed
+    /// yet. The same build may succeed later.
+    #[error(transparent)]
+    Temporary(Box<BuildError>),
     /// A RUN command failed.
     #[error("{diagnostic}{}", format_output_tail(.output))]
     Command {
@@ -69,8 +74,27 @@ impl BuildError {
             {
                 Self::RegistryUnavailable(location.error(error.to_string()))
             }
-            _ => at(location)(error),
+            _ => at(location)(error).temporary_if(may_pass(error)),
         }
+    }
+
+    /// Describes the failure to copy files into a layer.
+    pub(super) fn of_copy(location: &SourceLocation, error: &CopyError) -> Self {
+        let is_temporary = match error {
+            CopyError::Io { source, .. } => is_disk_full(source),
+            CopyError::Image(cause) => may_pass(cause),
+            _ => false,
+        };
+        at(location)(error).temporary_if(is_temporary)
+    }
+
+    /// Describes the failure of an `action` on a context, such as "sync the build context".
+    pub(super) fn of_context(action: &str, error: &io::Error) -> Self {
+        Self::Context(format!("cannot {action}: {error}")).temporary_if(is_disk_full(error))
+    }
+
+    fn temporary_if(self, is_temporary: bool) -> Self {
+        if is_temporary { Self::Temporary(Box::new(self)) } else { self }
     }
 
     /// Returns the message without the Dockerfile location.
@@ -83,9 +107,27 @@ impl BuildError {
                 let messages = errors.as_slice().iter().map(|about| about.message.as_str());
                 messages.collect::<Vec<_>>().join("; ")
             }
+            Self::Temporary(error) => error.reason(),
             error => error.to_string(),
         }
     }
+}
+
+/// Returns whether the cause of `error` can end without a change to the build.
+fn may_pass(error: &ImageError) -> bool {
+    matches!(
+        error,
+        ImageError::DiskFull { .. }
+            | ImageError::NoReplica(_)
+            | ImageError::Interrupted(_)
+            | ImageError::Registry(RegistryError::NotFound { .. })
+            | ImageError::Unavailable(RegistryError::NotFound { .. })
+    )
+}
+
+fn is_disk_full(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<ImageError>());
+    is_full(error) || matches!(cause, Some(ImageError::DiskFull { .. }))
 }
 
 /// An error while copying files. Paths refer to the context or the image, not to the host.
@@ -130,4 +172,23 @@ fn format_output_tail(output: &str) -> String {
 /// Returns a function that converts an error into a step error at `location`.
 pub(super) fn at<E: fmt::Display>(location: &SourceLocation) -> impl Fn(E) -> BuildError {
     |error| BuildError::Step(location.error(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_is_temporary_and_keeps_its_message() {
+        let reserve = io::Error::other(ImageError::DiskFull { path: "/data".into() });
+        for (cause, is_temporary) in [
+            (io::ErrorKind::StorageFull.into(), true),
+            (reserve, true),
+            (io::Error::other("no space left"), false),
+        ] {
+            let error = BuildError::of_context("sync", &cause);
+            assert_eq!(matches!(error, BuildError::Temporary(_)), is_temporary, "{cause}");
+            assert_eq!(error.to_string(), format!("cannot sync: {cause}"));
+        }
+    }
 }

@@ -14,13 +14,14 @@ use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use shoal_compose::Stack;
+use shoal_proto::StatusExt as _;
 use shoal_proto::text::hex;
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request;
 use shoal_proto::v1::{
-    BuildContext, BuildDone, BuildRequest, BuildSpec, CachedFiles, InspectImageRequest, ListedFile,
-    SourceBuild,
+    BuildContext, BuildDone, BuildRequest, BuildSpec, CachedFiles, ErrorReason,
+    InspectImageRequest, ListedFile, SourceBuild,
 };
 use shoal_rpc::client::Client;
 use tokio::sync::mpsc;
@@ -40,6 +41,9 @@ const MAX_PARALLEL: NonZeroUsize = NonZeroUsize::new(4).expect("4 is not zero");
 /// Maximum total size of the file lists of one build.
 const MAX_LIST_BYTES: usize = 32 << 20;
 const MAX_QUEUED_REQUESTS: usize = 8;
+/// The digest with which a preview refers to an image that is not built yet.
+const UNKNOWN_DIGEST: &str =
+    "sha256:0000000000000000000000000000000000000000000000000000000000000000";
 
 /// The state that the builds of a commit share.
 struct Builder {
@@ -67,16 +71,7 @@ pub(super) async fn run(
     log: &LogSink,
 ) -> Result<(), DeployError> {
     let jobs = build::plan(client, checkout, stack, BuildPolicy::Changed).await?;
-    let state = DeployState::fetch(client.clone(), stack.spec.name.clone()).await?;
-    // Only a Git source can record a commit. Any other deployer could claim false inputs.
-    let deployed = state.stack.source.filter(|source| source.commit.is_some());
-    let builder = Arc::new(Builder {
-        client: client.clone(),
-        tree: Arc::clone(&checkout.tree),
-        deployed: deployed.map(|source| source.builds).unwrap_or_default(),
-        inputs: Mutex::default(),
-        log: Arc::clone(log),
-    });
+    let builder = Builder::new(client, checkout, stack, log).await?;
 
     let mut output = BuildLog::new(Arc::clone(log));
     let start = |index, job, progress| Arc::clone(&builder).build(index, job, progress);
@@ -84,20 +79,48 @@ pub(super) async fn run(
     let built = build::run(&jobs, build::max_parallel(stack)?.min(MAX_PARALLEL), start, show).await;
 
     let tags: Vec<String> = jobs.iter().map(tag).collect();
-    let built = built.map_err(|error| match error {
-        BuildError::Failed { job, error } => {
-            // The other lines can repeat a step's output, in which only the log masks variables.
-            let cause = error.message().lines().next().unwrap_or_default();
-            Status::new(error.code(), format!("cannot build {}: {cause}", tags[job]))
-        }
-        other => Status::invalid_argument(other.to_string()),
-    })?;
+    let built = built.map_err(|error| build_status(error, &tags))?;
 
     build::pin(stack, &tags, &built);
     checkout.build_inputs = std::mem::take(&mut builder.inputs.lock());
     // Different builds of one tag leave it unclear which inputs the image has.
     checkout.build_inputs.retain(|tag, _| tags.iter().filter(|other| *other == tag).count() == 1);
     Ok(())
+}
+
+/// Returns the builds that [`run`] would start, and runs none. Pins the services of `stack` to the
+/// images that are up to date, and to [`UNKNOWN_DIGEST`] otherwise.
+pub(super) async fn preview(
+    client: &mut Client,
+    checkout: &Checkout,
+    stack: &mut Stack,
+    policy: BuildPolicy,
+) -> Result<Vec<BuildSpec>, DeployError> {
+    let jobs = build::plan(client, checkout, stack, policy).await?;
+    let no_log: LogSink = Arc::new(|_: &str| {});
+    let builder = Builder::new(client, checkout, stack, &no_log).await?;
+
+    let due = Arc::new(Mutex::new(Vec::new()));
+    let start = |_, job, _| Arc::clone(&builder).predict(job, Arc::clone(&due));
+    let predicted = build::run(&jobs, NonZeroUsize::MIN, start, |_, _| {}).await;
+
+    let tags: Vec<String> = jobs.iter().map(tag).collect();
+    build::pin(stack, &tags, &predicted.map_err(|error| build_status(error, &tags))?);
+    let due = std::mem::take(&mut *due.lock());
+    Ok(due)
+}
+
+fn build_status(error: BuildError<Status>, tags: &[String]) -> Status {
+    match error {
+        BuildError::Failed { job, error } => {
+            // The other lines can repeat a step's output, in which only the log masks variables.
+            let cause = error.message().lines().next().unwrap_or_default();
+            let is_temporary = error.reason() == ErrorReason::Temporary;
+            let code = if is_temporary { tonic::Code::Unavailable } else { error.code() };
+            Status::new(code, format!("cannot build {}: {cause}", tags[job]))
+        }
+        other => Status::invalid_argument(other.to_string()),
+    }
 }
 
 fn tag(job: &Job<Context>) -> String {
@@ -109,6 +132,48 @@ fn invalid(error: impl ToString) -> Status {
 }
 
 impl Builder {
+    async fn new(
+        client: &Client,
+        checkout: &Checkout,
+        stack: &Stack,
+        log: &LogSink,
+    ) -> Result<Arc<Self>, Status> {
+        let state = DeployState::fetch(client.clone(), stack.spec.name.clone()).await?;
+        // Only a Git source can record a commit. Any other deployer could claim false inputs.
+        let deployed = state.stack.source.filter(|source| source.commit.is_some());
+        Ok(Arc::new(Self {
+            client: client.clone(),
+            tree: Arc::clone(&checkout.tree),
+            deployed: deployed.map(|source| source.builds).unwrap_or_default(),
+            inputs: Mutex::default(),
+            log: Arc::clone(log),
+        }))
+    }
+
+    /// Returns the deployed image of `job` if it is up to date. Otherwise, adds the build to `due`.
+    async fn predict(
+        self: Arc<Self>,
+        job: Job<Context>,
+        due: Arc<Mutex<Vec<BuildSpec>>>,
+    ) -> Result<BuildDone, Status> {
+        let tag = tag(&job);
+        let tree = Arc::clone(&self.tree);
+        let listed = spawn_blocking(move || ListedJob::new(&tree, job)).await;
+        let listed = listed.map_err(invalid)?.map_err(invalid)?;
+        if let Some(digest) = self.deployed_image(&tag, &listed).await {
+            return Ok(BuildDone { digest, ..BuildDone::default() });
+        }
+
+        due.lock().push(BuildSpec {
+            dockerfile: None,
+            ignore: None,
+            args: BTreeMap::new(),
+            secrets: Vec::new(),
+            ..listed.job.spec
+        });
+        Ok(BuildDone { digest: UNKNOWN_DIGEST.to_owned(), ..BuildDone::default() })
+    }
+
     async fn build(
         self: Arc<Self>,
         index: usize,

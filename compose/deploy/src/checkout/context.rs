@@ -163,13 +163,16 @@ fn describe(tree: &Tree, dir: &Path, name: &Path, node: &Node) -> io::Result<Lis
         }
         _ => error,
     })?;
+    let path = name.as_os_str().as_bytes().to_vec();
+    Ok(ListedFile { path, version: version(tree, node)?, is_dir: matches!(node, Node::Dir) })
+}
+
+/// Hashes the mode of an entry, and its contents or its target.
+pub(super) fn version(tree: &Tree, node: &Node) -> io::Result<Vec<u8>> {
     let mut hasher = HashWriter(Sha256::new_with_prefix(node.mode().to_be_bytes()));
     io::copy(&mut tree.reader(node)?, &mut hasher)?;
     if let Node::Symlink(target) = node {
         hasher.0.update(target.as_os_str().as_bytes());
     }
-
-    let path = name.as_os_str().as_bytes().to_vec();
-    let version = hasher.0.finalize().to_vec();
-    Ok(ListedFile { path, version, is_dir: matches!(node, Node::Dir) })
+    Ok(hasher.0.finalize().to_vec())
 }

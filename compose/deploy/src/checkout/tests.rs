@@ -1,5 +1,7 @@
 //! Tests of commits as archives in memory.
 
+mod settings;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -49,7 +51,8 @@ fn load_with(
 ) -> Result<(Checkout, Stack, Vec<String>), crate::SourceError> {
     let directory = absolute(ROOT, "deploy");
     let settings = StackSource { directory, project: Some(project), ..StackSource::default() };
-    let (checkout, mut stack) = Checkout::parse("shop", settings, archive(files), None)?;
+    let (checkout, mut stack) =
+        Checkout::parse("shop", settings, &Additions::default(), archive(files), None)?;
     checkout.check_mounts(&stack)?;
     crate::read_files(&checkout, &mut stack)?;
     let mut inputs = Vec::new();
@@ -135,6 +138,67 @@ fn unfetched_contents_must_be_excluded_from_a_context() {
     for entry in [("app/vendor/a", "submodule"), ("app/vendor/a", LFS_POINTER)] {
         assert!(refusal(&[BUILT, DOCKERFILE, entry]).contains("list it in .dockerignore"));
         assert_eq!(refusal(&[BUILT, DOCKERFILE, entry, ("app/.dockerignore", "vendor")]), "");
+    }
+}
+
+#[test]
+fn stack_inputs_change_only_with_what_the_project_reads() {
+    let compose = "include: [../shared/db.yaml]\n\
+        services: {web: {build: {context: ../app, secrets: [npm]}, env_file: ../web.env, \
+        volumes: ['../conf:/conf', './data:/data'], secrets: [key], configs: [site]}}\n\
+        secrets: {key: {file: ../key}, npm: {file: ../npm}}\nconfigs: {site: {file: ../site}}";
+    let hash = |change: (&str, &str)| {
+        let mut files = vec![change, (BUILT.0, compose), DOCKERFILE];
+        files.extend([
+            ("shared/db.yaml", "services: {db: {image: db}}"),
+            ("app/.dockerignore", "*.md"),
+        ]);
+        files.extend(["web.env", "conf/a", "key", "npm", "site"].map(|path| (path, "A=1")));
+        let (checkout, stack, _) = load_with(ComposeProject::default(), &files).unwrap();
+        super::inputs::hash(&checkout, &stack).unwrap()
+    };
+
+    let original = hash(("README", ""));
+    for path in ["other/main", "deploy/README", "app/notes.md", "shared/other.yaml"] {
+        assert_eq!(hash((path, "A=2")), original, "{path}");
+    }
+    for change in [
+        ("shared/db.yaml", "services: {db: {image: 'db:2'}}"),
+        ("deploy/compose.override.yaml", "services: {web: {init: true}}"),
+        ("deploy/.env", "A=2"),
+        ("web.env", "A=2"),
+        ("conf/a", "A=2"),
+        ("conf/a", "-> b"),
+        ("conf/b", ""),
+        ("deploy/data/seed", ""),
+        ("key", "A=2"),
+        ("npm", "A=2"),
+        ("site", "A=2"),
+        ("app/main", ""),
+        ("app/Dockerfile", "FROM busybox"),
+    ] {
+        assert_ne!(hash(change), original, "{change:?}");
+    }
+}
+
+#[test]
+fn commit_id_is_an_input_only_if_the_project_refers_to_it() {
+    for (keys, is_input) in [
+        ("image: web", false),
+        ("image: 'web:${SHOAL_GIT_COMMIT}'", true),
+        ("build: {context: ../app, args: [SHOAL_GIT_COMMIT]}", true),
+    ] {
+        let compose = format!("services: {{web: {{{keys}}}}}");
+        let [first, second] = ["1111", "2222"].map(|commit| {
+            let directory = absolute(ROOT, "deploy");
+            let settings = StackSource { directory, ..StackSource::default() };
+            let additions = Additions { commit: commit.to_owned(), ..Additions::default() };
+            let files = archive(&[(BUILT.0, &compose), DOCKERFILE]);
+            let (checkout, stack) =
+                Checkout::parse("shop", settings, &additions, files, None).unwrap();
+            super::inputs::hash(&checkout, &stack)
+        });
+        assert_eq!(first != second, is_input, "{keys}");
     }
 }
 

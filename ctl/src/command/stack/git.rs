@@ -1,12 +1,15 @@
 //! Implements `ctl stack source`, `ctl stack sync` and `ctl stack deploy --git`. The leader fetches,
 //! builds and deploys; these commands configure it and report its results.
 
+mod answers;
 mod configure;
 mod follow;
+mod forge;
 mod host_keys;
 mod review;
 mod settings;
 mod show;
+mod variables;
 
 use std::process::ExitCode;
 
@@ -61,7 +64,7 @@ pub(crate) enum Command {
     },
     /// Show the URL and the secret for a webhook from GitHub, GitLab or Gitea
     Webhook(show::Webhook),
-    /// Deploy the commit that waits for approval
+    /// Deploy the commit that waits for approval, or for grants, variables and files
     Approve(review::Approve),
     /// Skip the commit that waits for approval
     Reject(review::WaitingCommit),

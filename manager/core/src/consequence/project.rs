@@ -31,6 +31,12 @@ pub(super) fn detect(review: &mut Review<'_>) {
         }
     }
 
+    if review.request.origin == Origin::Edit {
+        for (old, new) in review.services() {
+            review.edit_under_git(old, new);
+        }
+    }
+
     // Unlike a user's deploy, a sync prunes by default, and nobody sees which services it starts.
     if review.request.origin == Origin::GitSync {
         for (old, new) in review.services() {
@@ -189,6 +195,25 @@ impl Review<'_> {
         for edit in drift::undone([self.before, self.after], &stack.spec.name, is_rollback) {
             let description = format!("undoes a change: {}", edit.description);
             self.add(Kind::UndoneChange, &edit.name, &description);
+        }
+    }
+
+    /// Warns about a manual change of a service that the stack's Git source would undo.
+    fn edit_under_git(&mut self, old: &Service, new: Option<&Service>) {
+        let Review { before, after, .. } = *self;
+        let Some(stack) = old.stack.and_then(|id| after.stack(id)) else { return };
+        let name = &stack.spec.name;
+        let is_synced = after.git_source(name).is_some_and(|source| !source.is_suspended());
+        if !is_synced || stack.removing || new.is_some_and(|new| new.spec == old.spec) {
+            return;
+        }
+
+        let service = &old.spec.name;
+        if drift::diverges([before, after], stack, service) {
+            self.suspected.insert(format!(
+                "makes service {service} differ from Git; the next sync that deploys stack {name} \
+                 asks for approval to undo it, so commit the change to keep it"
+            ));
         }
     }
 

@@ -3,11 +3,15 @@
 //! Each pair of a commit and a generation of the source gets one sync. The deploy moves that sync
 //! from `Building` to `Deploying` in its own change set, so no leader can deploy it again.
 
+mod additions;
+pub mod commit_status;
 mod edit;
 mod error;
 pub mod findings;
+pub mod inputs;
 pub mod machine;
 mod obstacle;
+pub mod preview;
 mod requests;
 pub mod submit;
 #[cfg(test)]
@@ -16,7 +20,7 @@ mod validate;
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{Access, GitSourceState, GitSync};
+use shoal_proto::v1::{Access, GitSourceState, GitSync, UserRole};
 
 pub use edit::{DeployKey, needs_deploy_key, set};
 pub use error::SourceError;
@@ -26,7 +30,7 @@ pub use requests::{
 };
 
 use crate::clock_random::Context;
-use crate::store::{GitSource, Store};
+use crate::store::{GitSource, Store, Token};
 
 /// The user who makes a request.
 #[derive(Debug, Clone, Copy)]
@@ -45,7 +49,24 @@ pub fn find<'a>(store: &'a Store, stack: &str) -> Result<&'a Arc<GitSource>, Sou
     store.git_source(stack).ok_or_else(|| SourceError::Missing(stack.to_owned()))
 }
 
-/// Returns a note for the cluster's status about each suspended source.
+/// Returns the stacks whose source was set up by the admin `old`, if that user is no longer an admin.
+/// `new` is the user's record after the change. These sources keep syncing with their grants.
+#[must_use]
+pub fn left_by_admin(store: &Store, old: &Token, new: Option<&Token>) -> Vec<String> {
+    let is_admin = |token: &Token| token.access.role() == UserRole::Admin;
+    if !is_admin(old) || new.is_some_and(is_admin) {
+        return Vec::new();
+    }
+
+    let user = old.author_name();
+    let sources = store.git_sources().filter(|source| source.status.configured_by == user);
+    let mut stacks: Vec<String> = sources.map(|source| source.status.stack.clone()).collect();
+    stacks.sort();
+    stacks
+}
+
+/// Returns a note for the cluster's status about each suspended source, and each source that cannot
+/// post its commit statuses or holds differences from release 0.2.
 #[must_use]
 pub fn status_notes(store: &Store) -> Vec<String> {
     let suspended =
@@ -58,7 +79,14 @@ pub fn status_notes(store: &Store) -> Vec<String> {
              `ctl stack source resume {stack}`"
         )
     });
-    notes.collect()
+    let forge_notes = store.git_sources().filter_map(|source| forge_note(source));
+    let held_notes = store.git_sources().filter_map(|source| findings::status_note(source));
+    notes.chain(forge_notes).chain(held_notes).collect()
+}
+
+fn forge_note(source: &GitSource) -> Option<String> {
+    let forge = source.status.forge.as_ref().filter(|forge| !forge.error.is_empty())?;
+    Some(format!("stack {} cannot post commit statuses: {}", source.status.stack, forge.error))
 }
 
 /// Moves the latest sync to `state`, and returns it for further changes.
@@ -71,6 +99,7 @@ fn enter<'a>(
     source.status.hold.clear();
     let sync = source.status.sync.get_or_insert_default();
     sync.set_state(state);
+    sync.missing = None;
     sync.waiting_since = None;
     sync.updated_at = Some(context.stamp());
     sync
@@ -78,6 +107,9 @@ fn enter<'a>(
 
 /// Replaces the latest sync with `sync`, which waits for the leader to start it.
 fn queue(source: &mut GitSource, sync: GitSync, context: &Context<'_>) {
+    inputs::carry_over(source);
+    commit_status::conclude(source, sync.commit_id());
+
     source.status.sync = Some(GitSync {
         number: source.sync_number() + 1,
         generation: source.status.generation,

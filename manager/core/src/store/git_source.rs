@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use shoal_proto::GitSourceId;
-use shoal_proto::api::git_source::USER_PREFIX;
+use shoal_proto::api::git_source::{MAX_SYNC_ATTEMPTS, USER_PREFIX};
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
-    self, Access, GitSecrets, GitSourceRecord, GitSourceSpec, GitSourceState, GitSyncChoices,
-    ObjectKind, StackPlan, UserRole,
+    self, Access, GitInputs, GitSecrets, GitSourceRecord, GitSourceSpec, GitSourceState,
+    GitSyncChoices, ObjectKind, StackPlan, UserRole,
 };
 
 use super::{ConvertError, Key, Meta, Store};
@@ -33,6 +34,8 @@ pub struct GitSource {
     pub plan: Option<StackPlan>,
     /// The end of the latest sync's log.
     pub log: String,
+    /// See [`crate::operation::git_source::inputs`].
+    pub inputs: GitInputs,
 }
 
 impl GitSource {
@@ -145,10 +148,13 @@ fn stored(source: &GitSource) -> v1::GitSource {
 impl From<&GitSource> for v1::GitSource {
     fn from(source: &GitSource) -> Self {
         Self {
+            has_override_file: !source.secrets.override_file.is_empty(),
             has_token: !source.secrets.token.is_empty(),
             variables: source.secrets.variables.keys().cloned().collect(),
             secret_files: source.secrets.files.keys().cloned().collect(),
             state: source.state().into(),
+            retry_at: source.status.sync.as_ref().and_then(v1::GitSync::retry_at).map(timestamp),
+            max_attempts: MAX_SYNC_ATTEMPTS,
             ..stored(source)
         }
     }
@@ -163,6 +169,7 @@ impl From<&GitSource> for GitSourceRecord {
             choices: Some(source.choices.clone()),
             plan: source.plan.clone(),
             log: source.log.clone(),
+            inputs: Some(source.inputs.clone()).filter(|inputs| *inputs != GitInputs::default()),
         }
     }
 }
@@ -182,6 +189,7 @@ impl TryFrom<GitSourceRecord> for GitSource {
             choices: record.choices.unwrap_or_default(),
             plan: record.plan,
             log: record.log,
+            inputs: record.inputs.unwrap_or_default(),
         })
     }
 }

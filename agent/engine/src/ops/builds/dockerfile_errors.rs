@@ -28,6 +28,9 @@ pub(super) fn annotate(error: BuildError, name: &str, dockerfile: &str) -> Build
             BuildError::Dockerfile(errors.into())
         }
         BuildError::RegistryUnavailable(about) => BuildError::RegistryUnavailable(expand(about)),
+        BuildError::Temporary(cause) => {
+            BuildError::Temporary(Box::new(annotate(*cause, name, dockerfile)))
+        }
         BuildError::Step(diagnostic) => BuildError::Step(expand(diagnostic)),
         BuildError::Command { diagnostic, output } => {
             BuildError::Command { diagnostic: expand(diagnostic), output }

@@ -224,10 +224,11 @@ impl StageBuilder<'_> {
         let secrets = std::mem::take(&mut inputs.secrets);
         env.append(&mut inputs.env);
         let command = self.prepare_command(process.args, env, inputs, network, run.insecure).await;
-        let command = command.map_err(at(location))?;
+        let command = command.map_err(|error| BuildError::of_image(location, &error, None))?;
         let command = self.run_to_completion(command, &secrets, step, location).await?;
 
-        let layer = self.commit_layer(command).await.map_err(at(location))?;
+        let layer = self.commit_layer(command).await;
+        let layer = layer.map_err(|error| BuildError::of_image(location, &error, None))?;
         let created = self.created();
         // The time distinguishes two executions of one step, which can have different effects.
         let lineages: Vec<_> = mounted_files.iter().map(StageRootfs::lineage).collect();
@@ -581,7 +582,8 @@ impl StageBuilder<'_> {
 
         let _permit = self.solver.work_permits.acquire().await;
         let built = self.solver.store.spawn(move |_| builder.copy(&request)).await;
-        let (done, builder) = built.map_err(|_| BuildError::Stopped)?.map_err(at(location))?;
+        let built = built.map_err(|_| BuildError::Stopped)?;
+        let (done, builder) = built.map_err(|error| BuildError::of_copy(location, &error))?;
         let CopyLayerBuilder { operation, keys, cache_records, .. } = builder;
         let files = StageRootfs::from_context(done.layer.clone(), done.id.clone());
         if done.layer.is_some() && !done.is_recorded {

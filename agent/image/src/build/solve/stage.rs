@@ -625,7 +625,8 @@ impl<'a> StageBuilder<'a> {
         let builder = self.layer_builder(keys, &instruction.original);
         let built = self.solver.store.spawn(move |_| work(builder)).await;
         let built = built.map_err(|_| BuildError::Stopped)?;
-        let (done, builder) = built.map_err(at(&instruction.location))?;
+        let (done, builder) =
+            built.map_err(|error| BuildError::of_copy(&instruction.location, &error))?;
         if done.layer.is_some() && !done.is_recorded {
             let operation = builder.operation;
             let keys = builder.keys;
@@ -753,7 +754,8 @@ async fn begin_with_context(
 
     let _permit = solver.work_permits.acquire().await;
     let built = solver.store.spawn(move |_| builder.copy(&request)).await;
-    let (done, _) = built.map_err(|_| BuildError::Stopped)?.map_err(at(location))?;
+    let built = built.map_err(|_| BuildError::Stopped)?;
+    let (done, _) = built.map_err(|error| BuildError::of_copy(location, &error))?;
 
     let has_layer = done.layer.is_some();
     let files = StageRootfs::default().after(&done.id, done.layer);

@@ -145,14 +145,12 @@ pub(in crate::build) async fn open(
         Context::Remote(dir) => {
             let secrets = Arc::new(parking_lot::Mutex::new(spec.secrets.clone()));
             let copied = context_sync::open(store, name, dir, secrets, report).await;
-            copied.map_err(|error| {
-                BuildError::Context(format!("cannot sync the build context: {error}"))
-            })
+            copied.map_err(|error| BuildError::of_context("sync the build context", &error))
         }
         Context::Archive(reader) => {
             let unpacked = unpack(store, reader).await;
             unpacked.map_err(|error| {
-                BuildError::Context(format!("cannot extract the build context archive: {error}"))
+                BuildError::of_context("extract the build context archive", &error)
             })
         }
         Context::Url(url) => {

@@ -196,8 +196,7 @@ impl OnDemand {
             Ok(_) => step.finish(false).await,
             Err(error) => step.fail(&error.to_string()).await,
         }
-        synced
-            .map_err(|error| BuildError::Context(format!("cannot sync the build context: {error}")))
+        synced.map_err(|error| BuildError::of_context("sync the build context", &error))
     }
 }
 

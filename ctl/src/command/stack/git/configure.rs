@@ -9,8 +9,8 @@ use clap::Args;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{
-    GitSource, GitSourceSpec, GitSourceState, GitSyncChoices, SetGitSourceRequest,
-    SyncGitSourceRequest,
+    GitForgeSettings, GitSource, GitSourceSpec, GitSourceState, GitSyncChoices,
+    SetGitSourceRequest, SetGitSourceResponse, SyncGitSourceRequest,
 };
 use tonic::Code;
 
@@ -26,7 +26,9 @@ use crate::ui::output;
 Examples:
   ctl stack source update shop --var DB_PASSWORD --var LOG_LEVEL=debug
   sops decrypt prod.env | ctl stack source update shop --var-file -
-  ctl stack source update shop --grant domain=shop.example.com
+  ctl stack source update shop --domain shop.example.com:8000
+  ctl stack source update shop --grant port=8080
+  ctl stack source update shop --status-token-file - --forge gitea
   ctl stack source update shop --ref v2.1")]
 pub(crate) struct Update {
     /// Stack name
@@ -44,12 +46,21 @@ pub(crate) struct Update {
     /// Remove a stored secret file
     #[arg(long, value_name = "PATH")]
     secret_file_rm: Vec<String>,
+    /// Remove a domain that --domain has added; its grant stays
+    #[arg(long, value_name = "HOST")]
+    domain_rm: Vec<String>,
+    /// Remove the stored override file
+    #[arg(long, conflicts_with = "override_file")]
+    override_file_rm: bool,
     /// Remove a grant; services that use it keep running
     #[arg(long, value_name = "GRANT")]
     grant_rm: Vec<String>,
     /// Remove the stored access token
     #[arg(long, conflicts_with = "git_token_file")]
     git_token_rm: bool,
+    /// Stop posting commit statuses, and remove their token
+    #[arg(long, conflicts_with = "status_token_file")]
+    status_token_rm: bool,
     /// Replace the SSH deploy key
     #[arg(long)]
     rotate_deploy_key: bool,
@@ -129,8 +140,14 @@ impl Update {
         let request = SetGitSourceRequest {
             // An empty token removes the stored token.
             token: prepared.token.clone().or(self.git_token_rm.then(String::new)),
+            forge: prepared.forge.clone().or(self.status_token_rm.then(GitForgeSettings::default)),
             remove_variables: self.var_rm,
             remove_secret_files: self.secret_file_rm,
+            remove_domains: self.domain_rm.iter().map(|host| host.to_ascii_lowercase()).collect(),
+            override_file: prepared
+                .override_file
+                .clone()
+                .or(self.override_file_rm.then(String::new)),
             remove_grants: self.grant_rm,
             rotate_deploy_key: self.rotate_deploy_key,
             ..prepared
@@ -172,7 +189,12 @@ pub(crate) async fn deploy(
         rollout.apply(spec);
     };
     let request = prepare(client, &current, settings, edit).await?;
-    submit(client, SetGitSourceRequest { sync: Some(choices), ..request }, follow).await?;
+    let request = SetGitSourceRequest { sync: Some(choices), ..request };
+    if current.generation == 0 && !follow.detach && super::answers::can_ask() {
+        submit_with_questions(client, request, follow).await?;
+    } else {
+        submit(client, request, follow).await?;
+    }
 
     if !current.suspension.is_empty() {
         output::note(format!("Resuming the source, which was suspended ({})", current.suspension));
@@ -194,9 +216,46 @@ async fn prepare(
     host_keys::pin(client, &current.stack, &mut spec, &settings.git_host_key).await?;
 
     // Send the spec only if it has changed, and then guard against a concurrent change.
-    let spec = Some(spec).filter(|spec| Some(spec) != current.spec.as_ref());
+    // An admin who repeats --require-approval takes it over from a deployer.
+    let requires_approval = settings.require_approval == Some(true);
+    let spec = Some(spec).filter(|spec| requires_approval || Some(spec) != current.spec.as_ref());
     let expected_generation = spec.is_some().then_some(current.generation);
     Ok(SetGitSourceRequest { stack: current.stack.clone(), spec, expected_generation, ..request })
+}
+
+/// Works like [`submit`], and has the first sync also ask for variables that would be empty.
+async fn submit_with_questions(
+    client: &Client,
+    request: SetGitSourceRequest,
+    follow: FollowArgs,
+) -> anyhow::Result<GitSource> {
+    let mut asking = request.clone();
+    asking.sync.get_or_insert_default().ask_for_unset_variables = true;
+
+    // An agent of release 0.2 rejects that field, although no option of the user has set it.
+    let is_unsupported = |status: &tonic::Status| status.code() == Code::Unimplemented;
+    match submit(client, asking, follow).await {
+        Err(error) if error.downcast_ref::<tonic::Status>().is_some_and(is_unsupported) => {
+            submit(client, request, follow).await
+        }
+        submitted => submitted,
+    }
+}
+
+/// Changes the source. An agent of release 0.2 rejects the templates of variables, which no option has
+/// asked for, and then gets only their values.
+async fn set_source(
+    client: &Client,
+    mut request: SetGitSourceRequest,
+) -> Result<SetGitSourceResponse, tonic::Status> {
+    let mut response = sources(client).set_git_source(request.clone()).await;
+    let is_unsupported =
+        response.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
+    if is_unsupported && !request.variable_templates.is_empty() {
+        request.variable_templates.clear();
+        response = sources(client).set_git_source(request).await;
+    }
+    Ok(response?.into_inner())
 }
 
 /// Sends `request`. If that creates a deploy key, gives the user time to add it to the repository.
@@ -206,7 +265,7 @@ async fn submit(
     follow: FollowArgs,
 ) -> anyhow::Result<GitSource> {
     let choices = request.sync.clone();
-    let response = sources(client).set_git_source(request).await?.into_inner();
+    let response = set_source(client, request).await?;
     let source = response.source.unwrap_or_default();
     if !response.new_deploy_key {
         return Ok(source);

@@ -2,20 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
+use std::num::NonZeroU16;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::Args;
-use shoal_compose::dotenv;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::git_url::GitUrl;
+use shoal_proto::spec::route::check_host;
 use shoal_proto::units::duration;
-use shoal_proto::v1::{GitSourceSpec, SetGitSourceRequest};
+use shoal_proto::v1::{GitDomain, GitSourceSpec, SetGitSourceRequest};
 
+use super::forge::ForgeArgs;
+use super::variables::Variables;
 use crate::command::login;
 use crate::host::untrusted_path::{UntrustedDirs, read_text};
 
-const HEADING: &str = "Git Options";
+pub(super) const HEADING: &str = "Git Options";
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct SourceSettings {
@@ -41,12 +44,15 @@ pub(crate) struct SourceSettings {
     #[arg(long, value_name = "KEY", help_heading = HEADING)]
     pub(super) git_host_key: Vec<String>,
 
+    #[command(flatten)]
+    forge_args: ForgeArgs,
+
     /// Time between checks for a new commit; 0 leaves only webhooks and "ctl stack sync" [default:
     /// 1m]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, help_heading = HEADING)]
     poll_interval: Option<Duration>,
 
-    /// Make every change wait for "ctl stack source approve"
+    /// Make every change wait for "ctl stack source approve" before anything of it is built
     #[arg(
         long,
         num_args = 0..=1,
@@ -55,9 +61,18 @@ pub(crate) struct SourceSettings {
         value_name = "true|false",
         help_heading = HEADING
     )]
-    require_approval: Option<bool>,
+    pub(super) require_approval: Option<bool>,
 
-    /// Store a variable for the compose files; without a value, take it from your environment
+    /// Serve this host name from a container port; a repository then needs only a Dockerfile. For an
+    /// admin, this also adds the grant
+    #[arg(long, value_name = "[SERVICE=]HOST:PORT", value_parser = parse_domain, help_heading = HEADING)]
+    domain: Vec<GitDomain>,
+
+    /// Store a compose file of this machine, or - for STDIN, and merge it over the repository's files
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    override_file: Option<String>,
+
+    /// Store a variable as part of the project's .env; without a value, take it from your environment
     #[arg(long, value_name = "NAME[=VALUE]", help_heading = HEADING)]
     var: Vec<String>,
 
@@ -70,11 +85,12 @@ pub(crate) struct SourceSettings {
     secret_file: Vec<String>,
 
     /// Let the repository exceed a deployer's limits, as with port=8080 or domain=example.com (see
-    /// "ctl token create --help"); only for admins
+    /// "ctl token create --help"), or mount the Docker socket with docker-socket[=viewer]; only for
+    /// admins
     #[arg(long, alias = "grant-add", value_name = "GRANT", help_heading = HEADING)]
     grant: Vec<String>,
     /// Let new grants apply to whatever deployers have left in the stack and its source
-    #[arg(long, requires = "grant", help_heading = HEADING)]
+    #[arg(long, help_heading = HEADING)]
     trust_edits: bool,
 }
 
@@ -83,6 +99,8 @@ impl SourceSettings {
     pub(super) fn apply(&self, spec: &mut GitSourceSpec) -> anyhow::Result<()> {
         let secret_files = self.secret_file.iter().map(|text| split_secret_file(text).1);
         let others = self.var_file.iter().chain(&self.git_token_file).chain(&self.git_ca);
+        let others = others.chain(&self.forge_args.status_token_file);
+        let others = others.chain(&self.override_file);
         let files = secret_files.chain(others.map(String::as_str));
         ensure!(files.filter(|file| *file == "-").count() <= 1, "only one option can read STDIN");
         if let Some(location) = &self.git {
@@ -105,9 +123,15 @@ impl SourceSettings {
         for (path, file) in self.secret_file.iter().map(|text| split_secret_file(text)) {
             set_secret_files.insert(path.to_owned(), read(file)?);
         }
+        let token_file = self.git_token_file.as_deref();
+        let variables = self.variables()?;
         Ok(SetGitSourceRequest {
-            token: self.git_token_file.as_deref().map(read_token).transpose()?,
-            set_variables: self.variables()?,
+            token: token_file.map(|file| read_token("--git-token-file", file)).transpose()?,
+            forge: self.forge_args.settings()?,
+            set_variables: variables.values,
+            variable_templates: variables.templates,
+            set_domains: self.domain.clone(),
+            override_file: self.override_file.as_deref().map(read_override_file).transpose()?,
             set_secret_files,
             add_grants: self.grant.clone(),
             trust_edits: self.trust_edits,
@@ -115,29 +139,36 @@ impl SourceSettings {
         })
     }
 
-    fn variables(&self) -> anyhow::Result<BTreeMap<String, String>> {
-        let lookup = |name: &str| std::env::var(name).ok();
-        let mut variables = BTreeMap::new();
+    fn variables(&self) -> anyhow::Result<Variables> {
+        let mut files = Vec::new();
         for file in &self.var_file {
-            let unset = dotenv::parse(&read_string(file)?, &mut variables, &lookup);
-            if let Some(unset) = unset.map_err(|rule| anyhow!("{file}: {rule}"))? {
-                // This is usually a password with a `$`, which would be stored truncated.
-                bail!(
-                    "{file}:{}: the value refers to an unset variable; to keep a \"$\", put the value in single quotes, or pass it with --var",
-                    unset.line
-                );
-            }
+            files.push((file.as_str(), read_string(file)?));
         }
-
-        for text in &self.var {
-            let unset = || format!("--var {text} has no value, and is not set in your environment");
-            match text.split_once('=') {
-                Some((name, value)) => variables.insert(name.to_owned(), value.to_owned()),
-                None => variables.insert(text.clone(), lookup(text).with_context(unset)?),
-            };
-        }
-        Ok(variables)
+        Variables::read(&self.var, &files, &|name| std::env::var(name).ok())
     }
+}
+
+/// Parses `[SERVICE=]HOST:PORT`.
+fn parse_domain(text: &str) -> anyhow::Result<GitDomain> {
+    let expected = "expected [SERVICE=]HOST:CONTAINER_PORT, such as shop.example.com:8000";
+    let (service, address) = text.split_once('=').unwrap_or(("", text));
+    let (host, port) = address.split_once(':').context(expected)?;
+    let port: NonZeroU16 = port.parse().ok().context(expected)?;
+
+    let host = host.to_ascii_lowercase();
+    check_host(&host)?;
+    Ok(GitDomain { host, port: port.get().into(), service: service.to_owned() })
+}
+
+/// Formats a domain as `--domain` accepts it.
+pub(super) fn format_domain(GitDomain { host, port, service }: &GitDomain) -> String {
+    format!("{service}={host}:{port}").trim_start_matches('=').to_owned()
+}
+
+fn read_override_file(file: &str) -> anyhow::Result<String> {
+    let text = read_string(file)?;
+    ensure!(!text.trim().is_empty(), "{file} is empty; to remove the file, use --override-file-rm");
+    Ok(text)
 }
 
 /// Points `spec` to `URL[#REF[:DIR]]`, the notation of Docker's Git build contexts. An omitted part
@@ -165,7 +196,7 @@ fn split_secret_file(text: &str) -> (&str, &str) {
 }
 
 /// Reads a local file, or stdin for `-`.
-fn read(file: &str) -> anyhow::Result<Vec<u8>> {
+pub(super) fn read(file: &str) -> anyhow::Result<Vec<u8>> {
     if file != "-" {
         let read = UntrustedDirs::default().open_file(file).and_then(read_text);
         return read.with_context(|| format!("cannot read {file}"));
@@ -180,12 +211,13 @@ fn read_string(file: &str) -> anyhow::Result<String> {
     String::from_utf8(read(file)?).with_context(|| format!("{file} is not a text file"))
 }
 
-fn read_token(file: &str) -> anyhow::Result<String> {
+/// Reads the token that `option` names.
+pub(super) fn read_token(option: &str, file: &str) -> anyhow::Result<String> {
     let token = match file {
         "-" if io::stdin().is_terminal() => login::password(None, false)?,
         _ => read_string(file)?,
     };
-    ensure!(!token.trim().is_empty(), "the token of --git-token-file is empty");
+    ensure!(!token.trim().is_empty(), "the token of {option} is empty");
     Ok(token.trim().to_owned())
 }
 
@@ -205,6 +237,16 @@ mod tests {
             relocate(&mut spec, text).unwrap();
             assert_eq!((&*spec.reference, &*spec.directory), (reference, directory));
             assert_eq!(location(&spec), text);
+        }
+    }
+
+    #[test]
+    fn domain_has_a_port_and_an_optional_service() {
+        for text in ["shop.example.com:8000", "web=*.example.com:80"] {
+            assert_eq!(format_domain(&parse_domain(text).unwrap()), text);
+        }
+        for text in ["shop.example.com", "shop.test:0", "https://shop.test:80", "a.test/api:80"] {
+            assert!(parse_domain(text).is_err(), "{text}");
         }
     }
 

@@ -4,12 +4,12 @@ use clap::Args;
 use shoal_docker::object;
 use shoal_proto::ProtoDuration;
 use shoal_proto::v1::{
-    GetGitSourceResponse, GetIngressRequest, GitCommit, GitSource, GitSourceState,
-    SetGitSourceRequest,
+    GetGitSourceResponse, GetIngressRequest, GitCommit, GitMissingInputs, GitSource,
+    GitSourceState, SetGitSourceRequest,
 };
 
-use super::settings::location;
-use super::{get, host_keys, list, review, sources};
+use super::settings::{format_domain, location};
+use super::{forge, get, host_keys, list, review, sources};
 use crate::client::Client;
 use crate::ui::detail_view::DetailView;
 use crate::ui::listing::{ListArgs, Row, Table};
@@ -106,6 +106,11 @@ pub(super) fn explain(source: &GitSource) -> String {
         }
         GitSourceState::Building => format!("building commit {commit}"),
         GitSourceState::Deploying => format!("deploying commit {commit}"),
+        GitSourceState::Synced if sync.unchanged => format!(
+            "commit {commit} changes none of the stack's inputs, so revision {} and any manual \
+             changes stay",
+            sync.revision
+        ),
         GitSourceState::Synced if !sync.already_failing.is_empty() => format!(
             "commit {commit} is deployed as revision {}; already failing before it: {}",
             sync.revision,
@@ -114,15 +119,21 @@ pub(super) fn explain(source: &GitSource) -> String {
         GitSourceState::Synced => {
             format!("commit {commit} is deployed as revision {}", sync.revision)
         }
-        GitSourceState::AwaitingApproval => {
-            format!("commit {commit} waits for \"ctl stack source approve {stack}\"")
-        }
+        GitSourceState::AwaitingApproval => match &sync.missing {
+            Some(missing) => {
+                let advice = approve_advice(stack, short_id(sync.commit.as_ref()), missing);
+                format!("commit {commit} {}\n{advice}", missing.describe(stack))
+            }
+            None => format!("commit {commit} waits for \"ctl stack source approve {stack}\""),
+        },
         GitSourceState::Failed if sync.rolled_back => {
             format!("commit {commit} failed and was rolled back: {error}")
         }
         GitSourceState::Failed => format!("commit {commit} failed: {error}"),
         GitSourceState::Rejected => format!("commit {commit} was rejected by {}", sync.reviewed_by),
-        GitSourceState::Retrying => format!("commit {commit} will be tried again: {error}"),
+        GitSourceState::Retrying => {
+            format!("commit {commit} will be tried again{}: {error}", next_attempt(source))
+        }
         GitSourceState::Canceled if !error.is_empty() => format!(
             "the sync of commit {commit} has ended ({error}); repeat it with \"ctl stack sync {stack}\""
         ),
@@ -136,6 +147,29 @@ pub(super) fn explain(source: &GitSource) -> String {
         GitSourceState::Held => format!("the sync is postponed because {}", source.hold),
         GitSourceState::Unreachable => source.poll_error.clone(),
     }
+}
+
+/// Describes the next attempt of a sync, with a leading space. A leader of release 0.2 reports none.
+fn next_attempt(source: &GitSource) -> String {
+    let Some((at, sync)) = source.retry_at.as_ref().zip(source.sync.as_ref()) else {
+        return String::new();
+    };
+    format!(" {} (attempt {} of {})", time::relative(at), sync.attempts + 1, source.max_attempts)
+}
+
+/// Names the command that answers what the commit `id` lacks.
+fn approve_advice(stack: &str, id: &str, missing: &GitMissingInputs) -> String {
+    let command = format!("ctl stack source approve {stack}");
+    if missing.lacks_values() || missing.grants.is_empty() {
+        return format!("To answer on a terminal, run \"{command}\"");
+    }
+
+    let named = missing.grants.iter().filter(|needed| needed.must_be_named);
+    let flags: Vec<String> = named.map(|needed| format!(" --grant {}", needed.grant)).collect();
+    format!(
+        "To accept this list, run \"{command} --commit {id} --accept-grants{}\"",
+        flags.concat()
+    )
 }
 
 pub(super) async fn ls(client: &Client, args: &ListArgs) -> anyhow::Result<()> {
@@ -191,16 +225,21 @@ pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
     page.field("Configured by", &source.configured_by);
     page.field("User", &spec.username);
     page.field("Token", if source.has_token { "stored" } else { "" });
+    page.field("Commit statuses", source.forge.as_ref().map(forge::describe).unwrap_or_default());
     page.field("CA", if spec.ca_pem.is_empty() { "" } else { "private" });
     page.field("Deploy key", &source.deploy_key);
     page.list("Host keys", spec.host_keys.iter().map(|key| host_keys::describe(key)));
 
     page.list("Compose files", spec.compose_files);
+    page.field("Override file", if source.has_override_file { "stored" } else { "" });
+    page.list("Domains", source.domains.iter().map(format_domain));
     page.list("Env files", spec.env_files);
     page.list("Profiles", spec.profiles);
     page.list("Variables", source.variables);
     page.list("Secret files", source.secret_files);
     page.list("Grants", source.grants);
+    page.list("No effect", source.ineffective_settings.into_iter().map(|found| found.description));
+    page.list("Held since 0.2", source.rule_differences);
     output::lines(&page.into_text())?;
 
     if let Some(sync) = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval)

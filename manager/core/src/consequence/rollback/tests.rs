@@ -47,6 +47,7 @@ fn synced_with(passwords: [&str; 2], edit: impl Fn(&mut ComposeProject)) -> Fixt
         choices: Default::default(),
         plan: None,
         log: String::new(),
+        inputs: Default::default(),
     });
     fixture
 }

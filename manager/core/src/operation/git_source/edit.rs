@@ -10,8 +10,8 @@ use super::requests::{
     MAX_EDITORS, add_editor, new_webhook_secret, next_generation, require_grants, resume,
     set_owner_name, untrusted_editors,
 };
-use super::{Caller, SourceError, findings, validate};
-use crate::access::{Denied, token};
+use super::{Caller, SourceError, additions, commit_status, findings, preview, validate};
+use crate::access::{Denied, Grant, token};
 use crate::clock_random::Context;
 use crate::store::{Changes, GitSource, Meta, Store};
 
@@ -68,14 +68,21 @@ pub fn set(
     }
     require_grants(store, &old, caller, "changing")?;
 
+    let request = &additions::with_domain_grants(request, caller)?;
     let mut new = old.clone();
     set_spec(&mut new, request, caller)?;
+    if request.spec.is_some() {
+        new.status.approval_required_by_deployer =
+            new.spec.require_approval && is_deployers_requirement(store, &old, caller);
+    }
     set_grants(store, &mut new, request, caller)?;
     set_secrets(&mut new, request, key)?;
+    additions::set(store, &mut new, request)?;
 
     // A new poll interval alone does not count as new settings.
     let spec = GitSourceSpec { poll_interval: old.spec.poll_interval, ..new.spec.clone() };
-    let has_new_settings = (&spec, &new.secrets) != (&old.spec, &old.secrets);
+    let has_new_settings = (&spec, &new.secrets, &new.status.domains)
+        != (&old.spec, &old.secrets, &old.status.domains);
     let has_new_grants = new.status.grants != old.status.grants;
     let is_foreign = old.meta.version > 0 && old.status.configured_by != caller.name;
     if caller.access.is_some() && is_foreign && has_new_settings {
@@ -91,7 +98,34 @@ pub fn set(
     if request.rotate_webhook_secret || new.secrets.webhook_secret.is_empty() {
         new.secrets.webhook_secret = new_webhook_secret(context);
     }
+    commit_status::configure(store, &mut new, &old.spec, request.forge.as_ref(), caller)?;
     changes.put(context, new);
+    Ok(())
+}
+
+/// Returns whether a deployer may lift `require_approval` after the caller has stored a spec with it.
+/// An admin who does so takes the requirement over.
+fn is_deployers_requirement(store: &Store, old: &GitSource, caller: Caller<'_>) -> bool {
+    let was_open = !old.spec.require_approval || old.status.approval_required_by_deployer;
+    caller.access.is_some() && was_open && preview::is_active(store)
+}
+
+/// Stores the grants, variables and secret files with which a reviewer answers a waiting commit.
+pub(super) fn add_answers(
+    store: &Store,
+    source: &mut GitSource,
+    answers: &SetGitSourceRequest,
+    caller: Caller<'_>,
+) -> Result<(), SourceError> {
+    let old_secrets = source.secrets.clone();
+    set_grants(store, source, answers, caller)?;
+    set_secrets(source, answers, None)?;
+    additions::set(store, source, answers)?;
+
+    let is_foreign = source.status.configured_by != caller.name;
+    if caller.access.is_some() && is_foreign && source.secrets != old_secrets {
+        add_editor(source, caller.name);
+    }
     Ok(())
 }
 
@@ -111,6 +145,7 @@ fn blank(store: &Store, stack: &str, context: &mut Context<'_>) -> GitSource {
         choices: GitSyncChoices::default(),
         plan: None,
         log: String::new(),
+        inputs: v1::GitInputs::default(),
     }
 }
 
@@ -160,7 +195,7 @@ fn set_grants(
     }
     access.grants.retain(|grant| !request.remove_grants.contains(grant));
     access.grants.extend_from_slice(&request.add_grants);
-    let grants = token::validate(&request.stack, access)?.grants;
+    let grants = token::validate_source_access(access)?.grants;
     if caller.access.is_some() && grants != source.status.grants {
         let subject = "changing the grants of a Git source".to_owned();
         return Err(Denied::Admin { subject }.into());
@@ -168,6 +203,9 @@ fn set_grants(
 
     let mut added = grants.clone();
     added.retain(|grant| !source.status.grants.contains(grant));
+    if added.iter().any(|grant| Grant::is_for_docker_socket(grant)) && !preview::is_active(store) {
+        return Err(SourceError::DockerSocketNeedsUpgrade);
+    }
     if request.trust_edits && caller.access.is_none() {
         source.status.edited_by.clear();
     } else if !added.is_empty() {

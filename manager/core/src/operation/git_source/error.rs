@@ -37,6 +37,10 @@ pub enum SourceError {
          change, or first run \"ctl stack source suspend {0}\""
     )]
     Managed(String),
+    #[error("the commit {}", .missing.describe(.stack))]
+    Incomplete { stack: String, missing: Box<shoal_proto::v1::GitMissingInputs> },
+    #[error("cannot grant the Docker socket until all managers are upgraded")]
+    DockerSocketNeedsUpgrade,
     #[error("no commit of stack {0} waits for approval; see \"ctl stack source inspect {0}\"")]
     NothingToReview(String),
     #[error(
@@ -44,6 +48,10 @@ pub enum SourceError {
          {0}\" and try again"
     )]
     Stale(String),
+    #[error("cannot turn on commit statuses: {0}")]
+    StatusesInactive(#[source] crate::rules::version::UpgradeRequired),
+    #[error("cannot store a domain or an override file: {0}")]
+    AdditionsInactive(#[source] crate::rules::version::UpgradeRequired),
     #[error(transparent)]
     Url(#[from] GitUrlError),
     #[error(transparent)]

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::api::git_source::MAX_SYNC_ATTEMPTS;
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::GitSourceState::{
     Building, Canceled, Deploying, Failed, Held, Pending, Retrying, Synced,
@@ -13,7 +14,7 @@ use shoal_proto::v1::{
 };
 
 use super::obstacle::{hold, turn};
-use super::{enter, findings, queue};
+use super::{enter, findings, inputs, queue};
 use crate::clock_random::Context;
 use crate::orchestrator::activity::{Activity, Turn, WAIT_TIMEOUT};
 use crate::rules::version::records_operations;
@@ -21,8 +22,8 @@ use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, GitSource, Service, Stack, Store};
 
 const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// Seconds before each further attempt of a sync. The sync fails when they are used up.
-const RETRY_DELAYS: [u64; 4] = [5, 20, 60, 300];
+/// The attempt from which a leader change fails a sync, because the commit may be its cause.
+const MAX_INTERRUPTED_ATTEMPTS: u32 = 5;
 
 /// Commit IDs by `HEAD`, `refs/heads/NAME` or `refs/tags/NAME`. Annotated tags are peeled.
 pub type GitRefs = BTreeMap<String, String>;
@@ -43,6 +44,8 @@ pub enum GitError {
 pub struct JobResult {
     /// The commit's details, if it was fetched.
     pub commit: Option<GitCommit>,
+    /// The hash of the commit's [`inputs`]. Empty if the job has not got that far.
+    pub inputs: String,
     /// Why the job failed.
     pub error: Option<GitError>,
     /// The end of the log.
@@ -127,6 +130,7 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
     if let Job::Ended(result) = job {
         source.log.clone_from(&result.log);
         describe_commit(source, result.commit.as_ref());
+        inputs::record(store, source, &result.inputs);
     }
 
     match source.sync_state() {
@@ -256,28 +260,39 @@ fn supervise(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Cont
         return;
     }
 
-    // A leader change counts as an attempt, because the commit may have caused it.
     let (next, error) = match job {
         Job::Running => return,
         Job::Available | Job::Unavailable => (Pending, "a leader change interrupted the sync"),
         Job::Ended(result) => match &result.error {
             Some(GitError::Permanent(error)) => (Failed, error.as_str()),
             Some(GitError::Transient(error)) => (Retrying, error.as_str()),
+            None if inputs::are_unchanged(source) => return keep_stack(store, source, context),
             None => (Failed, "the sync ended without a deploy"),
         },
     };
 
-    let attempts = source.status.sync.as_ref().map_or(0, |sync| sync.attempts as usize);
-    let next = if attempts > RETRY_DELAYS.len() { Failed } else { next };
+    let (_, attempts) = source.attempt();
+    let limit = if next == Pending { MAX_INTERRUPTED_ATTEMPTS } else { MAX_SYNC_ATTEMPTS };
+    let next = if attempts >= limit { Failed } else { next };
     enter(source, next, context).error = printable(error);
+}
+
+/// Ends the sync of a commit that has the deployed inputs.
+fn keep_stack(store: &Store, source: &mut GitSource, context: &Context<'_>) {
+    let stack = store.stack_by_name(&source.status.stack);
+    let sync = enter(source, Synced, context);
+    sync.unchanged = true;
+    if let Some(stack) = stack {
+        sync.stack_id = stack.id.to_string();
+        sync.revision = stack.revision;
+    }
+    source.status.deployed = sync.commit.clone();
 }
 
 /// Returns when the next attempt of a sync is due.
 #[must_use]
 pub fn retry_at(source: &GitSource) -> Option<SystemTime> {
-    let sync = source.status.sync.as_ref().filter(|_| source.state() == Retrying)?;
-    let delay = RETRY_DELAYS.get(sync.attempts.saturating_sub(1) as usize)?;
-    Some(system_time(&sync.updated_at?) + Duration::from_secs(*delay))
+    source.status.sync.as_ref().filter(|_| source.state() == Retrying)?.retry_at()
 }
 
 /// Returns whether the source's sync waits for the result of `rollout`.

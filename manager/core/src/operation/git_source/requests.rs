@@ -8,7 +8,7 @@ use shoal_proto::v1::{
 };
 
 use super::machine::queue_head;
-use super::{Caller, SourceError, cancel, enter, find, queue, validate};
+use super::{Caller, SourceError, cancel, commit_status, enter, find, inputs, queue, validate};
 use crate::access::source_access::{changed_access, weaker_deployers};
 use crate::access::{Denied, Policy};
 use crate::clock_random::Context;
@@ -115,7 +115,8 @@ pub fn request_sync(
 /// Approves or rejects the sync that waits for approval.
 ///
 /// # Errors
-/// Fails if the reviewed sync no longer waits, or a deployer lacks one of the source's grants.
+/// Fails if the reviewed sync no longer waits, a deployer lacks one of the source's grants, or an
+/// approval does not supply what the commit lacks.
 pub fn review(
     store: &Store,
     request: &ReviewGitSyncRequest,
@@ -136,6 +137,8 @@ pub fn review(
         store.check_not_paused()?;
         require_grants(store, &source, caller, "approving a commit of")?;
         let reviewed = source.status.sync.clone().unwrap_or_default();
+        let keeps_plan = super::preview::answer(store, &mut source, request, caller)?;
+        let reviewed_by = if keeps_plan { reviewed_by } else { String::new() };
         queue(&mut source, GitSync { reviewed_by, ..reviewed }, context);
     } else {
         enter(&mut source, GitSourceState::Rejected, context).reviewed_by = reviewed_by;
@@ -177,6 +180,7 @@ pub(crate) fn cancel_sync(
 pub fn suspend(source: &GitSource, reason: String, context: &Context<'_>, changes: &mut Changes) {
     let mut source = source.clone();
     source.status.suspension = reason;
+    inputs::forget(&mut source);
     cancel(&mut source, context);
     changes.update(context, source);
 }
@@ -227,10 +231,18 @@ pub(crate) fn bring_back(
     let mut source = GitSource { meta: Meta::default(), ..saved.clone() };
     source.status.suspension = format!("recreated for a restore by {}", caller.name);
     source.status.deployed = None;
+    inputs::forget(&mut source);
     source.choices = GitSyncChoices::default();
     cancel(&mut source, context);
     if source.sync_state() == GitSourceState::Deploying {
         enter(&mut source, GitSourceState::Canceled, context);
+    }
+
+    // The backup's statuses are outdated.
+    let latest = commit_status::current(&source);
+    if let Some(forge) = &mut source.status.forge {
+        forge.posted = latest;
+        forge.backlog.clear();
     }
 
     let mut omissions = Vec::from_iter(withhold_grants(store, &mut source, caller));
@@ -279,7 +291,7 @@ fn withhold_grants(store: &Store, source: &mut GitSource, caller: Caller<'_>) ->
     ))
 }
 
-/// Removes the token and the deploy key, and replaces the webhook secret. An admin may have deleted
+/// Removes the tokens and the deploy key, and replaces the webhook secret. An admin may have deleted
 /// the source to withdraw them. Returns warnings with the remedies.
 fn withhold_credentials(source: &mut GitSource, context: &mut Context<'_>) -> Vec<String> {
     let stack = &source.status.stack;
@@ -288,6 +300,7 @@ fn withhold_credentials(source: &mut GitSource, context: &mut Context<'_>) -> Ve
     for (name, credential, flag) in [
         ("token", &mut secrets.token, "--git-token-file FILE"),
         ("deploy key", &mut secrets.private_key, "--rotate-deploy-key"),
+        ("status token", &mut secrets.status_token, "--status-token-file FILE"),
     ] {
         if !credential.is_empty() {
             credential.clear();
@@ -301,6 +314,7 @@ fn withhold_credentials(source: &mut GitSource, context: &mut Context<'_>) -> Ve
 
     secrets.webhook_secret = new_webhook_secret(context);
     warnings.push(format!("its webhook secret is new, see \"ctl stack source webhook {stack}\""));
+    commit_status::turn_off(source);
     warnings
 }
 

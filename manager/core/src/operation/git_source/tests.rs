@@ -2,6 +2,9 @@
 
 mod approvals;
 mod permissions;
+mod previews;
+mod results;
+mod settings;
 mod syncs;
 
 use std::collections::BTreeSet;
@@ -114,7 +117,12 @@ impl Site {
     }
 
     fn review(&mut self, caller: Caller<'_>, sync: u64, approve: bool) -> Result<(), SourceError> {
-        let request = v1::ReviewGitSyncRequest { stack: "app".to_owned(), sync, approve };
+        let request = v1::ReviewGitSyncRequest {
+            stack: "app".to_owned(),
+            sync,
+            approve,
+            ..Default::default()
+        };
         self.call(|store, context, changes| review(store, &request, caller, context, changes))
     }
 

@@ -532,6 +532,7 @@ fn git_source_returns_suspended_within_the_permissions_of_the_user() {
         choices: Default::default(),
         plan: None,
         log: String::new(),
+        inputs: Default::default(),
     });
     point.store = archived.store;
 

@@ -201,6 +201,25 @@ pub(crate) fn undone(
     report::group(&undone)
 }
 
+/// Returns whether a deploy of the stack's files would undo a part of what the change from `before` to
+/// `after` does to the named service.
+pub(crate) fn diverges([before, after]: [&Store; 2], stack: &Stack, service: &str) -> bool {
+    let [old, new] =
+        [before, after].map(|state| snapshot::excerpt(state, stack, |name| name == service));
+    let uploaded = false;
+    let mut made = edits_between(&old, &new, None, uploaded);
+    made.retain(|edit| {
+        let is_kept = is_secret_version(&edit.path) || is_kept_scale(after, stack, edit);
+        edit.kind == "service" && is_declared(stack, edit) && !is_kept
+    });
+
+    // A change can also return a field to the value that the files have.
+    let last = before.latest_revision(&stack.spec.name);
+    let mut earlier = last.map(|last| last.edits.entries.clone()).unwrap_or_default();
+    earlier.retain(|edit| edit.name == service && made.iter().any(|new| new.path == edit.path));
+    !in_effect(merge(in_effect(earlier, &old), made), &new).is_empty()
+}
+
 fn set_edits(old: &StackRevision, edits: StackEdits, context: &Context<'_>, changes: &mut Changes) {
     if old.edits != edits {
         changes.update(context, StackRevision { edits, ..old.clone() });

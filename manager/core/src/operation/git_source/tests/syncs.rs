@@ -86,17 +86,19 @@ fn two_leaders_deploy_a_commit_once() {
 }
 
 #[test]
-fn temporary_errors_are_retried_a_few_times() {
+fn temporary_errors_are_retried_for_twenty_minutes() {
     let mut site = Site::new();
     let error = Some(GitError::Transient("the registry is down".to_owned()));
     let result = JobResult { error, ..JobResult::default() };
-    let states = [(); 5].map(|()| {
+    let start = site.cluster.now;
+    let states = [(); 15].map(|()| {
         site.cluster.now = machine::retry_at(&site.source()).unwrap_or(site.cluster.now);
         assert_eq!(site.poll("first"), Building);
         site.step(Ok("first"), Job::Ended(&result));
         site.poll("first")
     });
-    assert_eq!(states, [Retrying, Retrying, Retrying, Retrying, Failed]);
+    assert_eq!((&states[..14], states[14]), (&[Retrying; 14][..], Failed));
+    assert_eq!(site.cluster.now.duration_since(start).unwrap().as_secs() / 60, 20);
     site.request_sync(false).unwrap();
     assert_eq!(site.push("first", &app("1")), Synced);
 }

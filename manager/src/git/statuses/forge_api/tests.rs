@@ -1,0 +1,91 @@
+//! The stand-ins answer as Gitea 1.25.5 did, and as GitHub and GitLab are reported to.
+
+use super::*;
+use crate::alerts::webhook::stand_in::{Request, serve};
+
+fn api(kind: GitForgeKind, origin: &str, token: &str) -> ForgeApi {
+    let repository = "https://git.example.com/acme/shop.git".parse().unwrap();
+    ForgeApi {
+        kind,
+        statuses_url: statuses_url(kind, origin, &repository),
+        token: token.to_owned(),
+        ca_pem: String::new(),
+        context: "shoal/shop".to_owned(),
+        link: Some("https://shoal.example.com/stacks/shop/git".to_owned()),
+    }
+}
+
+fn status(result: CommitResult) -> CommitStatus {
+    CommitStatus { commit: "3f2a".to_owned(), result: result.into() }
+}
+
+/// Starts a server that accepts the token `write` and the given `states` at `path`. With
+/// `is_gitlab`, it refuses a repeated `pending` (sonar-gitlab-plugin#10).
+async fn forge(path: &'static str, states: &'static str, is_gitlab: bool) -> String {
+    let mut previous = String::new();
+    let respond = move |request: &Request| {
+        let body: Value = serde_json::from_str(&request.body).unwrap();
+        assert_eq!(body["context"], "shoal/shop");
+        assert_eq!(body["target_url"], "https://shoal.example.com/stacks/shop/git");
+        let state = body["state"].as_str().unwrap();
+
+        let code = match request.headers["authorization"].as_str() {
+            "Bearer read" => 403,
+            "Bearer moved" => 301,
+            other if other != "Bearer write" => 401,
+            _ if request.method != "POST" || request.url.path() != path => 404,
+            _ if !states.split(' ').any(|known| known == state) => 422,
+            _ if is_gitlab && state == "pending" && previous == state => 400,
+            _ => 201,
+        };
+        state.clone_into(&mut previous);
+        (code, r#"{"message":"text of the server"}"#.to_owned())
+    };
+    serve(respond).await
+}
+
+#[tokio::test]
+async fn every_result_is_accepted_by_every_forge() {
+    use GitForgeKind::{Gitea, Github, Gitlab};
+    for (kind, path, states) in [
+        (Gitea, "/repos/acme/shop/statuses/3f2a", "pending success error failure warning"),
+        (Github, "/repos/acme/shop/statuses/3f2a", "pending success error failure"),
+        (Gitlab, "/projects/acme%2Fshop/statuses/3f2a", "pending running success failed canceled"),
+    ] {
+        let api = api(kind, &forge(path, states, kind == Gitlab).await, "write");
+        for result in (1..).map_while(|number: i32| CommitResult::try_from(number).ok()) {
+            let posted = api.post(&status(result)).await;
+            assert!(posted.is_ok(), "{kind:?}, {result:?}: {posted:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn refusal_has_advice_and_nothing_of_the_response() {
+    let origin = forge("/elsewhere", "success", false).await;
+    for (token, expected) in [
+        ("wrong", "401 Unauthorized; the status token is wrong"),
+        ("read", "403 Forbidden; check that the status token may write"),
+        ("write", "404 Not Found; check the forge URL"),
+        ("moved", "no redirect is followed"),
+    ] {
+        let api = api(GitForgeKind::Gitea, &origin, token);
+        let error = api.post(&status(CommitResult::Deployed)).await.unwrap_err().to_string();
+        assert!(error.contains(expected) && !error.contains("text of the server"), "{error}");
+    }
+}
+
+#[test]
+fn repository_is_named_without_the_path_of_the_installation() {
+    use GitForgeKind::{Gitea, Gitlab};
+    for (kind, api_url, url, expected) in [
+        (Gitea, "https://x/git/api/v1", "https://x/git/acme/shop/", "repos/acme/shop"),
+        (Gitea, "https://x/api/v1", "git@x:acme/shop.git", "repos/acme/shop"),
+        (Gitlab, "https://x/api/v4", "https://x/a/b/shop.git", "projects/a%2Fb%2Fshop"),
+        (Gitlab, "https://x/lab/api/v4", "https://x/lab/a/shop.git", "projects/a%2Fshop"),
+        (Gitlab, "https://x/lab/api/v4", "ssh://git@x/lab/shop.git", "projects/lab%2Fshop"),
+    ] {
+        let found = statuses_url(kind, api_url, &url.parse().unwrap());
+        assert_eq!(found, format!("{api_url}/{expected}/statuses"));
+    }
+}
