@@ -6,7 +6,7 @@ pub(crate) mod group;
 use std::collections::BTreeSet;
 
 use shoal_proto::text::diagnostic::MAX_DIAGNOSTICS;
-pub use shoal_proto::text::diagnostic::{Diagnostic, Errors};
+pub use shoal_proto::text::diagnostic::{Diagnostic, Errors, MissingInput};
 
 use crate::SourceFile;
 use crate::dotenv::UnsetVariable;
@@ -30,6 +30,8 @@ pub(crate) struct Log {
     warnings: Vec<(SourceLocation, String)>,
     /// References to unset variables, which share one warning.
     unset: Vec<(SourceLocation, String)>,
+    /// The variables and files that the user could supply.
+    missing: Vec<MissingInput>,
     /// Errors and warnings already reported, for deduplication.
     reported: BTreeSet<(SourceLocation, String)>,
 }
@@ -103,6 +105,34 @@ impl Log {
         self.unset.push((location, name));
     }
 
+    /// Records an input that the user could supply. The caller reports the error.
+    pub(crate) fn record_missing(&mut self, input: MissingInput) {
+        if self.missing.len() < MAX_DIAGNOSTICS && !self.missing.contains(&input) {
+            self.missing.push(input);
+        }
+    }
+
+    /// Returns the missing inputs of a project that has no errors. Call [`Self::finish`] first.
+    pub(crate) fn missing(&self) -> &[MissingInput] {
+        &self.missing
+    }
+
+    /// Adds the unset variables to the missing inputs. A variable is required if a value is invalid
+    /// without it, such as the mount `${DATA}:/data`.
+    fn record_unset_as_missing(&mut self) {
+        // A required variable would explain the error just as well.
+        let has_other_cause =
+            self.missing.iter().any(|input| matches!(input, MissingInput::RequiredVariable { .. }));
+
+        for (location, name) in std::mem::take(&mut self.unset) {
+            let is_cause = !has_other_cause && self.has_error_at(location);
+            self.record_missing(match is_cause {
+                true => MissingInput::RequiredVariable { name, hint: String::new() },
+                false => MissingInput::UnsetVariable(name),
+            });
+        }
+    }
+
     /// Warns about unset variables referenced in an env file. Source lines are omitted because they
     /// may contain passwords.
     pub(crate) fn warn_unset(&mut self, path: &str, unset: Option<UnsetVariable>) {
@@ -146,11 +176,14 @@ impl Log {
         let errors = show(self, &self.errors);
         let warnings = show(self, &warnings);
 
-        self.unset.clear();
+        self.record_unset_as_missing();
         self.errors.clear();
         self.warnings.clear();
         self.reported.clear();
-        if errors.is_empty() { Ok(warnings) } else { Err(errors.into()) }
+        if errors.is_empty() {
+            return Ok(warnings);
+        }
+        Err(Errors::from(errors).with_missing(std::mem::take(&mut self.missing)))
     }
 }
 

@@ -1,11 +1,14 @@
 //! Parses `.env` files (Compose Specification, "Env_file format"): `NAME=VALUE` lines with quoting
 //! and interpolation. A bare name inherits its value from the environment.
 
+mod edit;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use crate::diagnostic::Diagnostic;
-use crate::diagnostic::group;
+pub(crate) use self::edit::without_bare_names;
+pub use self::edit::{Entry, assign, entries};
+use crate::diagnostic::{Diagnostic, MissingInput, group};
 pub use crate::interpolate::InterpolationError;
 use crate::interpolate::substitute;
 
@@ -23,6 +26,17 @@ pub struct DotenvError {
     pub line: usize,
     /// The problem with the entry.
     pub source: EntryError,
+}
+
+impl DotenvError {
+    /// Returns the variable that would resolve the error, if there is one.
+    #[must_use]
+    pub fn missing_input(&self) -> Option<MissingInput> {
+        match &self.source {
+            EntryError::Interpolation { source, .. } => source.missing_input(),
+            _ => None,
+        }
+    }
 }
 
 /// An invalid entry in an env file.

@@ -4,7 +4,7 @@
 //! replacement. The colon forms treat an empty value as unset. `$$` is a literal dollar sign, as is
 //! a `$` not followed by a name or brace.
 
-use crate::diagnostic::Log;
+use crate::diagnostic::{Log, MissingInput};
 use crate::syntax_tree::{Node, Value, weight_of};
 
 /// Callback that returns a variable's value, or `None` if it is unset.
@@ -49,6 +49,15 @@ pub enum InterpolationError {
     TooLarge(String),
 }
 
+impl InterpolationError {
+    /// Returns the variable that would resolve the error, if there is one.
+    #[must_use]
+    pub fn missing_input(&self) -> Option<MissingInput> {
+        let Self::Required { name, message } = self else { return None };
+        Some(MissingInput::RequiredVariable { name: name.clone(), hint: message.clone() })
+    }
+}
+
 /// Interpolates variables in all values. Keys are not interpolated.
 pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
     match &mut node.value {
@@ -61,15 +70,20 @@ pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
 
             let mut unset = Vec::new();
             let mut template = Template::new(lookup, &mut unset);
-            let replaced = template.replace(text);
+            let replaced = template.evaluate(text);
             let weight = weight_of(template.expanded_bytes);
             match replaced {
                 Ok(replaced) => {
                     let fits = log.charge(node.location, weight).is_some();
                     *text = if fits { replaced } else { String::new() };
                 }
-                Err(rule) => {
-                    log.error(node.location, rule.to_string());
+                Err(errors) => {
+                    for error in errors {
+                        log.error(node.location, error.to_string());
+                        if let Some(variable) = error.missing_input() {
+                            log.record_missing(variable);
+                        }
+                    }
                     log.charge(node.location, weight);
                 }
             }
@@ -92,12 +106,14 @@ pub(crate) fn substitute(
     lookup: Lookup<'_>,
     unset: &mut Vec<String>,
 ) -> Result<String, InterpolationError> {
-    Template::new(lookup, unset).replace(text)
+    Template::new(lookup, unset).evaluate(text).map_err(|mut errors| errors.remove(0))
 }
 
 struct Template<'a> {
     lookup: Lookup<'a>,
     unset: &'a mut Vec<String>,
+    /// An error for each required variable that has no value.
+    required: Vec<InterpolationError>,
     depth: usize,
     /// Total size in bytes of the variable values looked up so far.
     expanded_bytes: usize,
@@ -105,7 +121,20 @@ struct Template<'a> {
 
 impl<'a> Template<'a> {
     fn new(lookup: Lookup<'a>, unset: &'a mut Vec<String>) -> Self {
-        Self { lookup, unset, depth: 0, expanded_bytes: 0 }
+        Self { lookup, unset, required: Vec::new(), depth: 0, expanded_bytes: 0 }
+    }
+
+    /// Returns the interpolated text, or at least one error. Only a missing variable lets the
+    /// evaluation continue, so that all of them are reported.
+    fn evaluate(&mut self, text: &str) -> Result<String, Vec<InterpolationError>> {
+        let replaced = self.replace(text);
+        let mut errors = std::mem::take(&mut self.required);
+        match replaced {
+            Ok(replaced) if errors.is_empty() => return Ok(replaced),
+            Ok(_) => {}
+            Err(error) => errors.push(error),
+        }
+        Err(errors)
     }
 
     fn replace(&mut self, text: &str) -> Result<String, InterpolationError> {
@@ -186,7 +215,9 @@ impl<'a> Template<'a> {
             (Some('-'), None) | (Some('+'), Some(_)) => expand_word(),
             (Some('+'), None) => Ok(String::new()),
             (Some('?'), None) => {
-                Err(InterpolationError::Required { name: name.to_owned(), message: expand_word()? })
+                let message = expand_word()?;
+                self.required.push(InterpolationError::Required { name: name.to_owned(), message });
+                Ok(String::new())
             }
             _ => Err(InterpolationError::Operator(text.to_owned())),
         }

@@ -46,7 +46,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use diagnostic::{Diagnostic, Errors};
+pub use diagnostic::{Diagnostic, Errors, MissingInput};
 pub use load::ReadFile;
 pub use name::normalize_project_name;
 pub use path::{clean as clean_path, is_remote_file};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use crate::diagnostic::Log;
+use crate::diagnostic::{Log, MissingInput};
 use crate::dotenv::{DotenvError, UnsetVariable};
 use crate::environment::{Environment, Variables};
 use crate::load::{Environments, ReadFile};
@@ -98,6 +98,20 @@ impl Project {
         let matching = self.services().chain(&self.inactive).filter(|(key, _)| key.name == service);
         let lists = matching.filter_map(|(_, node)| node.get("profiles"));
         lists.flat_map(Node::as_list).filter_map(Node::as_text).map(str::to_owned).collect()
+    }
+
+    /// Returns whether an active service lists the container port `port` in `ports` or `expose`.
+    #[must_use]
+    pub fn has_container_port(&self, service: &str, port: u32) -> bool {
+        let Some(node) = self.root.get("services").and_then(|all| all.get(service)) else {
+            return false;
+        };
+        let items = |key: &str| node.get(key).map(Node::as_list).unwrap_or_default();
+        let published = items("ports").iter().filter_map(|item| item.text_of("target"));
+        let exposed = items("expose").iter().filter_map(Node::as_text);
+        published
+            .chain(exposed)
+            .any(|text| text.trim_end_matches("/tcp").parse::<u32>() == Ok(port))
     }
 
     /// Returns the keys of a top-level section, such as `services` or `volumes`.
@@ -243,6 +257,9 @@ impl ServiceFileReader<'_> {
             Ok(text) => self.log.charge(file.location, weight_of(text.len())).map(|()| text),
             Err(error) if !is_required && error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
+                if error.kind() == io::ErrorKind::NotFound {
+                    self.log.record_missing(MissingInput::File(path.to_owned()));
+                }
                 let message = format!("services.{}.{kind}: cannot read {path}: {error}", self.name);
                 self.log.error(file.location, message);
                 None
@@ -262,6 +279,9 @@ impl ServiceFileReader<'_> {
         match result {
             Ok(unset) => self.log.warn_unset(path, unset),
             Err(rule) => {
+                if let Some(variable) = rule.missing_input() {
+                    self.log.record_missing(variable);
+                }
                 let message = format!("services.{}.{kind}: {path}: {rule}", self.name);
                 self.log.error(file.location, message);
             }

@@ -23,7 +23,7 @@ pub(crate) use project_bind_mounts::writable_paths;
 pub use secrets_configs::PayloadFile;
 
 use crate::data_policy::DataPolicy;
-use crate::diagnostic::{Diagnostic, Log};
+use crate::diagnostic::{Diagnostic, Log, MissingInput};
 use crate::project::SeccompFileError;
 use crate::syntax_tree::{Key, Node, SourceLocation, Value};
 use crate::{Project, service};
@@ -48,6 +48,12 @@ pub struct Stack {
 }
 
 impl Stack {
+    /// Returns the project that the stack was converted from.
+    #[must_use]
+    pub fn project(&self) -> &Project {
+        &self.project
+    }
+
     /// Returns a variable from the project's environment, such as a `COMPOSE_*` setting.
     #[must_use]
     pub fn variable(&self, name: &str) -> Option<&str> {
@@ -58,6 +64,12 @@ impl Stack {
     #[must_use]
     pub fn used_variables(&self) -> BTreeMap<String, String> {
         self.project.environments.root.used()
+    }
+
+    /// Returns the variables that are unset, and have defaulted to an empty string.
+    #[must_use]
+    pub fn unset_variables(&self) -> &[MissingInput] {
+        self.project.log.missing()
     }
 
     /// Sets `replicas_omitted` in the spec, which makes a deploy keep manual scaling.

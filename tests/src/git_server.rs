@@ -84,7 +84,9 @@ impl GitServer {
         until("the Git server listens", || self.log(), |log| log.starts_with("listening"));
     }
 
-    fn log(&self) -> String {
+    /// Returns the requests that the HTTP server has answered, one per line.
+    #[must_use]
+    pub fn log(&self) -> String {
         fs::read_to_string(self.dir.path().join("log")).unwrap()
     }
 

@@ -4,6 +4,7 @@ mod commands;
 mod disk_use;
 mod fetch;
 mod limits;
+mod plan;
 mod pushes;
 mod results;
 mod scenarios;

@@ -157,9 +157,7 @@ async fn submit(
     let parser =
         Parser { stack: &name, additions: &additions, archive, limit: &parser_limit, caller };
     let draft = draft::load(settings, async |settings| parser.parse(settings).await).await?;
-    if let Some((checkout, stack)) =
-        draft.project.as_ref().filter(|_| !draft.missing.lacks_values())
-    {
+    if let Some((checkout, stack)) = draft.complete_project() {
         if let Some(hash) = inputs::hash(checkout, stack) {
             let is_unchanged = deployed_inputs.as_ref() == Some(&hash);
             report_inputs(hash);

@@ -49,6 +49,12 @@ pub(crate) fn missing_sources(source: &impl ProjectSource, stack: &Stack) -> Vec
     stack.paths.iter().filter_map(|path| missing_source(source, stack, path)).collect()
 }
 
+/// Returns the paths that [`missing_sources`] reports.
+pub(crate) fn missing_paths<'a>(source: &impl ProjectSource, stack: &'a Stack) -> Vec<&'a str> {
+    let missing = stack.paths.iter().filter(|path| missing_source(source, stack, path).is_some());
+    missing.map(|path| path.path.as_str()).collect()
+}
+
 fn missing_source(
     source: &impl ProjectSource,
     stack: &Stack,

@@ -234,6 +234,17 @@ pub async fn plan(
     Ok(planned.plan.unwrap_or_default())
 }
 
+/// Returns the request that [`deploy`] would send. Changes nothing and emits no events.
+pub(crate) async fn request(
+    client: &Client,
+    source: &impl ProjectSource,
+    stack: &mut Stack,
+    state: &DeployState,
+    options: &DeployOptions,
+) -> Result<DeployStackRequest, DeployError> {
+    Ok(prepare(client, source, stack, state, options, &|_: Event| {}).await?.request)
+}
+
 /// Has the leader plan `request` without committing it.
 async fn simulate(
     client: &mut Client,
@@ -241,7 +252,7 @@ async fn simulate(
     request: DeployStackRequest,
     reveal: bool,
 ) -> Result<PlanStackResponse, DeployError> {
-    let plan = |deploy| PlanStackRequest { deploy: Some(deploy), reveal };
+    let plan = |deploy| PlanStackRequest { deploy: Some(deploy), reveal, preview: None };
     let fallback = for_older_agent(&request);
     let mut planned = client.stacks.plan_stack(plan(request)).await;
     if let Some(request) = fallback.filter(|_| is_unsupported(&planned)) {
@@ -384,7 +395,7 @@ fn credentials_by_service(
 }
 
 /// Converts a deploy error, adding its location in the compose file if the manager supplied one.
-fn deploy_error(stack: &Stack, status: Status) -> DeployError {
+pub(crate) fn deploy_error(stack: &Stack, status: Status) -> DeployError {
     let location = shoal_proto::StatusExt::field(&status);
     match location.and_then(|location| stack.diagnostic(&location, status.message())) {
         Some(shown) => DeployError::Rejected { shown: Box::new(shown) },

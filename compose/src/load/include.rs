@@ -125,6 +125,9 @@ impl Loader<'_> {
                 Ok(text) => text,
                 Err(error) if !is_explicit && is_absent(error.kind()) => continue,
                 Err(error) => {
+                    if error.kind() == ErrorKind::NotFound {
+                        self.log.record_missing(crate::MissingInput::File(path.to_owned()));
+                    }
                     let rule = format!("include.env_file: cannot read {path}: {error}");
                     self.log.error(file.location, rule);
                     return None;
@@ -133,12 +136,17 @@ impl Loader<'_> {
 
             let outside = |name: &str| scope.environment.get(name).cloned();
             self.log.charge(file.location, weight_of(text.len()))?;
+            // The project inherits every variable anyway, so a bare name must not count as a use.
+            let text = dotenv::without_bare_names(&text);
             let copied = Cell::new(0);
             let parsed = dotenv::parse_counted(&text, &mut own, &outside, &copied);
             self.log.charge(file.location, weight_of(copied.get()))?;
             match parsed {
                 Ok(unset) => self.log.warn_unset(path, unset),
                 Err(rule) => {
+                    if let Some(variable) = rule.missing_input() {
+                        self.log.record_missing(variable);
+                    }
                     self.log.error(file.location, format!("include.env_file: {path}: {rule}"));
                     return None;
                 }

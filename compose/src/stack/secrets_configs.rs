@@ -6,7 +6,7 @@ use std::fmt::Display;
 use shoal_proto::v1::{PayloadKind, PayloadSpec, StackPayload, StackService, StackVolume};
 
 use crate::Project;
-use crate::diagnostic::{Diagnostic, Log};
+use crate::diagnostic::{Diagnostic, Log, MissingInput};
 use crate::environment::Environment;
 use crate::mapping_reader::Section;
 use crate::syntax_tree::{Key, Node, SourceLocation, weight_of};
@@ -106,7 +106,11 @@ pub(super) fn retain_used(
             || payload.spec.as_ref().is_some_and(|spec| for_backups.contains(&(kind, &spec.name)));
 
         match unset {
-            Some((location, message)) if is_used => log.error(location, message),
+            Some((location, message)) if is_used => {
+                let name = variable.clone().unwrap_or_default();
+                log.record_missing(MissingInput::RequiredVariable { name, hint: String::new() });
+                log.error(location, message);
+            }
             Some((location, message)) => log.warn(location, message),
             None => {}
         }

@@ -171,7 +171,12 @@ fn prompt_password() -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
         bail!("cannot prompt without a terminal; use --password-stdin");
     }
-    output::prompt("Password: ")?;
+    read_hidden("Password: ")
+}
+
+/// Prints `prompt`, and reads a line from the terminal without echoing it.
+pub(super) fn read_hidden(prompt: &str) -> anyhow::Result<String> {
+    output::prompt(prompt)?;
     let typed = {
         let _raw = RawMode::enter()?;
         read_raw_line(io::stdin().lock().bytes())

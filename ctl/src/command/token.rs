@@ -116,7 +116,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let mut batch = Batch::new();
             for name in names {
                 let request = v1::RevokeTokenRequest { token: name.clone() };
-                if batch.value(tokens.revoke_token(request).await).is_some() {
+                if let Some(revoked) = batch.value(tokens.revoke_token(request).await) {
+                    warn_of_git_sources(&name, &revoked.into_inner().git_sources);
                     output::line(name)?;
                 }
             }
@@ -160,8 +161,25 @@ async fn update(
         request.access = Some(change.apply(&old)?);
         request.previous_access = Some(old);
     }
-    tokens.update_token(request).await?;
+    let updated = tokens.update_token(request).await?.into_inner();
+    warn_of_git_sources(name, &updated.git_sources);
     Ok(())
+}
+
+/// Names the `stacks` whose Git source was set up by the former admin `name`, who may still be able to
+/// push to their repositories.
+pub(super) fn warn_of_git_sources(name: &str, stacks: &[String]) {
+    if stacks.is_empty() {
+        return;
+    }
+    output::note(format!(
+        "warning: {name} set up the Git sources of these stacks, which keep deploying new commits \
+         with their grants: {}",
+        stacks.join(", ")
+    ));
+    output::note(
+        "Check who can push to their repositories, or run \"ctl stack source suspend STACK\".",
+    );
 }
 
 /// Returns two lines of advice for a token that has the broad grants of tokens from release 0.1.

@@ -14,7 +14,7 @@ use shoal_proto::v1::{self, LoginMethod};
 
 use super::ListArgs;
 use super::access_flags::{AccessChange, NewAccess};
-use super::token::GRANTS_HELP;
+use super::token::{GRANTS_HELP, warn_of_git_sources};
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
 use crate::ui::{output, time};
@@ -109,7 +109,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let access = Some(change.apply(&old)?);
             let request =
                 v1::UpdateUserRequest { name: name.clone(), access, previous_access: Some(old) };
-            users.update_user(request).await?;
+            let updated = users.update_user(request).await?.into_inner();
+            warn_of_git_sources(&name, &updated.git_sources);
             output::line(name)?;
         }
         Command::Rm { names } => {
@@ -117,7 +118,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             for name in names {
                 let removed = users.remove_user(v1::RemoveUserRequest { name }).await;
                 if let Some(removed) = batch.value(removed) {
-                    print_removed(&removed.into_inner().user.unwrap_or_default())?;
+                    let removed = removed.into_inner();
+                    let user = removed.user.unwrap_or_default();
+                    warn_of_git_sources(&user.name, &removed.git_sources);
+                    print_removed(&user)?;
                 }
             }
             return Ok(batch.code);

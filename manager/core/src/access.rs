@@ -18,6 +18,7 @@ mod claims;
 mod grant;
 mod image;
 mod image_reader;
+mod missing;
 pub mod oidc;
 mod operations;
 mod quota;
@@ -41,6 +42,7 @@ use shoal_proto::v1::{Access, UserRole};
 
 pub use grant::{Grant, GrantError, GrantKind};
 pub(crate) use image_reader::{limit_loader_images, service_image_limits, task_image_limits};
+pub(crate) use missing::missing_grants;
 pub use redact::Redaction;
 pub use request::{RequestError, Visibility};
 
@@ -219,8 +221,23 @@ impl<'a> Policy<'a> {
     pub(crate) fn require_all(&self, grants: &[String], subject: &str) -> Result<(), Denied> {
         let mut needed = grants.iter().filter_map(|text| text.parse::<Grant>().ok());
         match needed.find(|grant| !self.grants().any(|own| own.includes(grant))) {
-            Some(grant) => Err(Denied::Grant { subject: subject.to_owned(), grant }),
             None => Ok(()),
+            // No deployer can get this grant, so asking for the others would not help.
+            Some(_) if grants.iter().any(|text| Grant::is_for_docker_socket(text)) => {
+                Err(Denied::Admin { subject: subject.to_owned() })
+            }
+            Some(grant) => Err(Denied::Grant { subject: subject.to_owned(), grant }),
+        }
+    }
+
+    /// Checks that the user is a Git source with the grant for a Docker socket that gives `role`.
+    fn require_docker_socket(&self, role: UserRole, subject: &str) -> Result<(), Denied> {
+        let value = if role == UserRole::Viewer { grant::VIEWER_SOCKET } else { "" };
+        match self.require_grant(GrantKind::DockerSocket, value, subject) {
+            Err(_) if !self.user.starts_with(git_source::USER_PREFIX) => {
+                Err(Denied::Admin { subject: subject.to_owned() })
+            }
+            checked => checked,
         }
     }
 

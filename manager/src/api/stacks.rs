@@ -385,7 +385,12 @@ impl Api {
         &self,
         request: PlanStackRequest,
     ) -> Result<PlanStackResponse, Status> {
-        let PlanStackRequest { deploy, reveal } = request;
+        let PlanStackRequest { deploy, reveal, preview } = request;
+        if let Some(preview) = preview {
+            self.preview_sync(deploy.unwrap_or_default(), preview).await?;
+            return Ok(PlanStackResponse::default());
+        }
+
         let mut deploy = Box::new(deploy.unwrap_or_default());
         self.admit_sync(&mut deploy).await?;
         self.plan_stack_change(StackChange::Deploy(deploy), reveal).await

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use shoal_core::access::token::{self, TokenError};
+use shoal_core::operation::git_source::left_by_admin;
 use shoal_core::store::{Meta, Object, Store, Token};
 use shoal_proto::api::time::{std_duration, timestamp};
 use shoal_proto::v1::tokens_server::Tokens;
@@ -98,12 +99,14 @@ impl Tokens for Api {
             let new = token::with_access(old, access, request.previous_access.as_ref());
             let new = new.map_err(invalid)?;
             let new = token::with_grants(&new, &request.add_grants, &request.remove_grants);
-            changes.update(context, new.map_err(invalid)?);
-            Ok(old.id)
+            let new = new.map_err(invalid)?;
+            let git_sources = left_by_admin(store, old, Some(&new));
+            changes.update(context, new);
+            Ok((old.id, git_sources))
         });
-        let (id, store) = updated.await?;
+        let ((id, git_sources), store) = updated.await?;
         let token = store.token(id).map(|token| (&**token).into());
-        Ok(Response::new(v1::UpdateTokenResponse { token }))
+        Ok(Response::new(v1::UpdateTokenResponse { token, git_sources }))
     }
 
     async fn revoke_token(
@@ -114,7 +117,7 @@ impl Tokens for Api {
         let revoked = self.change_token(|store, _, changes| {
             let token = token::find(store, &name).map_err(not_found)?;
             changes.delete(&Object::Token(Arc::clone(token)));
-            Ok(v1::RevokeTokenResponse {})
+            Ok(v1::RevokeTokenResponse { git_sources: left_by_admin(store, token, None) })
         });
         Ok(Response::new(revoked.await?.0))
     }

@@ -7,6 +7,7 @@ use shoal_core::access::oidc::{self, CALLBACK_PATH, OidcError};
 use shoal_core::access::token;
 use shoal_core::access::user::{self, Caller, UserError, link, sessions};
 use shoal_core::clock_random::Context;
+use shoal_core::operation::git_source::left_by_admin;
 use shoal_core::rules::ingress::dashboard::public_url;
 use shoal_core::store::{Changes, Object, Store, Token, USER_PREFIX, api_event};
 use shoal_proto::StatusExt as _;
@@ -149,8 +150,10 @@ impl Users for Api {
             let old = user::find(store, &name).map_err(not_found)?;
             user::check_invited(old).map_err(user_status)?;
             let new = token::with_access(old, &access, previous_access.as_ref());
-            changes.update(context, new.map_err(invalid)?);
-            Ok(v1::UpdateUserResponse {})
+            let new = new.map_err(invalid)?;
+            let git_sources = left_by_admin(store, old, Some(&new));
+            changes.update(context, new);
+            Ok(v1::UpdateUserResponse { git_sources })
         });
         Ok(Response::new(updated.await?.0))
     }
@@ -163,7 +166,10 @@ impl Users for Api {
         let removed = self.change_token(|store, context, changes| {
             let old = user::find(store, &name).map_err(not_found)?;
             changes.delete(&Object::Token(Arc::clone(old)));
-            Ok(v1::RemoveUserResponse { user: Some(user::describe(store, old, context.now)) })
+            Ok(v1::RemoveUserResponse {
+                user: Some(user::describe(store, old, context.now)),
+                git_sources: left_by_admin(store, old, None),
+            })
         });
         Ok(Response::new(removed.await?.0))
     }

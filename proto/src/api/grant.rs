@@ -3,6 +3,9 @@
 /// The grants of a deployer's token that was created before ports and host names needed any.
 pub const LEGACY_GRANTS: [&str; 2] = ["domain=*", "port=1024-65535"];
 
+/// The grant that lets a Git source mount the Docker socket. With `=viewer`, it allows only that role.
+pub const DOCKER_SOCKET: &str = "docker-socket";
+
 /// Explains that `subject` needs `grant`, and names the command that adds it. `user` is the
 /// caller's name, such as `token:ci`. The command has a placeholder if that names no token.
 #[must_use]
@@ -26,7 +29,7 @@ pub fn missing_grant_message(subject: &str, grant: &str, user: &str) -> String {
 }
 
 /// Quotes `text` if necessary. A deployer chooses it, and an admin pastes it into a shell.
-fn shell_word(text: &str) -> String {
+pub(super) fn shell_word(text: &str) -> String {
     match text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@=".contains(c)) {
         true => text.to_owned(),
         false => format!("'{}'", text.replace(char::is_control, "?").replace('\'', r"'\''")),

@@ -38,21 +38,53 @@ impl fmt::Display for Diagnostic {
 
 impl std::error::Error for Diagnostic {}
 
+/// Something that a file refers to, and that its user could supply.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MissingInput {
+    /// A variable without which the file is invalid.
+    RequiredVariable {
+        /// The variable name.
+        name: String,
+        /// The file's explanation, which may be empty.
+        hint: String,
+    },
+    /// The name of a variable that defaults to an empty string.
+    UnsetVariable(String),
+    /// The absolute path of a file that does not exist.
+    File(String),
+}
+
 /// A list of errors, ordered by source location.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Errors(Vec<Diagnostic>);
+pub struct Errors {
+    list: Vec<Diagnostic>,
+    missing: Vec<MissingInput>,
+}
 
 impl Errors {
     /// Returns the errors in source order. Never empty if `self` was returned as an error.
     #[must_use]
     pub fn as_slice(&self) -> &[Diagnostic] {
-        &self.0
+        &self.list
+    }
+
+    /// Returns the inputs that were found to be missing, whether or not they caused an error.
+    #[must_use]
+    pub fn missing(&self) -> &[MissingInput] {
+        &self.missing
+    }
+
+    /// Adds inputs that were found to be missing.
+    #[must_use]
+    pub fn with_missing(mut self, inputs: impl IntoIterator<Item = MissingInput>) -> Self {
+        self.missing.extend(inputs);
+        self
     }
 
     /// Adds an error, unless the list is full.
     pub fn push(&mut self, error: Diagnostic) {
         if !self.is_full() {
-            self.0.push(error);
+            self.list.push(error);
         }
     }
 
@@ -60,7 +92,7 @@ impl Errors {
     /// dropped.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.0.len() >= MAX_DIAGNOSTICS
+        self.list.len() >= MAX_DIAGNOSTICS
     }
 
     /// Returns `value` if no errors were recorded.
@@ -69,27 +101,27 @@ impl Errors {
     ///
     /// Returns the recorded errors sorted by line and column. They must all belong to one file.
     pub fn into_result<T>(mut self, value: T) -> Result<T, Self> {
-        self.0.sort_by_key(|error| (error.line, error.column));
-        if self.0.is_empty() { Ok(value) } else { Err(self) }
+        self.list.sort_by_key(|error| (error.line, error.column));
+        if self.list.is_empty() { Ok(value) } else { Err(self) }
     }
 }
 
 impl From<Diagnostic> for Errors {
     fn from(error: Diagnostic) -> Self {
-        Self(vec![error])
+        vec![error].into()
     }
 }
 
 /// The diagnostics must already be sorted.
 impl From<Vec<Diagnostic>> for Errors {
     fn from(errors: Vec<Diagnostic>) -> Self {
-        Self(errors)
+        Self { list: errors, missing: Vec::new() }
     }
 }
 
 impl fmt::Display for Errors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (number, error) in self.0.iter().enumerate() {
+        for (number, error) in self.list.iter().enumerate() {
             if number > 0 {
                 writeln!(f)?;
             }

@@ -2,6 +2,8 @@
 
 mod settings;
 
+mod drafts;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 

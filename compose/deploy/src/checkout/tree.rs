@@ -82,6 +82,12 @@ impl Tree {
         Ok(Self { archive, nodes, mtime, loaded: 0.into(), streamed: 0.into(), caller })
     }
 
+    /// Forgets the work so far, so that a preview does not use up the limits of the deploy.
+    pub(super) fn reset_limits(&self) {
+        self.loaded.store(0, Ordering::Relaxed);
+        self.streamed.store(0, Ordering::Relaxed);
+    }
+
     /// Adds a file with its parent directories. It replaces a file or symlink of the commit.
     pub(super) fn add_secret(&mut self, path: &Path, data: Vec<u8>) -> io::Result<()> {
         let (parent, name) = path.parent().zip(path.file_name()).ok_or(ErrorKind::IsADirectory)?;
@@ -99,7 +105,7 @@ impl Tree {
     }
 
     /// Replaces the symlinks and `..` in `path`, which need not exist.
-    fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+    pub(super) fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         let outside = |links: usize| match links {
             0 => io::Error::other("the path is outside the repository"),
             _ => io::Error::other("a symlink points outside the repository"),

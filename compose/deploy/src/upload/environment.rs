@@ -46,7 +46,7 @@ impl Environment {
                 text => text.map_err(|error| invalid(&path, 1, error))?,
             };
             dotenv::parse(&text, &mut variables, &|name| project.variables.get(name).cloned())
-                .map_err(|error| invalid(&path, error.line, error.source))?;
+                .map_err(|error| invalid_entry(&path, &error))?;
             files.push(SourceFile::new(path, text));
         }
         variables.extend(project.variables.clone());
@@ -83,4 +83,14 @@ pub(super) fn invalid(path: &str, line: usize, problem: impl ToString) -> Deploy
     let message = problem.to_string();
     let error = Diagnostic { file, line, column: 1, message, source_line: String::new() };
     DeployError::InvalidProject { errors: error.into() }
+}
+
+/// Returns an error about an entry of the env file `path`, with the variable that it lacks, if any.
+fn invalid_entry(path: &str, error: &dotenv::DotenvError) -> DeployError {
+    match invalid(path, error.line, &error.source) {
+        DeployError::InvalidProject { errors } => {
+            DeployError::InvalidProject { errors: errors.with_missing(error.missing_input()) }
+        }
+        other => other,
+    }
 }

@@ -35,6 +35,10 @@ impl ConflictChoices {
     }
 
     pub(super) fn for_sync(&self) -> GitSyncChoices {
-        GitSyncChoices { secrets: self.secrets().into(), files: Some(self.files()) }
+        GitSyncChoices {
+            secrets: self.secrets().into(),
+            files: Some(self.files()),
+            ..GitSyncChoices::default()
+        }
     }
 }

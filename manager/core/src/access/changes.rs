@@ -36,6 +36,7 @@ impl Policy<'_> {
             let old = self.store.object(key);
             old.iter().try_for_each(|old| self.check_owner(old))?;
             old.iter().try_for_each(|old| self.check_source_of(old))?;
+            old.iter().try_for_each(|old| self.check_approval_is_kept(old))?;
 
             let Some(new) = self.pending.get(&key) else { continue };
             self.check_owner(new)?;
@@ -224,11 +225,11 @@ impl Policy<'_> {
     fn check_service_write(&self, service: &Service) -> Result<(), Denied> {
         let old = self.store.service(service.id);
         let name = &service.spec.name;
-        if let Some(old) = old.filter(|old| old.spec != service.spec)
-            && mounts::of_service(old).any(|mount| mount.docker_socket_role().is_some())
-        {
+        if let Some(old) = old.filter(|old| old.spec != service.spec) {
             let subject = format!("changing service {name}, which mounts the Docker socket,");
-            return Err(Denied::Admin { subject });
+            for role in mounts::of_service(old).filter_map(|mount| mount.docker_socket_role()) {
+                self.require_docker_socket(role, &subject)?;
+            }
         }
 
         // Deploying a service that is being removed claims its ports and host names again.

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use shoal_proto::ByteSize;
+use shoal_proto::api::grant::DOCKER_SOCKET;
 pub(super) use shoal_proto::text::wildcard::matches;
 
 /// The type of resource that a grant opens.
@@ -14,6 +15,8 @@ pub enum GrantKind {
     Host,
     /// Bind mounts of exactly one host path.
     Bind,
+    /// Mounts of the Docker socket. Only a Git source can have it, and no other grant includes it.
+    DockerSocket,
     /// An added Linux capability.
     Capability,
     /// A fixed subnet, for which the hosts get a route.
@@ -48,9 +51,10 @@ pub enum GrantKind {
     QuotaMirror,
 }
 
-const KINDS: [(GrantKind, &str); 18] = [
+const KINDS: [(GrantKind, &str); 19] = [
     (GrantKind::Host, "host"),
     (GrantKind::Bind, "bind"),
+    (GrantKind::DockerSocket, DOCKER_SOCKET),
     (GrantKind::Capability, "capability"),
     (GrantKind::Subnet, "subnet"),
     (GrantKind::Network, "network"),
@@ -69,7 +73,10 @@ const KINDS: [(GrantKind, &str); 18] = [
     (GrantKind::QuotaMirror, "quota-mirror"),
 ];
 
-/// A grant, written as `host` or `KIND=PATTERN`.
+/// The pattern that limits [`GrantKind::DockerSocket`] to `x-shoal-docker-socket: viewer`.
+pub(super) const VIEWER_SOCKET: &str = "viewer";
+
+/// A grant, written as `host`, `docker-socket` or `KIND=PATTERN`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     pub(super) kind: GrantKind,
@@ -95,6 +102,11 @@ pub enum GrantError {
 }
 
 impl Grant {
+    /// Returns whether `text` is a grant for the Docker socket.
+    pub(crate) fn is_for_docker_socket(text: &str) -> bool {
+        text.parse::<Self>().is_ok_and(|grant| grant.kind == GrantKind::DockerSocket)
+    }
+
     /// Returns the ports that the grant allows. With `host`, a container can bind any port anyway.
     pub(super) fn ports(&self) -> Option<RangeInclusive<u32>> {
         let range = match self.kind {
@@ -138,6 +150,10 @@ impl Grant {
                     }),
                 "SERVICE.STACK:PORT, such as auth=authelia.sso:9091",
             ),
+            GrantKind::DockerSocket => (
+                matches!(self.pattern.as_str(), "" | VIEWER_SOCKET),
+                "docker-socket or docker-socket=viewer",
+            ),
             QuotaSize => (self.quota().is_some(), "a size, such as quota-size=200MiB"),
             QuotaMirror => (self.quota().is_some(), "a size, such as quota-mirror=50GiB"),
             QuotaObjects | QuotaTasks => (self.quota().is_some(), "a number"),
@@ -171,6 +187,7 @@ impl Grant {
         match self.kind {
             Host => matches!(kind, Host | Bind | Capability | Subnet),
             granted if granted != kind => false,
+            GrantKind::DockerSocket => self.pattern.is_empty() || self.pattern == value,
             Capability => matches(&capability_name(&self.pattern), value),
             Domain => matches(&self.pattern.to_ascii_lowercase(), value),
             // A wildcard must not match a path that leaves its directory.
@@ -195,7 +212,8 @@ impl FromStr for Grant {
         let Some(kind) = kind else { return Err(GrantError::Syntax(text.to_owned())) };
 
         let has_stray_pattern = kind == GrantKind::Host && !pattern.is_empty();
-        let lacks_pattern = kind != GrantKind::Host && pattern.is_empty();
+        let needs_pattern = !matches!(kind, GrantKind::Host | GrantKind::DockerSocket);
+        let lacks_pattern = needs_pattern && pattern.is_empty();
         let is_malformed = text.ends_with('=') || text.contains(char::is_control);
         if has_stray_pattern || lacks_pattern || is_malformed {
             return Err(GrantError::Syntax(text.to_owned()));
@@ -223,6 +241,7 @@ impl fmt::Display for GrantKind {
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
+            GrantKind::DockerSocket if self.pattern.is_empty() => write!(f, "{}", self.kind),
             GrantKind::Host => write!(f, "{}", self.kind),
             kind => write!(f, "{kind}={}", self.pattern),
         }

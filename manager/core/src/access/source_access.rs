@@ -86,6 +86,25 @@ impl Policy<'_> {
         self.require_all(&grants, &subject)
     }
 
+    /// Checks that the pending changes keep the approvals that an admin requires, if `old` is a Git
+    /// source. Removing the source counts, because the user could then create it again.
+    pub(super) fn check_approval_is_kept(&self, old: &Object) -> Result<(), Denied> {
+        let Object::GitSource(source) = old else { return Ok(()) };
+        if !source.spec.require_approval || source.status.approval_required_by_deployer {
+            return Ok(());
+        }
+
+        let action = match self.pending.get(&old.key()) {
+            Some(Object::GitSource(new)) if new.spec.require_approval => return Ok(()),
+            Some(_) => "turning off --require-approval for",
+            None => "removing",
+        };
+        let stack = &source.status.stack;
+        let subject =
+            format!("{action} the Git source of {stack}, for which an admin requires approvals,");
+        Err(Denied::Admin { subject })
+    }
+
     /// Applies [`Self::require_source_access`] to the stack with this ID.
     pub(super) fn require_source_access_by_id(&self, id: Option<StackId>) -> Result<(), Denied> {
         self.stack_name(id).map_or(Ok(()), |name| self.require_source_access(&name))

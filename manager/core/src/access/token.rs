@@ -29,6 +29,8 @@ pub enum TokenError {
     Pattern(String),
     #[error(transparent)]
     Grant(#[from] GrantError),
+    #[error("only a Git source can have the grant docker-socket, which is equivalent to admin")]
+    DockerSocket,
     #[error("the token does not have the grant {0}; \"ctl token ls\" shows its grants")]
     NoSuchGrant(String),
     #[error("the stack patterns and grants exceed {MAX_ACCESS_BYTES} bytes; use wildcards")]
@@ -52,7 +54,15 @@ pub fn validate(name: &str, access: Access) -> Result<Access, TokenError> {
 ///
 /// # Errors
 /// Fails if the role, a stack pattern or a grant is invalid.
-pub fn validate_access(mut access: Access) -> Result<Access, TokenError> {
+pub fn validate_access(access: Access) -> Result<Access, TokenError> {
+    if access.grants.iter().any(|grant| Grant::is_for_docker_socket(grant)) {
+        return Err(TokenError::DockerSocket);
+    }
+    validate_source_access(access)
+}
+
+/// Works like [`validate_access`] for a Git source, which may also have the Docker socket.
+pub(crate) fn validate_source_access(mut access: Access) -> Result<Access, TokenError> {
     match access.role() {
         UserRole::Unspecified => return Err(TokenError::NoRole),
         UserRole::Deployer if access.stacks.is_empty() => return Err(TokenError::NoStacks),

@@ -24,13 +24,14 @@ impl Policy<'_> {
     pub(super) fn check_mount(&self, service: &Service, mount: &Mount) -> Result<(), Denied> {
         self.check_volume_options(mount.volume.as_ref())?;
         self.check_untracked_mount(service, mount)?;
+        if let Some(role) = mount.docker_socket_role() {
+            return self.require_docker_socket(role, "a mount of the Docker socket");
+        }
+
         let source = &mount.source;
         match mount.r#type() {
             MountType::Tmpfs => Ok(()),
             MountType::Image => self.check_image_use(source),
-            MountType::Bind if mount.docker_socket_role().is_some() => {
-                Err(Denied::Admin { subject: "a mount of the Docker socket".to_owned() })
-            }
             MountType::Bind if !mount.subpath.is_empty() => {
                 self.require_host("a subpath of a bind mount")
             }
@@ -39,6 +40,14 @@ impl Policy<'_> {
             MountType::Volume => {
                 self.check_volume(&source.replace("{{.Service.Name}}", &service.spec.name))
             }
+        }
+    }
+
+    /// Checks that the user may compare project files with a volume or with a path on a node.
+    pub(super) fn check_compared(&self, name: &str) -> Result<(), Denied> {
+        match name.starts_with('/') {
+            true => self.require_grant(GrantKind::Bind, name, "a bind mount"),
+            false => self.check_volume(name),
         }
     }
 

@@ -11,14 +11,14 @@ use shoal_proto::v1::{
 };
 use tonic::{Status, Streaming};
 
-use super::{get, review, show, sources};
+use super::{answers, get, review, show, sources};
 use crate::client::Client;
 use crate::command::ingress::report_routes;
 use crate::stream_resume::{should_reconnect, with_retry};
 use crate::ui::rollout_progress::{RolloutFailed, WaitOptions, interrupted, watch_rollout};
 use crate::ui::{output, waits};
 
-pub(super) const EXIT_CODES_HELP: &str = "Exits with 0 once the commit is deployed, with 2 if it waits for approval, and otherwise with 1.";
+pub(super) const EXIT_CODES_HELP: &str = "Exits with 0 once the commit is deployed, with 2 if it only waits for approval, and otherwise with 1.";
 /// The exit code of `ctl stack plan --exit-code` for changes that are not deployed.
 const EXIT_AWAITING_APPROVAL: u8 = 2;
 /// Delay before reopening a stream that has ended without a result.
@@ -89,6 +89,12 @@ impl FollowArgs {
                 (GitSourceState::Retrying, _) if is_new => {
                     output::note(format!("warning: {}", show::explain(&source)));
                 }
+                (GitSourceState::AwaitingApproval, _)
+                    if sync.missing.is_some() && answers::can_ask() =>
+                {
+                    answers::ask(client, &source, Default::default()).await?;
+                    reports = Reports::new(stack.to_owned(), follow);
+                }
                 (GitSourceState::Failed, Some((_, error))) => return Err(anyhow!("{error}")),
                 _ if is_active(state) => {}
                 _ => return report(client, &source, &sync).await,
@@ -131,6 +137,12 @@ async fn report(
     sync: &GitSync,
 ) -> anyhow::Result<ExitCode> {
     let stack = source.stack.clone();
+    if source.state() == GitSourceState::Synced {
+        for setting in &source.ineffective_settings {
+            output::note(format!("warning: {}", setting.description));
+        }
+    }
+
     match source.state() {
         GitSourceState::Synced => {
             output::line(output::capitalized(&show::explain(source)))?;
@@ -143,7 +155,7 @@ async fn report(
             }
             Ok(ExitCode::SUCCESS)
         }
-        GitSourceState::AwaitingApproval => {
+        GitSourceState::AwaitingApproval if sync.missing.is_none() => {
             review::print(sync, get(client, &stack).await?.plan.as_ref())?;
             output::note(output::capitalized(&show::explain(source)));
             Ok(ExitCode::from(EXIT_AWAITING_APPROVAL))

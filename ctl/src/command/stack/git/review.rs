@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use shoal_proto::v1::{GitSourceState, GitSync, ReviewGitSyncRequest, StackPlan};
+use shoal_proto::v1::{GitSource, GitSourceState, GitSync, ReviewGitSyncRequest, StackPlan};
 
 use super::follow::{EXIT_CODES_HELP, FollowArgs};
-use super::{get, show, sources};
+use super::{answers, get, show, sources};
 use crate::client::Client;
 use crate::command::stack::plan::print_plan;
 use crate::ui::{confirm, output};
@@ -31,6 +31,16 @@ pub(crate) struct Approve {
     /// Approve whichever commit is waiting, without a prompt
     #[arg(short, long)]
     force: bool,
+    /// Add the grants that the commit needs to the source, except for the Docker socket; only for
+    /// admins
+    #[arg(long, requires = "commit")]
+    accept_grants: bool,
+    /// Add this grant to the source, such as docker-socket; only for admins
+    #[arg(long, value_name = "GRANT")]
+    grant: Vec<String>,
+    /// Let new grants apply to whatever deployers have left in the stack and its source
+    #[arg(long)]
+    trust_edits: bool,
     #[command(flatten)]
     follow: FollowArgs,
 }
@@ -44,12 +54,16 @@ fn commit_prefix(text: &str) -> anyhow::Result<String> {
 }
 
 impl WaitingCommit {
-    async fn load(&self, client: &Client) -> anyhow::Result<(GitSync, Option<StackPlan>)> {
+    async fn load(
+        &self,
+        client: &Client,
+    ) -> anyhow::Result<(GitSource, GitSync, Option<StackPlan>)> {
         let stack = &self.stack;
         let found = get(client, &self.stack).await?;
         let source = found.source.unwrap_or_default();
         let state = source.state().label();
-        let sync = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval);
+        let sync =
+            source.sync.clone().filter(|sync| sync.state() == GitSourceState::AwaitingApproval);
         let sync = sync
             .with_context(|| format!("no commit of {stack} waits for approval (state: {state})"))?;
         let id = sync.commit_id();
@@ -58,30 +72,50 @@ impl WaitingCommit {
             id.starts_with(expected),
             "the waiting commit is {id}, not {expected}; review it with \"ctl stack source inspect {stack}\""
         );
-        Ok((sync, found.plan))
+        Ok((source, sync, found.plan))
     }
 
-    async fn review(&self, client: &Client, sync: &GitSync, approve: bool) -> anyhow::Result<()> {
+    async fn review(
+        &self,
+        client: &Client,
+        sync: &GitSync,
+        decision: ReviewGitSyncRequest,
+    ) -> anyhow::Result<()> {
+        let verb = if decision.approve { "Approved" } else { "Rejected" };
         let request =
-            ReviewGitSyncRequest { stack: self.stack.clone(), sync: sync.number, approve };
+            ReviewGitSyncRequest { stack: self.stack.clone(), sync: sync.number, ..decision };
         sources(client).review_git_sync(request).await?;
-        let verb = if approve { "Approved" } else { "Rejected" };
         output::line(format!("{verb} commit {}", show::commit(sync.commit.as_ref())))
     }
 
     pub(super) async fn reject(self, client: &Client) -> anyhow::Result<()> {
-        let (sync, _) = self.load(client).await?;
-        self.review(client, &sync, false).await
+        let (_, sync, _) = self.load(client).await?;
+        self.review(client, &sync, ReviewGitSyncRequest::default()).await
     }
 }
 
 impl Approve {
     pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
-        let (sync, plan) = self.waiting.load(client).await?;
-        print(&sync, plan.as_ref())?;
-        let action = format!("deploy commit {}", show::commit(sync.commit.as_ref()));
-        confirm::accept(&action, self.force || self.waiting.commit.is_some())?;
-        self.waiting.review(client, &sync, true).await?;
+        let (source, sync, plan) = self.waiting.load(client).await?;
+        let decision = ReviewGitSyncRequest {
+            approve: true,
+            accept_grants: self.accept_grants,
+            add_grants: self.grant,
+            trust_edits: self.trust_edits,
+            ..ReviewGitSyncRequest::default()
+        };
+
+        let is_confirmed = self.force || self.waiting.commit.is_some();
+        if sync.missing.is_some() && !is_confirmed {
+            ensure!(answers::can_ask(), "{}", show::explain(&source));
+            answers::ask(client, &source, decision).await?;
+        } else {
+            print(&sync, plan.as_ref())?;
+            confirm::list("It needs", sync.missing.iter().flat_map(|missing| missing.lines()));
+            let action = format!("deploy commit {}", show::commit(sync.commit.as_ref()));
+            confirm::accept(&action, is_confirmed)?;
+            self.waiting.review(client, &sync, decision).await?;
+        }
         self.follow.wait(client, &self.waiting.stack).await
     }
 }

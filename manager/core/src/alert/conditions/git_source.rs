@@ -14,6 +14,8 @@ use crate::store::{GitSource, Stack};
 
 /// How long polls must fail before they raise an alert.
 const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(600);
+/// How long a user may take to supply what a commit lacks, before that raises an alert.
+const ANSWER_GRACE_PERIOD: Duration = Duration::from_secs(600);
 /// How long a commit must be held before it raises an alert.
 const HELD_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
@@ -50,6 +52,14 @@ impl Scan<'_> {
             GitSourceState::Failed if source.is_suspended() && !self.is_recent(sync.updated_at) => {
             }
             GitSourceState::Failed => self.failed_sync(subject(), commit, sync),
+            GitSourceState::AwaitingApproval if sync.missing.is_some() => {
+                self.keep(SyncFailed, source.id);
+                // Viewers read alerts, and the list may quote the project.
+                let text = format!("needs grants, variables or files for commit {commit}");
+                let step = format!("Supply them with `ctl stack source approve {name}`.");
+                self.report(ApprovalRequired, subject(), &text, &step).grace_period =
+                    ANSWER_GRACE_PERIOD;
+            }
             GitSourceState::AwaitingApproval => {
                 self.keep(SyncFailed, source.id);
                 let text = format!("waits for approval of commit {commit}");

@@ -39,7 +39,7 @@ pub enum SourceError {
     Managed(String),
     #[error("the commit {}", .missing.describe(.stack))]
     Incomplete { stack: String, missing: Box<shoal_proto::v1::GitMissingInputs> },
-    #[error("cannot grant the Docker socket until all managers are upgraded")]
+    #[error("not all managers support the grant docker-socket yet; run \"ctl cluster upgrade\"")]
     DockerSocketNeedsUpgrade,
     #[error("no commit of stack {0} waits for approval; see \"ctl stack source inspect {0}\"")]
     NothingToReview(String),

@@ -23,12 +23,15 @@ const DEFAULT_ROLLOUT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Size in bytes above which a stored plan loses its details.
 const MAX_PLAN_BYTES: usize = 256 << 10;
 
-fn stack_name(request: &DeployStackRequest) -> &str {
+pub(super) fn stack_name(request: &DeployStackRequest) -> &str {
     request.spec.as_ref().map_or("", |spec| &spec.name)
 }
 
 /// Returns the source whose sync has sent `request`, provided that it may still deploy.
-fn syncing(store: &Store, request: &DeployStackRequest) -> Result<GitSource, SourceError> {
+pub(super) fn syncing(
+    store: &Store,
+    request: &DeployStackRequest,
+) -> Result<GitSource, SourceError> {
     let name = stack_name(request);
     let commit = request.source.as_ref().and_then(|source| source.commit.as_ref());
     let found = store.git_source(name).filter(|source| {
@@ -136,7 +139,7 @@ pub fn await_approval(
 }
 
 /// Describes the consequences of a sync that need approval, and those that are only warnings.
-fn find_consequences(
+pub(super) fn find_consequences(
     store: &Store,
     source: &GitSource,
     request: &DeployStackRequest,
@@ -171,7 +174,7 @@ fn secret_conflicts(store: &Store, spec: &StackSpec) -> Vec<String> {
     }
 }
 
-fn bounded(mut plan: StackPlan) -> StackPlan {
+pub(super) fn bounded(mut plan: StackPlan) -> StackPlan {
     if plan.encoded_len() > MAX_PLAN_BYTES {
         plan.changes.iter_mut().for_each(|change| change.fields.clear());
         plan.tasks.clear();

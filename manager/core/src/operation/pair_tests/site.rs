@@ -334,7 +334,12 @@ impl Site {
             });
             self.sync_answer = Some(answer);
         } else if source.sync_state() == GitSourceState::AwaitingApproval {
-            let request = ReviewGitSyncRequest { stack: STACK.to_owned(), sync, approve: true };
+            let request = ReviewGitSyncRequest {
+                stack: STACK.to_owned(),
+                sync,
+                approve: true,
+                ..Default::default()
+            };
             self.commit(|store, context, changes| {
                 git_source::review(store, &request, ADMIN, context, changes).unwrap();
             });
