@@ -2,6 +2,7 @@
 
 mod default_branches;
 mod deploy_key;
+mod fetcher;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use shoal_rpc::auth::Principal;
 use shoal_rpc::client::Client;
 
 use self::default_branches::DefaultBranches;
+use self::fetcher::ArchiveFetcher;
 use crate::api::UserApi;
 
 /// How long the builds and the submission of a commit may take.
@@ -79,7 +81,8 @@ impl GitRunner for LocalGitRunner {
             self.api.get().ok_or_else(|| GitError::Transient("the agent is starting".into()))?;
         let (spec, log, remote) = (job.spec, job.log, repository(&job.remote)?);
         log.line(&format!("Fetching {}", remote.url));
-        let fetched = self.git.fetch(&job.stack, &remote, &spec.reference, &job.commit).await;
+        let fetch_limit = spec.fetch_limit();
+        let fetched = self.git.fetch(&job.stack, &remote, &spec.reference, &job.commit, fetch_limit).await;
         let (commit, archive) = fetched.map_err(|error| convert(&job.remote, &error))?;
         log.set_commit(commit.clone());
 
@@ -96,7 +99,10 @@ impl GitRunner for LocalGitRunner {
             stack: job.stack,
             sync: job.number,
             commit,
-            archive: archive.into(),
+            archive: archive.descriptor().map_err(|error| convert(&job.remote, &error))?,
+            fetcher: Box::new(ArchiveFetcher { archive, remote: job.remote }),
+            fetch_limit,
+            build_node: job.build_node,
             directory: spec.directory,
             project: ComposeProject {
                 files: job.secret_files.into_iter().map(secret_file).collect(),

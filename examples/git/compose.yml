@@ -10,6 +10,10 @@
 #     ctl stack source inspect news
 #     ctl stack history news
 #     ctl stack source update news --var EDITION=evening    # needs no commit
+#
+# A directory with only a Dockerfile needs no compose file:
+#
+#     ctl stack deploy --git https://git.example.com/you/news.git#:web --domain web.localhost:8000 web
 services:
   web:
     build: web

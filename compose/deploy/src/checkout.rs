@@ -8,8 +8,11 @@
 
 mod additions;
 mod build_log;
+mod build_node;
 mod builds;
 mod context;
+mod copied_paths;
+mod fetcher;
 mod draft;
 mod findings;
 mod inputs;
@@ -25,16 +28,19 @@ mod variables;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use shoal_proto::api::git_source::BuildNode;
 use shoal_proto::v1::{ComposeProject, FileChoices, GitCommit, StackSource};
 use shoal_rpc::client::Client;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 use tonic::Code;
 
 pub use self::additions::Additions;
 use self::draft::Parser;
+use self::fetcher::Completer;
+pub use self::fetcher::Fetcher;
 use self::preview::Preview;
 pub(crate) use self::source::Checkout;
-use self::tree::ROOT;
+use self::tree::{Observer, ROOT};
 use crate::upload::{PARSER_STACK_BYTES, deploy_options, trial};
 use crate::{DeployError, DeployOptions, DeployState, Event, absolute, shorten_paths};
 
@@ -51,6 +57,12 @@ pub struct CommitDeploy {
     pub commit: GitCommit,
     /// A file with the output of `git archive`.
     pub archive: OwnedFd,
+    /// Appends submodules and LFS files to `archive`.
+    pub fetcher: Box<dyn Fetcher>,
+    /// The source's fetch limit in bytes, with which the limits on reading `archive` grow.
+    pub fetch_limit: u64,
+    /// The node that builds the images.
+    pub build_node: BuildNode,
     /// The directory within the repository to which the paths in `project` are relative.
     pub directory: String,
     /// The source's settings. Its `files` are secret files, which are added to the commit's files.
@@ -138,6 +150,9 @@ async fn submit(
         sync,
         commit,
         archive,
+        fetcher,
+        fetch_limit,
+        build_node,
         directory,
         project,
         additions,
@@ -154,9 +169,14 @@ async fn submit(
     let directory = absolute(ROOT, directory.trim_start_matches('/'));
     let settings = StackSource { directory, project: Some(project), ..StackSource::default() };
 
+    let observer = Observer::new(caller, fetch_limit);
     let parser =
-        Parser { stack: &name, additions: &additions, archive, limit: &parser_limit, caller };
-    let draft = draft::load(settings, async |settings| parser.parse(settings).await).await?;
+        Parser { stack: &name, additions: &additions, archive, limit: &parser_limit, observer };
+    let completer = Mutex::new(Completer::new(fetcher, Arc::clone(&log)));
+    let parse = async |settings: StackSource| completer.lock().await.parse(&parser, settings).await;
+    let draft = draft::load(settings, parse).await?;
+    drop(completer);
+
     if let Some((checkout, stack)) = draft.complete_project() {
         if let Some(hash) = inputs::hash(checkout, stack) {
             let is_unchanged = deployed_inputs.as_ref() == Some(&hash);
@@ -182,7 +202,7 @@ async fn submit(
     }
 
     if !stack.builds.is_empty() {
-        builds::run(&mut client, &mut checkout, &mut stack, &log).await?;
+        builds::run(&mut client, &mut checkout, &mut stack, &build_node, &log).await?;
     }
 
     let state = DeployState::fetch(client.clone(), name.clone()).await?;

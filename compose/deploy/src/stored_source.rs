@@ -77,7 +77,10 @@ fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
 
     let sources = source.env_files();
     let name = |file: &SourceFile| relative(options.working_dir, &file.path);
-    texts.extend(sources.iter().map(|file| (name(file), file.text.to_string())));
+    for file in &sources {
+        // For a service that reads it, a Git source has added the names of its variables.
+        texts.entry(name(file)).or_insert_with(|| file.text.to_string());
+    }
     let mut env_files: Vec<String> = sources.iter().map(name).collect();
     // An empty list stands for the default file.
     if env_files == [ENV_FILE] {

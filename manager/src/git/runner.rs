@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_core::operation::git_source::inputs;
 use shoal_core::store::GitSource;
-use shoal_proto::api::git_source::MAX_SYNC_ATTEMPTS;
+use shoal_proto::api::git_source::{BuildNode, MAX_SYNC_ATTEMPTS};
 use shoal_proto::v1::{Author, FileChoices, GitDomain, GitSourceSpec, UserRole};
 use shoal_rpc::auth::User;
 
@@ -93,13 +93,15 @@ pub struct SyncJob {
     pub deployed_inputs: Option<String>,
     /// Whether a temporary error would lead to another attempt.
     pub can_retry: bool,
+    /// The node that builds the images.
+    pub build_node: BuildNode,
     /// Receives progress, warnings and build output.
     pub log: SyncLog,
 }
 
 impl SyncJob {
     /// Describes the source's latest sync, which runs on the named node.
-    pub(super) fn new(source: &GitSource, node: &str, log: SyncLog) -> Self {
+    pub(super) fn new(source: &GitSource, node: &str, build_node: BuildNode, log: SyncLog) -> Self {
         let author = Author { user: source.user(), node: node.to_owned(), address: String::new() };
         Self {
             stack: source.status.stack.clone(),
@@ -116,6 +118,7 @@ impl SyncJob {
             files: source.choices.files.clone().unwrap_or_default(),
             deployed_inputs: inputs::deployed(source).map(str::to_owned),
             can_retry: source.attempt().1 < MAX_SYNC_ATTEMPTS,
+            build_node,
             log,
         }
     }

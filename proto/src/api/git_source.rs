@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 
 use super::time::{std_duration, system_time};
 use crate::v1::{
-    CommitResult, GitCommit, GitForgeKind, GitSourceState, GitSync, StackRollout, VariableTemplate,
+    CommitResult, GitCommit, GitForgeKind, GitSourceSpec, GitSourceState, GitSync, Platform, StackRollout, VariableTemplate,
 };
 
 /// Precedes the stack's name in the user name of its Git source.
 pub const USER_PREFIX: &str = "git:";
+/// The size in bytes that a commit may have, unless an admin sets another limit.
+pub const DEFAULT_FETCH_LIMIT: u64 = 1 << 30;
 /// The name of the compose file that a sync generates for a repository with only a Dockerfile.
 pub const GENERATED_FILE: &str = "shoal.generated.yaml";
 /// The name that a source's override file has in the project.
@@ -25,6 +27,41 @@ pub const DOMAINS_FILE: &str = "shoal.domains.yaml";
 const RETRY_DELAYS: [u64; 14] = [5, 10, 20, 30, 60, 60, 60, 60, 120, 120, 120, 180, 180, 180];
 /// The attempt in which a temporary error fails a sync.
 pub const MAX_SYNC_ATTEMPTS: u32 = RETRY_DELAYS.len() as u32 + 1;
+
+/// The node that builds the images of a sync.
+#[derive(Debug, Clone)]
+pub enum BuildNode {
+    /// The leader, which also runs the sync.
+    Leader,
+    /// Another node.
+    Other {
+        /// The node's ID.
+        id: String,
+        /// The node's name.
+        name: String,
+        /// The platform for which the node builds by default.
+        platform: Platform,
+    },
+    /// No node can build, so a sync fails if it needs a build.
+    Unavailable {
+        /// The constraints that no usable node meets.
+        constraints: Vec<String>,
+    },
+}
+
+impl GitSourceSpec {
+    /// Returns the size in bytes that a commit may have, with its submodules and LFS files.
+    #[must_use]
+    pub fn fetch_limit(&self) -> u64 {
+        self.fetch_limit_bytes.filter(|bytes| *bytes > 0).unwrap_or(DEFAULT_FETCH_LIMIT)
+    }
+
+    /// Returns the constraints on the node that builds.
+    #[must_use]
+    pub fn build_constraints(&self) -> &[String] {
+        self.build_nodes.as_ref().map_or(&[], |nodes| nodes.constraints.as_slice())
+    }
+}
 
 impl GitCommit {
     /// Returns the first seven digits of the hash.

@@ -8,10 +8,9 @@ use std::os::fd::OwnedFd;
 
 use shoal_compose::{MissingInput, Stack};
 use shoal_proto::v1::{GitMissingInputs, MissingVariable, ProjectFile, StackSource};
-use tokio::sync::watch;
 use tonic::Status;
 
-use super::tree::ROOT;
+use super::tree::{Observer, ROOT};
 use super::{Additions, Checkout};
 use crate::upload::{PARSER, trial};
 use crate::{DeployError, ProjectSource, project_mounts, relative};
@@ -42,8 +41,7 @@ pub(super) struct Parser<'a> {
     pub(super) additions: &'a Additions,
     pub(super) archive: OwnedFd,
     pub(super) limit: &'a trial::ParserLimit,
-    /// Closed when the deploy is canceled.
-    pub(super) caller: watch::Receiver<()>,
+    pub(super) observer: Observer,
 }
 
 impl Parser<'_> {
@@ -57,7 +55,7 @@ impl Parser<'_> {
         // A process with limits parses the commit first, so that it cannot exhaust this one's memory.
         let _permit = PARSER.acquire().await;
         trial::check(self.stack, &settings, Some((archive()?, self.additions)), self.limit)?;
-        Checkout::parse(self.stack, settings, self.additions, archive()?, Some(self.caller.clone()))
+        Checkout::parse(self.stack, settings, self.additions, archive()?, Some(self.observer.clone()))
     }
 }
 

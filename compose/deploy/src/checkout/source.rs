@@ -1,6 +1,6 @@
 //! The [`ProjectSource`] for a commit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -8,25 +8,34 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use shoal_compose::{Errors, LoadOptions, ServiceBuild, SourceFile, Stack};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::file_entry::Content;
-use shoal_proto::v1::{FileEntry, FileTree, GitCommit, RegistryAuth, StackSource};
-use tokio::sync::watch;
+use shoal_proto::v1::{
+    ComposeProject, FileEntry, FileTree, GitCommit, GitSyncFindings, IneffectiveSetting,
+    RegistryAuth, StackSource,
+};
 use tonic::Status;
 
+use super::additions::Additions;
 use super::context::{self, Context};
-use super::tree::{Node, Tree};
+use super::findings;
+use super::layout::Layout;
+use super::tree::{Node, Observer, Tree};
+use super::variables::StoredVariables;
 use crate::build::Job;
-use crate::default_files::{COMPOSE_FILES, OVERRIDE_FILES, files_from_env};
+use crate::stored_source::{ENV_FILE, relative};
 use crate::upload::{Environment, limits};
 use crate::{
-    ArchiveWriter, DeployError, FileVisitor, MAX_TREE_SIZE, ProjectSource, SourceError,
+    ArchiveWriter, DeployError, FileWalker, ProjectEntry, MAX_TREE_SIZE, ProjectSource, SourceError,
     TREE_ENTRY_OVERHEAD, TreeError, absolute,
 };
 
 /// Maximum size of a compose file, an env file or a Dockerfile.
 pub(super) const MAX_TEXT_BYTES: usize = 4 << 20;
+/// Maximum number of findings of each kind in a request, which is more than the leader lists.
+const MAX_FINDINGS: usize = 200;
 
 /// The project in a commit.
 pub(crate) struct Checkout {
@@ -35,6 +44,10 @@ pub(crate) struct Checkout {
     dir: String,
     compose_files: Vec<SourceFile>,
     environment: Environment,
+    variables: StoredVariables,
+    ineffective_settings: Vec<IneffectiveSetting>,
+    /// The differences from what release 0.2 would deploy, if the source is from that release.
+    rule_differences: Option<Mutex<BTreeSet<String>>>,
     /// The number of the sync and the commit that it deploys.
     pub(super) sync: (u64, GitCommit),
     /// The hash of each built image's inputs, by its first tag.
@@ -42,57 +55,73 @@ pub(crate) struct Checkout {
 }
 
 impl Checkout {
-    /// Parses the project that `settings` selects in `archive`. Reading stops when `caller` closes.
+    /// Parses the project that `settings` selects in `archive`.
     pub(crate) fn parse(
         name: &str,
         settings: StackSource,
+        additions: &Additions,
         archive: OwnedFd,
-        caller: Option<watch::Receiver<()>>,
+        observer: Option<Observer>,
     ) -> Result<(Self, Stack), DeployError> {
         let base = settings.directory;
         let mut project = settings.project.unwrap_or_default();
         limits::check_project(&project)?;
 
-        let mut tree = Tree::open(archive, caller).map_err(unusable("the commit", ""))?;
+        let mut tree = Tree::open(archive, observer).map_err(unusable("the commit", ""))?;
         // The source's directory must exist in the commit.
         tree.find(&base).map_err(unusable("the directory ", &base))?;
-        for file in project.files.drain(..) {
-            let path = absolute(&base, &file.path);
-            tree.add_secret(Path::new(&path), file.content)
-                .map_err(unusable("the secret file ", &path))?;
-        }
+        let secret_files = add_secret_files(&mut tree, &base, &mut project)?;
 
-        project.variables.entry("PWD".to_owned()).or_insert_with(|| base.clone());
-        project.env_files.iter_mut().for_each(|path| *path = absolute(&base, path));
-        let dir_of = |files: &[String]| {
-            files
-                .first()
-                .map_or_else(|| base.clone(), |first| absolute(&absolute(&base, first), ".."))
-        };
-        let environment = Environment::read(&dir_of(&project.compose_files), &project, &|path| {
-            read_text(&tree, path).map_err(suggest_secret_file)
-        })?;
+        let stored = project.variables.clone();
+        let layout = Layout::read(&tree, &base, &mut project, additions)?;
+        let variables =
+            StoredVariables::new(&tree, stored, [&base, &layout.dir], &project.env_files);
+        let read = |path: &str| variables.read_text(&tree, path);
+        let earlier = additions
+            .has_earlier_rules
+            .then(|| layout.load(name, &|path| read_text(&tree, path)).ok());
 
-        if project.compose_files.is_empty() {
-            project.compose_files = discover_files(&tree, &base, &environment)?;
-            limits::check_project(&project)?;
+        let mut layout = layout.with_own_env_file(&tree, &base, &project)?;
+        let mut stack = layout.load(name, &read)?;
+        limits::check_stack(&stack)?;
+        let differences = earlier
+            .map(|earlier| findings::rule_differences(earlier.as_ref(), &stack, &variables.values));
+
+        // Only the loaded project shows which service a domain belongs to.
+        if let Some(file) = additions.domains_file(&layout.dir, &stack)? {
+            layout.compose_files.push(file);
+            stack = layout.load(name, &read)?;
         }
-        let mut compose_files = Vec::new();
-        for path in project.compose_files.iter().map(|name| absolute(&base, name)) {
-            let text = read_text(&tree, &path).map_err(unusable("the compose file ", &path))?;
-            compose_files.push(SourceFile::new(path, text));
+        let written = variables.write_files(&mut tree, &stack).map_err(unusable(ENV_FILE, ""))?;
+
+        // An application may read any variable from a file that it is given.
+        let mut ineffective = findings::hidden_variables(&variables.values, &stack);
+        if written.is_empty() {
+            ineffective.extend(findings::unused_variables(
+                &variables.values,
+                &project,
+                &layout,
+                &stack,
+            ));
         }
+        ineffective.extend(findings::unused_files(&tree, &secret_files, &layout, &stack));
+        ineffective.extend(findings::unknown_profiles(&layout, &stack));
+        ineffective.extend(findings::replaced_domains(&additions.domains, &stack));
 
         let checkout = Self {
             tree: Arc::new(tree),
-            dir: dir_of(&project.compose_files),
-            compose_files,
-            environment,
+            dir: layout.dir,
+            compose_files: layout.compose_files,
+            environment: layout.environment,
+            variables,
+            ineffective_settings: ineffective,
+            rule_differences: differences.map(Mutex::new),
             sync: Default::default(),
             build_inputs: BTreeMap::new(),
         };
-        let stack = crate::load(&checkout, Some(name))?;
-        limits::check_stack(&stack)?;
+        for path in written.iter().map(|path| relative(&checkout.dir, path)) {
+            checkout.hold_difference(format!("writes the stored variables into the file {path}"));
+        }
         Ok((checkout, stack))
     }
 
@@ -114,9 +143,25 @@ impl Checkout {
     }
 }
 
+/// Moves the files of `project` into `tree`. Returns the name and the absolute path of each.
+fn add_secret_files(
+    tree: &mut Tree,
+    base: &str,
+    project: &mut ComposeProject,
+) -> Result<Vec<(String, String)>, Status> {
+    let mut added = Vec::new();
+    for file in project.files.drain(..) {
+        let path = absolute(base, &file.path);
+        tree.add_secret(Path::new(&path), file.content)
+            .map_err(unusable("the secret file ", &path))?;
+        added.push((file.path, path));
+    }
+    Ok(added)
+}
+
 /// Returns a function that converts an error about `path`. The message has `kind` directly before
 /// `path`.
-fn unusable(kind: &str, path: &str) -> impl FnOnce(io::Error) -> Status {
+pub(super) fn unusable(kind: &str, path: &str) -> impl FnOnce(io::Error) -> Status {
     move |error| Status::invalid_argument(format!("cannot use {kind}{path}: {error}"))
 }
 
@@ -129,7 +174,7 @@ pub(super) fn suggest_secret_file(error: io::Error) -> io::Error {
     io::Error::new(ErrorKind::NotFound, format!("{error}; if it is secret, {advice}"))
 }
 
-fn read_text(tree: &Tree, path: &str) -> io::Result<String> {
+pub(super) fn read_text(tree: &Tree, path: &str) -> io::Result<String> {
     let (_, node) = tree.find(path)?;
     let text = String::from_utf8(tree.load(node, MAX_TEXT_BYTES)?);
     text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-8"))
@@ -139,29 +184,6 @@ fn read_text(tree: &Tree, path: &str) -> io::Result<String> {
 pub(super) fn first_existing<'a>(tree: &Tree, dir: &str, names: &[&'a str]) -> Option<&'a str> {
     let is_missing = |error: io::Error| error.kind() == ErrorKind::NotFound;
     names.iter().copied().find(|name| !tree.find(&absolute(dir, name)).is_err_and(is_missing))
-}
-
-/// Returns the compose files that the environment names, or else the default file and its override
-/// file.
-fn discover_files(
-    tree: &Tree,
-    dir: &str,
-    environment: &Environment,
-) -> Result<Vec<String>, Status> {
-    if let Some(files) = files_from_env(&environment.variables).filter(|files| !files.is_empty()) {
-        return Ok(files.into_iter().map(str::to_owned).collect());
-    }
-    let main = first_existing(tree, dir, &COMPOSE_FILES).ok_or_else(|| {
-        Status::invalid_argument(format!(
-            "the commit has no compose file such as {dir}/compose.yaml; set the source's directory \
-             or compose files"
-        ))
-    })?;
-    Ok([main]
-        .into_iter()
-        .chain(first_existing(tree, dir, &OVERRIDE_FILES))
-        .map(str::to_owned)
-        .collect())
 }
 
 impl ProjectSource for Checkout {
@@ -186,12 +208,34 @@ impl ProjectSource for Checkout {
         Some(self.sync.clone())
     }
 
+    fn has_earlier_rules(&self) -> bool {
+        self.rule_differences.is_some()
+    }
+
+    fn hold_difference(&self, description: String) {
+        if let Some(differences) = &self.rule_differences {
+            differences.lock().insert(description);
+        }
+    }
+
+    fn git_findings(&self) -> Option<GitSyncFindings> {
+        let mut rule_differences = Vec::new();
+        if let Some(differences) = &self.rule_differences {
+            rule_differences.extend(differences.lock().iter().take(MAX_FINDINGS).cloned());
+        }
+        let settings = self.ineffective_settings.iter().take(MAX_FINDINGS);
+        Some(GitSyncFindings {
+            rule_differences,
+            ineffective_settings: settings.cloned().collect(),
+        })
+    }
+
     fn build_inputs(&self, build: &ServiceBuild) -> Option<&str> {
         self.build_inputs.get(build.spec.tags.first()?).map(String::as_str)
     }
 
     fn read_text(&self, path: &str) -> io::Result<String> {
-        read_text(&self.tree, path).map_err(suggest_secret_file)
+        self.variables.read_text(&self.tree, path)
     }
 
     fn read_file(&self, _: &Stack, path: &str, limit: usize) -> io::Result<Vec<u8>> {
@@ -260,14 +304,24 @@ impl ProjectSource for Checkout {
         }))
     }
 
-    fn visit_files(&self, _: &Stack, path: &str, visit: FileVisitor<'_>) -> io::Result<()> {
-        let (top, _) = self.tree.find(path)?;
-        for (name, node) in self.tree.walk(top) {
-            if let Some((name, size)) = name.to_str().zip(node.size()) {
-                visit(name, node.mode(), size, &mut self.tree.reader(node)?)?;
+    fn walk_files(&self, _: &Stack, path: &str) -> io::Result<FileWalker> {
+        let tree = Arc::clone(&self.tree);
+        let top = self.tree.find(path)?.0.to_owned();
+        Ok(Box::new(move |visit| {
+            for (name, node) in tree.walk(&top) {
+                match (node, node.size()) {
+                    (Node::Symlink(target), _) => visit(name, ProjectEntry::Symlink(target))?,
+                    (_, Some(size)) => {
+                        let mut reader = tree.reader(node)?;
+                        let mode = node.mode();
+                        visit(name, ProjectEntry::File { mode, size, reader: &mut reader })?;
+                    }
+                    _ if name.as_os_str().is_empty() => {}
+                    _ => visit(name, ProjectEntry::Dir)?,
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        }))
     }
 
     fn writing_service(&self, _: &Stack, _: &str) -> Option<String> {

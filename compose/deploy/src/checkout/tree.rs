@@ -2,6 +2,7 @@
 //! kernel.
 
 mod index;
+mod observer;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,7 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
-use tokio::sync::watch;
+use shoal_proto::api::git_source::DEFAULT_FETCH_LIMIT;
+use shoal_proto::git_lfs::{LfsFile, LfsObject, MAX_POINTER_BYTES, POINTER_PREFIX};
+
+pub(super) use self::observer::{Observer, Unfetched};
 
 /// The path of the repository's root in a project. It is never accessed.
 pub(super) const ROOT: &str = "/repository";
@@ -20,13 +24,13 @@ pub(super) const ROOT: &str = "/repository";
 const MAX_SYMLINKS: usize = 40;
 /// Maximum number of bytes that one deploy holds in memory. It can use a file many times.
 const MAX_LOADED_BYTES: u64 = 64 << 20;
-/// Maximum number of bytes that one deploy hashes or copies.
+/// Maximum number of bytes that one deploy hashes or copies. Grows with the fetch limit.
 const MAX_STREAMED_BYTES: u64 = 16 << 30;
+/// Maximum number of entries. Grows with the fetch limit, up to [`MAX_RAISED_ENTRIES`].
+const MAX_ENTRIES: u64 = 100_000;
+const MAX_RAISED_ENTRIES: u64 = 500_000;
 /// The cost of visiting an entry, as a number of streamed bytes.
 const VISIT_BYTES: u64 = 4096;
-/// The start and the maximum size of a pointer file (Git LFS specification, "The Pointer").
-const LFS_PREFIX: &[u8] = b"version https://git-lfs.github.com/spec/v1\n";
-const MAX_LFS_POINTER_BYTES: u64 = 1024;
 
 pub(super) enum Node {
     Dir,
@@ -71,15 +75,22 @@ pub(super) struct Tree {
     loaded: AtomicU64,
     /// The bytes counted toward [`MAX_STREAMED_BYTES`].
     streamed: AtomicU64,
-    /// Closed when the deploy is canceled.
-    caller: Option<watch::Receiver<()>>,
+    max_streamed: u64,
+    observer: Option<Observer>,
 }
 
 impl Tree {
-    pub(super) fn open(archive: OwnedFd, caller: Option<watch::Receiver<()>>) -> io::Result<Self> {
-        let nodes = index::read(&archive)?;
+    /// Indexes `archive`. The trial process has no `observer`, and leaves the source's limits to the
+    /// agent.
+    pub(super) fn open(archive: OwnedFd, observer: Option<Observer>) -> io::Result<Self> {
+        let fetch_limit = observer.as_ref().map_or(u64::MAX, |observer| observer.fetch_limit);
+        let scale = fetch_limit.div_ceil(DEFAULT_FETCH_LIMIT);
+        let max_entries = MAX_ENTRIES.saturating_mul(scale).min(MAX_RAISED_ENTRIES);
+        let max_streamed = MAX_STREAMED_BYTES.saturating_mul(scale);
+
+        let nodes = index::read(&archive, max_entries as usize)?;
         let mtime = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        Ok(Self { archive, nodes, mtime, loaded: 0.into(), streamed: 0.into(), caller })
+        Ok(Self { archive, nodes, mtime, loaded: 0.into(), streamed: 0.into(), max_streamed, observer })
     }
 
     /// Forgets the work so far, so that a preview does not use up the limits of the deploy.
@@ -159,27 +170,47 @@ impl Tree {
         after.map_while(move |(path, node)| Some((path.strip_prefix(top).ok()?, node)))
     }
 
-    /// Fails if the commit only refers to the contents of an entry. Using it would silently deploy an
-    /// empty directory or a pointer file.
+    /// Fails if the commit only refers to the contents of an entry, and tells the observer. Using it
+    /// would silently deploy an empty directory or a pointer file.
     pub(super) fn check_fetched(&self, path: &Path, node: &Node) -> io::Result<()> {
-        self.visit()?;
-        let mut start = [0; LFS_PREFIX.len()];
-        let kind = match node {
-            Node::Submodule => "a submodule",
-            Node::File { size: ..MAX_LFS_POINTER_BYTES, .. }
-                if self.reader(node)?.read_exact(&mut start).is_ok() && start == LFS_PREFIX =>
-            {
-                "a Git LFS file"
-            }
-            _ => return Ok(()),
+        let Some(entry) = self.unfetched(path, node)? else { return Ok(()) };
+        let kind = match entry {
+            Unfetched::Submodule => "a submodule that was not fetched",
+            Unfetched::LfsFile(_) => "a Git LFS file that was not fetched",
+            Unfetched::InvalidPointer => "a Git LFS file whose pointer is not supported",
         };
-        let message = format!("{} is {kind}, which a Git source does not fetch", path.display());
-        Err(io::Error::new(ErrorKind::Unsupported, message))
+        if let Some(observer) = &self.observer {
+            observer.want(path, entry);
+        }
+        Err(io::Error::new(ErrorKind::Unsupported, format!("{} is {kind}", path.display())))
+    }
+
+    /// Describes the entry at the real path `path`, if the archive lacks its contents.
+    pub(super) fn unfetched(&self, path: &Path, node: &Node) -> io::Result<Option<Unfetched>> {
+        self.visit()?;
+        let mut data = Vec::new();
+        match node {
+            Node::Submodule => return Ok(Some(Unfetched::Submodule)),
+            Node::File { size, .. } if *size < MAX_POINTER_BYTES => {
+                data.resize(*size as usize, 0);
+                self.reader(node)?.read_exact(&mut data)?;
+            }
+            _ => {}
+        }
+        if !data.starts_with(POINTER_PREFIX.as_bytes()) {
+            return Ok(None);
+        }
+
+        let path = path.strip_prefix(ROOT).unwrap_or(path).to_owned();
+        Ok(Some(match LfsObject::parse(&String::from_utf8_lossy(&data)) {
+            Some(object) => Unfetched::LfsFile(LfsFile { path, mode: node.mode(), object }),
+            None => Unfetched::InvalidPointer,
+        }))
     }
 
     /// Accounts for work on one entry. Fails if the deploy is over its limit or was canceled.
     pub(super) fn visit(&self) -> io::Result<()> {
-        self.charge(&self.streamed, VISIT_BYTES, MAX_STREAMED_BYTES)
+        self.charge(&self.streamed, VISIT_BYTES, self.max_streamed)
     }
 
     /// Accounts for bytes that the deploy holds in memory.
@@ -189,7 +220,7 @@ impl Tree {
 
     /// Adds `bytes` to `total`. Fails if that exceeds `max`, or if the deploy was canceled.
     fn charge(&self, total: &AtomicU64, bytes: u64, max: u64) -> io::Result<()> {
-        if self.caller.as_ref().is_some_and(|caller| caller.has_changed().is_err()) {
+        if self.observer.as_ref().is_some_and(Observer::is_canceled) {
             return Err(io::Error::other("the sync was canceled"));
         }
         match total.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes) > max {
@@ -200,7 +231,7 @@ impl Tree {
 
     /// Returns the contents of an entry, which are empty unless it is a regular file.
     pub(super) fn reader<'a>(&'a self, node: &'a Node) -> io::Result<Box<dyn Read + 'a>> {
-        self.charge(&self.streamed, node.size().unwrap_or(0), MAX_STREAMED_BYTES)?;
+        self.charge(&self.streamed, node.size().unwrap_or(0), self.max_streamed)?;
         Ok(match node {
             Node::File { offset, size, .. } => {
                 Box::new(index::Cursor { archive: &self.archive, position: *offset }.take(*size))

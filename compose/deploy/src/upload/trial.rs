@@ -13,7 +13,7 @@ use shoal_proto::v1::StackSource;
 use tonic::Status;
 
 use super::source::Upload;
-use crate::checkout::Checkout;
+use crate::checkout::{Additions, Checkout};
 
 /// The argument with which the current executable must call [`run`].
 pub const SUBCOMMAND: &str = "compose-trial";
@@ -50,13 +50,15 @@ pub fn run() -> io::Result<()> {
     let name = String::decode_length_delimited(&mut rest)?;
     let is_commit = bool::decode_length_delimited(&mut rest)?;
     let archive = is_commit.then(|| io::stdout().as_fd().try_clone_to_owned()).transpose()?;
+    let additions = Additions::decode_length_delimited(&mut rest)?;
     let source = StackSource::decode(rest)?;
 
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let parser = thread.spawn(move || match archive {
         Some(archive) => {
             // Choosing the variables to store parses the env files many times.
-            if let Ok((checkout, stack)) = Checkout::parse(&name, source, archive, None) {
+            if let Ok((checkout, stack)) = Checkout::parse(&name, source, &additions, archive, None)
+            {
                 crate::stored_source::capture(&checkout, &stack);
             }
         }
@@ -65,15 +67,17 @@ pub fn run() -> io::Result<()> {
     parser.join().map_err(|_| io::Error::other("the parser panicked"))
 }
 
-/// Blocks until a child process has parsed the upload, or the commit in `archive`, within the limits.
+/// Blocks until a child process has parsed the upload, or the archive of a `commit`, within the limits.
 pub(crate) fn check(
     name: &str,
     source: &StackSource,
-    archive: Option<OwnedFd>,
+    commit: Option<(OwnedFd, &Additions)>,
     limit: &ParserLimit,
 ) -> Result<(), Status> {
     let failed =
         |error: io::Error| Status::resource_exhausted(format!("cannot run the parser: {error}"));
+    let (archive, additions) = commit.unzip();
+    let additions = additions.cloned().unwrap_or_default().encode_length_delimited_to_vec();
     let is_commit = archive.is_some().encode_length_delimited_to_vec();
     let mut command = Command::new("/proc/self/exe");
     command
@@ -85,9 +89,13 @@ pub(crate) fn check(
         .stderr(Stdio::null());
     let mut child = command.spawn().map_err(failed)?;
 
-    let input =
-        [name.to_owned().encode_length_delimited_to_vec(), is_commit, source.encode_to_vec()]
-            .concat();
+    let input = [
+        name.to_owned().encode_length_delimited_to_vec(),
+        is_commit,
+        additions,
+        source.encode_to_vec(),
+    ]
+    .concat();
     let is_sent = child.stdin.take().is_some_and(|mut stdin| stdin.write_all(&input).is_ok());
     match child.wait().map_err(failed)?.success() && is_sent {
         true => Ok(()),

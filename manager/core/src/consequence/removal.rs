@@ -89,7 +89,10 @@ fn stored_values(review: &mut Review<'_>) {
 
     for source in deleted {
         let names = source.secrets.variables.keys().chain(source.secrets.files.keys());
-        let names: Vec<&str> = names.map(String::as_str).collect();
+        let mut names: Vec<&str> = names.map(String::as_str).collect();
+        if !source.secrets.override_file.is_empty() {
+            names.push(shoal_proto::api::git_source::OVERRIDE_FILE);
+        }
         if !names.is_empty() {
             let stack = &source.status.stack;
             let description = format!(

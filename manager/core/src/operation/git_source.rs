@@ -5,10 +5,12 @@
 
 mod additions;
 pub mod commit_status;
+pub mod build_node;
 mod edit;
 mod error;
 pub mod findings;
 pub mod inputs;
+mod job_settings;
 pub mod machine;
 mod obstacle;
 pub mod preview;

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use shoal_proto::ByteSize;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::git_url::GitUrl;
 use shoal_proto::spec::route::check_host;
 use shoal_proto::units::duration;
-use shoal_proto::v1::{GitDomain, GitSourceSpec, SetGitSourceRequest};
+use shoal_proto::v1::{GitBuildNodes, GitDomain, GitSourceSpec, SetGitSourceRequest};
 
 use super::forge::ForgeArgs;
 use super::variables::Variables;
@@ -51,6 +52,16 @@ pub(crate) struct SourceSettings {
     /// 1m]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, help_heading = HEADING)]
     poll_interval: Option<Duration>,
+
+    /// Maximum size of a commit with its submodules and LFS files; the limits on time and on the
+    /// number of files grow with it; only for admins [default: 1g]
+    #[arg(long, value_name = "SIZE", help_heading = HEADING)]
+    fetch_limit: Option<ByteSize>,
+
+    /// Build on a node that meets this constraint, such as node.labels.builder==true; replaces the
+    /// stored constraints, and "" removes them [default: the leader builds]
+    #[arg(long, value_name = "CONSTRAINT", help_heading = HEADING)]
+    build_constraint: Vec<String>,
 
     /// Make every change wait for "ctl stack source approve" before anything of it is built
     #[arg(
@@ -112,6 +123,12 @@ impl SourceSettings {
         if let Some(file) = &self.git_ca {
             spec.ca_pem = read_string(file)?;
         }
+        if !self.build_constraint.is_empty() {
+            let mut constraints = self.build_constraint.clone();
+            constraints.retain(|constraint| !constraint.is_empty());
+            spec.build_nodes = Some(GitBuildNodes { constraints });
+        }
+        spec.fetch_limit_bytes = self.fetch_limit.map(|size| size.0).or(spec.fetch_limit_bytes);
         spec.poll_interval = self.poll_interval.map(proto_duration).or(spec.poll_interval);
         spec.require_approval = self.require_approval.unwrap_or(spec.require_approval);
         Ok(())

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use shoal_docker::object;
+use shoal_proto::ByteSize;
 use shoal_proto::ProtoDuration;
 use shoal_proto::v1::{
     GetGitSourceResponse, GetIngressRequest, GitCommit, GitMissingInputs, GitSource,
@@ -221,6 +222,9 @@ pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
     page.field("Prune", spec.prune.map(|prune| prune.to_string()).unwrap_or_default());
     page.field("Timeout", duration(spec.timeout));
     page.field("Monitor", duration(spec.monitor));
+    let fetch_limit = spec.fetch_limit_bytes.map(|bytes| ByteSize(bytes).to_string());
+    page.field("Fetch limit", fetch_limit.unwrap_or_default());
+    page.field("Build nodes", spec.build_constraints().join(" and "));
 
     page.field("Configured by", &source.configured_by);
     page.field("User", &spec.username);

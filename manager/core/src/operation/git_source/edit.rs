@@ -10,7 +10,9 @@ use super::requests::{
     MAX_EDITORS, add_editor, new_webhook_secret, next_generation, require_grants, resume,
     set_owner_name, untrusted_editors,
 };
-use super::{Caller, SourceError, additions, commit_status, findings, preview, validate};
+use super::{
+    Caller, SourceError, additions, commit_status, findings, job_settings, preview, validate,
+};
 use crate::access::{Denied, Grant, token};
 use crate::clock_random::Context;
 use crate::store::{Changes, GitSource, Meta, Store};
@@ -71,6 +73,7 @@ pub fn set(
     let request = &additions::with_domain_grants(request, caller)?;
     let mut new = old.clone();
     set_spec(&mut new, request, caller)?;
+    job_settings::apply(store, &old.spec, &mut new.spec, caller)?;
     if request.spec.is_some() {
         new.status.approval_required_by_deployer =
             new.spec.require_approval && is_deployers_requirement(store, &old, caller);

@@ -52,6 +52,10 @@ pub enum SourceError {
     StatusesInactive(#[source] crate::rules::version::UpgradeRequired),
     #[error("cannot store a domain or an override file: {0}")]
     AdditionsInactive(#[source] crate::rules::version::UpgradeRequired),
+    #[error("cannot set a fetch limit or build constraints: {0}")]
+    JobSettings(#[source] crate::rules::version::UpgradeRequired),
+    #[error(transparent)]
+    Constraint(#[from] crate::rules::placement::ConstraintError),
     #[error(transparent)]
     Url(#[from] GitUrlError),
     #[error(transparent)]

@@ -4,10 +4,12 @@
 //! encrypted its data with a committed placeholder. Its source therefore lacks `has_current_rules`
 //! until a sync finds no differences, or a user approves them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use shoal_proto::Feature;
 use shoal_proto::api::git_source::GENERATED_FILE;
 use shoal_proto::v1::{
-    DeployStackRequest, GitSourceState, GitSync, IneffectiveSetting, StackSource,
+    ComposeProject, DeployStackRequest, GitSourceState, GitSync, IneffectiveSetting, ServiceSpec,
 };
 
 use super::queue;
@@ -46,35 +48,108 @@ pub(super) fn checks_rules(source: &GitSource) -> bool {
     source.status.sync.as_ref().is_some_and(|sync| sync.checks_rules)
 }
 
+/// Returns a note for the cluster's status if the source holds differences.
+pub(super) fn status_note(source: &GitSource) -> Option<String> {
+    let (first, others) = source.status.rule_differences.split_first()?;
+    let stack = &source.status.stack;
+    let more = match others.len() {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    Some(format!(
+        "stack {stack} keeps the environment and files of release 0.2 until you approve that a sync \
+         {first}{more}; see `ctl stack source inspect {stack}`"
+    ))
+}
+
 /// Describes the findings of a sync that need approval.
 pub(super) fn consequences(
     store: &Store,
     source: &GitSource,
     request: &DeployStackRequest,
 ) -> Vec<String> {
-    let mut found = rule_differences(source, request);
+    let mut found = rule_differences(store, source, request);
 
     let revision = store.latest_revision(&source.status.stack);
-    let deployed = revision.and_then(|revision| revision.source.as_ref());
-    if let Some((old, new)) = deployed.zip(request.source.as_ref()) {
-        let (generated, committed) = ("the file for its Dockerfile", "its own compose file");
-        match (is_generated(old), is_generated(new)) {
-            (true, false) => found.push(format!("deploys {committed} instead of {generated}")),
-            (false, true) => found.push(format!("deploys {generated} instead of {committed}")),
-            _ => {}
-        }
+    let deployed = revision.and_then(|revision| revision.source.as_ref()?.project.as_ref());
+    let submitted = request.source.as_ref().and_then(|source| source.project.as_ref());
+    let Some((old, new)) = deployed.zip(submitted) else { return found };
+
+    let (generated, committed) = ("only the repository's Dockerfile", "a compose file");
+    match (is_generated(old), is_generated(new)) {
+        (true, false) => found.push(format!("deploys {committed} instead of {generated}")),
+        (false, true) => found.push(format!("deploys {generated} instead of {committed}")),
+        _ => {}
+    }
+
+    let stack = &source.status.stack;
+    for name in replaced_variables(store, source, request, [old, new]).into_iter().take(MAX_LISTED)
+    {
+        found.push(format!(
+            "loses the value of variable {name}; to keep it, run \"ctl stack \
+             source update {stack} --var {name}=VALUE\""
+        ));
     }
     found
 }
 
-fn is_generated(source: &StackSource) -> bool {
-    let first = source.project.as_ref().and_then(|project| project.compose_files.first());
-    first.is_some_and(|name| name == GENERATED_FILE)
+/// Returns the variables that the source no longer stores, and whose value a service loses although
+/// no file reads them as empty: a placeholder takes its place, or it came through `env_file`.
+fn replaced_variables<'a>(
+    store: &Store,
+    source: &GitSource,
+    request: &DeployStackRequest,
+    [old, new]: [&'a ComposeProject; 2],
+) -> BTreeSet<&'a str> {
+    let mut lost: BTreeMap<&str, &str> =
+        old.variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    lost.retain(|name, value| {
+        let is_kept =
+            new.variables.contains_key(*name) || source.secrets.variables.contains_key(*name);
+        !is_kept && !value.is_empty()
+    });
+    let stack = store.stack_by_name(&source.status.stack);
+    let Some(stack) = stack.filter(|_| !lost.is_empty()) else { return BTreeSet::new() };
+
+    // A sync lists the stored variables in the project's `.env`, one name on each line.
+    let texts = old.files.iter().filter_map(|file| std::str::from_utf8(&file.content).ok());
+    let listed: BTreeSet<&str> = texts.flat_map(str::lines).collect();
+
+    let mut replaced = BTreeSet::new();
+    for service in store.stack_services(stack.id) {
+        let declared = request.spec.iter().flat_map(|spec| &spec.services);
+        let mut specs = declared.filter_map(|declared| declared.spec.as_ref());
+        let Some(spec) = specs.find(|spec| spec.name == service.spec.name) else { continue };
+        let [before, after] = [environment(&service.spec), environment(spec)];
+
+        for (name, value) in &lost {
+            let is_replaced = match after.get(name) {
+                Some(other) => other != value && !other.is_empty(),
+                None => listed.contains(name),
+            };
+            if is_replaced && before.get(name) == Some(value) {
+                replaced.insert(*name);
+            }
+        }
+    }
+    replaced
 }
 
-fn rule_differences(source: &GitSource, request: &DeployStackRequest) -> Vec<String> {
+fn environment(spec: &ServiceSpec) -> BTreeMap<&str, &str> {
+    spec.task().container().env.iter().filter_map(|entry| entry.split_once('=')).collect()
+}
+
+fn is_generated(project: &ComposeProject) -> bool {
+    project.compose_files.first().is_some_and(|name| name == GENERATED_FILE)
+}
+
+fn rule_differences(
+    store: &Store,
+    source: &GitSource,
+    request: &DeployStackRequest,
+) -> Vec<String> {
     let Some(findings) = &request.git_findings else { return Vec::new() };
-    if source.status.has_current_rules {
+    if source.status.has_current_rules || store.stack_by_name(&source.status.stack).is_none() {
         return Vec::new();
     }
 
@@ -92,7 +167,7 @@ pub(super) fn record(store: &Store, source: &mut GitSource, request: &DeployStac
     if !is_active(store) {
         return;
     }
-    source.status.rule_differences = rule_differences(source, request);
+    source.status.rule_differences = rule_differences(store, source, request);
 
     let settings = request.git_findings.iter().flat_map(|found| &found.ineffective_settings);
     let bounded = settings.take(MAX_LISTED).map(|setting| IneffectiveSetting {

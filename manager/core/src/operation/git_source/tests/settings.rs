@@ -1,0 +1,155 @@
+//! Domains, references between variables, and the sources from release 0.2.
+
+use shoal_proto::api::git_source::GENERATED_FILE;
+use shoal_proto::v1::{ComposeProject, GitDomain, GitSyncFindings, ProjectFile, VariableTemplate};
+
+use super::*;
+
+const DIFFERENCE: &str = "changes KEY in service web";
+
+fn change() -> SetGitSourceRequest {
+    SetGitSourceRequest { stack: "app".to_owned(), ..SetGitSourceRequest::default() }
+}
+
+/// Returns a running site whose source is as release 0.2 has left it.
+fn upgraded() -> Site {
+    let mut site = Site::new().running(&app("1"));
+    let mut source = GitSource::clone(&site.source());
+    source.status.has_current_rules = false;
+    site.cluster.commit(|_, context, changes| changes.update(context, source.clone()));
+    site
+}
+
+/// Syncs `commit` with a request that `edit` has completed.
+fn sync_with(
+    site: &mut Site,
+    commit: &str,
+    spec: &StackSpec,
+    edit: impl FnOnce(&mut DeployStackRequest),
+) -> GitSourceState {
+    assert_eq!(site.poll(commit), Building);
+    let mut request = site.request(spec);
+    edit(&mut request);
+    site.submit(request).unwrap();
+    site.settle()
+}
+
+fn with_difference(request: &mut DeployStackRequest) {
+    let rule_differences = vec![DIFFERENCE.to_owned()];
+    request.git_findings = Some(GitSyncFindings { rule_differences, ..Default::default() });
+}
+
+fn with_project(project: ComposeProject) -> impl FnOnce(&mut DeployStackRequest) {
+    move |request| request.source.get_or_insert_default().project = Some(project)
+}
+
+#[test]
+fn source_from_release_0_2_holds_its_differences_until_they_are_approved() {
+    let mut site = upgraded();
+    let revision = site.revision();
+    for commit in ["first", "second"] {
+        assert_eq!(sync_with(&mut site, commit, &app("2"), with_difference), AwaitingApproval);
+        assert_eq!(site.source().status.rule_differences, [DIFFERENCE]);
+        assert!(status_notes(&site.cluster.store)[0].contains(DIFFERENCE));
+    }
+    assert_eq!(site.revision(), revision);
+
+    site.review(ADMIN, site.sync().number, true).unwrap();
+    assert_eq!(sync_with(&mut site, "second", &app("2"), with_difference), Synced);
+    assert!(site.source().status.rule_differences.is_empty());
+    assert_eq!(sync_with(&mut site, "third", &app("3"), with_difference), Synced);
+}
+
+#[test]
+fn check_after_an_upgrade_runs_once_and_changes_nothing_by_itself() {
+    let mut site = upgraded();
+    assert_eq!(site.clone().push("first", &app("2")), AwaitingApproval);
+
+    assert_eq!(site.push("first", &app("1")), Synced);
+    assert!(site.source().status.has_current_rules);
+    assert_eq!(site.poll("first"), Synced);
+}
+
+#[test]
+fn losing_a_stored_value_needs_approval_even_if_no_file_reads_it_as_empty() {
+    let with_env = |entries: &[&str]| {
+        let mut spec = app("1");
+        container(&mut spec, "web").env = entries.iter().map(|entry| (*entry).to_owned()).collect();
+        spec
+    };
+    let env_file = ProjectFile { path: ".env".into(), content: "KEY\n".into(), executable: false };
+    let variables = [("KEY".to_owned(), "real".to_owned())].into();
+    let project = ComposeProject { files: vec![env_file], variables, ..Default::default() };
+    let mut site = Site::new();
+    sync_with(&mut site, "first", &with_env(&["KEY=real"]), with_project(project));
+
+    for (spec, expected) in [
+        (with_env(&["KEY=placeholder"]), AwaitingApproval),
+        (with_env(&[]), AwaitingApproval),
+        (with_env(&["KEY=real"]), Synced),
+    ] {
+        let edit = with_project(ComposeProject::default());
+        assert_eq!(sync_with(&mut site.clone(), "second", &spec, edit), expected, "{spec:?}");
+    }
+}
+
+#[test]
+fn switching_between_a_dockerfile_and_a_compose_file_needs_approval() {
+    let from = |file: &str| {
+        with_project(ComposeProject { compose_files: vec![file.to_owned()], ..Default::default() })
+    };
+    for (old, new) in [(GENERATED_FILE, "compose.yaml"), ("compose.yaml", GENERATED_FILE)] {
+        let mut site = Site::new();
+        assert_eq!(sync_with(&mut site, "first", &app("1"), from(old)), Synced);
+        assert_eq!(sync_with(&mut site, "second", &app("2"), from(new)), AwaitingApproval);
+    }
+}
+
+#[test]
+fn only_the_domain_of_an_admin_brings_its_grant() {
+    let adding = |host: &str| {
+        let domain = GitDomain { host: host.to_owned(), port: 80, service: String::new() };
+        SetGitSourceRequest { set_domains: vec![domain], ..change() }
+    };
+    let access = Access {
+        role: v1::UserRole::Deployer.into(),
+        stacks: vec!["app".to_owned()],
+        grants: vec!["domain=*".to_owned()],
+    };
+    let deployer = Caller { name: "token:ci", access: Some(&access) };
+
+    let mut site = Site::new();
+    site.set(ADMIN, &adding("a.test")).unwrap();
+    site.set(deployer, &adding("b.test")).unwrap();
+    site.set(ADMIN, &change()).unwrap();
+    assert_eq!(site.source().status.grants, ["domain=a.test"]);
+    assert_eq!(site.source().status.domains.len(), 2);
+
+    assert!(matches!(site.set(ADMIN, &adding("c.test")), Err(SourceError::Edited { .. })));
+    assert!(matches!(site.set(ADMIN, &adding("*")), Err(SourceError::Invalid { .. })));
+}
+
+#[test]
+fn variable_follows_those_that_it_refers_to_until_it_is_set() {
+    let setting = |name: &str, value: &str, parts: &[&str]| {
+        let mut request = change();
+        request.set_variables.insert(name.to_owned(), value.to_owned());
+        if !parts.is_empty() {
+            let parts = parts.iter().map(|part| (*part).to_owned()).collect();
+            request.variable_templates.insert(name.to_owned(), VariableTemplate { parts });
+        }
+        request
+    };
+    let mut site = Site::new();
+    site.set(ADMIN, &setting("KEY", "old", &[])).unwrap();
+    site.set(ADMIN, &setting("URL", "db://old", &["db://", "KEY"])).unwrap();
+    site.set(ADMIN, &setting("DSN", "db://old/", &["", "URL", "/"])).unwrap();
+
+    site.set(ADMIN, &setting("KEY", "new", &[])).unwrap();
+    assert_eq!(site.source().secrets.variables["DSN"], "db://new/");
+    assert!(site.set(ADMIN, &setting("KEY", "x", &["", "DSN", "", "DSN"])).is_err());
+
+    site.set(ADMIN, &setting("URL", "fixed", &[])).unwrap();
+    site.set(ADMIN, &setting("KEY", "newer", &[])).unwrap();
+    assert_eq!(site.source().secrets.variables["DSN"], "fixed/");
+}
