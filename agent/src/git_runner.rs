@@ -82,7 +82,8 @@ impl GitRunner for LocalGitRunner {
         let (spec, log, remote) = (job.spec, job.log, repository(&job.remote)?);
         log.line(&format!("Fetching {}", remote.url));
         let fetch_limit = spec.fetch_limit();
-        let fetched = self.git.fetch(&job.stack, &remote, &spec.reference, &job.commit, fetch_limit).await;
+        let fetched =
+            self.git.fetch(&job.stack, &remote, &spec.reference, &job.commit, fetch_limit).await;
         let (commit, archive) = fetched.map_err(|error| convert(&job.remote, &error))?;
         log.set_commit(commit.clone());
 

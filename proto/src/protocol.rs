@@ -47,12 +47,16 @@ pub enum Feature {
     GitResults,
     /// A build can say that it is part of a deploy, so that its image expires.
     ExpiringImages,
+    /// Project files can be stored in images, and reach symlinks and the volumes of every node.
+    FileImages,
     /// The records of operations name their author, their cancellation and the start of a wait, a
     /// volume keeps the results of earlier operations, and a failed operation raises an alert.
     OperationRecords,
     /// A Git source stores domains, an override file, the references between its variables and what
     /// its syncs find out about the project.
     GitProjectSettings,
+    /// A Git source has a fetch limit and build constraints, and any node can run its builds.
+    GitJobSettings,
 }
 
 impl Feature {
@@ -70,7 +74,9 @@ impl Feature {
             | Self::PortGate
             | Self::GitResults
             | Self::ExpiringImages
+            | Self::FileImages
             | Self::GitProjectSettings
+            | Self::GitJobSettings
             | Self::HttpHealthChecks
             | Self::KeptAnonymousVolumes
             | Self::RestoreOntoPresentData

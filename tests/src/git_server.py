@@ -2,6 +2,7 @@
 
 import base64
 import http.server
+import json
 import os
 import ssl
 import subprocess
@@ -21,6 +22,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.send_header("WWW-Authenticate", 'Basic realm="git"')
             self.send_header("Content-Length", "0")
             self.end_headers()
+            return
+        if "/info/lfs/" in path or path.startswith("/storage/"):
+            self.serve_lfs(path, body)
             return
         environment = {
             "PATH": os.environ["PATH"],
@@ -43,6 +47,28 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(content)
 
     do_POST = do_GET
+
+    def serve_lfs(self, path, body):
+        """Redirects each download to another origin, as GitLab does with object storage."""
+        base, _, name = path.rpartition("/")
+        status, headers, content = 200, {}, b""
+        if name == "batch":
+            objects = json.loads(body)["objects"]
+            for item in objects:
+                item["actions"] = {"download": {"href": f"https://{ADDRESS}{base}/{item['oid']}"}}
+            content = json.dumps({"objects": objects}).encode()
+        elif base != "/storage":
+            status, headers = 302, {"Location": f"http://{ADDRESS}/storage/{name}"}
+        elif "Authorization" in self.headers:
+            status = 400
+        else:
+            with open(f"{DIR}/{name}", "rb") as file:
+                content = file.read()
+        self.send_response(status)
+        for header in {**headers, "Content-Length": len(content)}.items():
+            self.send_header(*header)
+        self.end_headers()
+        self.wfile.write(content)
 
     def log_request(self, code):
         print(self.command, self.path, code, flush=True)

@@ -116,6 +116,17 @@ impl GitServer {
         must(curl.arg(format!("{}/hooks/git/{stack}", agent.api_url()))).parse().unwrap()
     }
 
+    /// Stores an LFS object for all repositories, and returns its pointer file.
+    #[must_use]
+    pub fn store_lfs_object(&self, contents: &str) -> String {
+        let upload = self.dir.path().join("upload");
+        fs::write(&upload, contents).unwrap();
+        let sum = must(Command::new("sha256sum").arg(&upload));
+        let (oid, size) = (&sum[..64], contents.len());
+        fs::rename(upload, self.dir.path().join(oid)).unwrap();
+        format!("version https://git-lfs.github.com/spec/v1\noid sha256:{oid}\nsize {size}\n")
+    }
+
     /// Creates a repository without commits.
     #[must_use]
     pub fn repository(&self, name: &str) -> GitRepository {

@@ -34,7 +34,7 @@ pub use build::CommandRunner;
 pub use client_disconnect::Caller;
 pub use container::dns_clients::restore as restore_dns_clients;
 pub use container::short_id;
-pub use git::{FetchError, GitClient, RemoteRepository};
+pub use git::{CommitArchive, FetchError, GitClient, RemoteRepository, SubmoduleError};
 pub use grpc::builds::BuildsApi;
 pub use grpc::containers::ContainersApi;
 pub use grpc::images::ImagesApi;

@@ -69,7 +69,7 @@ pub use oci::signature_policy::{KeyError, PublicKey, Scope, Signers};
 pub use peers::upload::ServedPart;
 pub use progress::{LayerProgress, LayerState, PullEvent};
 pub use registry::{
-    ClientCertificate, Credentials, HostConfig, Mirror, MirrorError, RegistryConfig,
+    ClientCertificate, Credentials, GuardedClient, HostConfig, Mirror, MirrorError, RegistryConfig,
     RegistryCredentials, RegistryError, TlsFiles, tls_config,
 };
 pub use shoal_proto::spec::platform::{Platform, PlatformError};

@@ -10,6 +10,7 @@ mod client;
 mod config;
 mod credentials;
 mod error;
+mod guarded_client;
 mod login;
 mod manifests;
 mod mirror;
@@ -27,6 +28,7 @@ pub(crate) mod url_fetch;
 pub use config::{ClientCertificate, HostConfig, RegistryConfig, TlsFiles};
 pub use credentials::{Credentials, RegistryCredentials};
 pub use error::RegistryError;
+pub use guarded_client::GuardedClient;
 pub use mirror::{Mirror, MirrorError};
 pub use tls::config as tls_config;
 

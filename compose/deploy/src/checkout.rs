@@ -12,8 +12,8 @@ mod build_node;
 mod builds;
 mod context;
 mod copied_paths;
-mod fetcher;
 mod draft;
+mod fetcher;
 mod findings;
 mod inputs;
 mod layout;
@@ -31,7 +31,7 @@ use std::sync::Arc;
 use shoal_proto::api::git_source::BuildNode;
 use shoal_proto::v1::{ComposeProject, FileChoices, GitCommit, StackSource};
 use shoal_rpc::client::Client;
-use tokio::sync::{Mutex, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tonic::Code;
 
 pub use self::additions::Additions;
@@ -172,8 +172,8 @@ async fn submit(
     let observer = Observer::new(caller, fetch_limit);
     let parser =
         Parser { stack: &name, additions: &additions, archive, limit: &parser_limit, observer };
-    let completer = Mutex::new(Completer::new(fetcher, Arc::clone(&log)));
-    let parse = async |settings: StackSource| completer.lock().await.parse(&parser, settings).await;
+    let mut completer = Completer::new(fetcher, Arc::clone(&log));
+    let parse = async |settings: StackSource| completer.parse(&parser, settings).await;
     let draft = draft::load(settings, parse).await?;
     drop(completer);
 

@@ -38,7 +38,7 @@ impl Api {
     }
 
     pub(super) fn source_status(&self, error: SourceError) -> Status {
-        use SourceError::{Grants, Invalid, NoSuchEntry, Url};
+        use SourceError::{Constraint, Grants, Invalid, NoSuchEntry, Url};
         let message = error.to_string();
         match (error, &self.user) {
             (SourceError::Denied(denied), Some(user)) => denied_status(*denied, user),
@@ -54,7 +54,7 @@ impl Api {
             (SourceError::Edited { users, .. }, _) => Status::failed_precondition(message)
                 .with_object(ErrorReason::UntrustedEdits, "user", &users),
             (SourceError::Stale(_), _) => Status::aborted(message),
-            (Invalid { .. } | NoSuchEntry { .. } | Url(_) | Grants(_), _) => {
+            (Invalid { .. } | NoSuchEntry { .. } | Constraint(_) | Url(_) | Grants(_), _) => {
                 Status::invalid_argument(message)
             }
             _ => Status::failed_precondition(message),

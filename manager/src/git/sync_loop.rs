@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
+use shoal_core::operation::git_source::build_node;
 use shoal_core::operation::git_source::findings::needs_rules_check;
 use shoal_core::operation::git_source::machine::{self, GitError, Job, JobResult};
 use shoal_core::store::{Changes, GitSource, Object, Store};
@@ -169,7 +170,10 @@ impl SyncLoop {
         self.git.shared.lock().logs.insert((id, attempt), log.clone());
         let own_id = self.env.raft().status().id;
         let leader = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own_id));
-        let job = SyncJob::new(source, leader.map_or("", |node| &node.spec.name), log.clone());
+        let (stack, constraints) = (&source.status.stack, source.spec.build_constraints());
+        let builder = build_node::choose(store, stack, constraints, leader.map(|node| node.id));
+        let leader_name = leader.map_or("", |node| &node.spec.name);
+        let job = SyncJob::new(source, leader_name, builder, log.clone());
         let runner = Arc::clone(&self.git.runner);
         let env = Arc::clone(&self.env);
         let task = self.tasks.spawn(async move {

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use super::time::{std_duration, system_time};
 use crate::v1::{
-    CommitResult, GitCommit, GitForgeKind, GitSourceSpec, GitSourceState, GitSync, Platform, StackRollout, VariableTemplate,
+    CommitResult, GitCommit, GitForgeKind, GitSourceSpec, GitSourceState, GitSync, Platform,
+    StackRollout, VariableTemplate,
 };
 
 /// Precedes the stack's name in the user name of its Git source.

@@ -1,6 +1,8 @@
 //! How the leader fetches and builds the commits of a Git source (decision 0128).
 
+mod build_nodes;
 mod hostile;
+mod parts;
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};

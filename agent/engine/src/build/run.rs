@@ -64,7 +64,7 @@ impl CommandRunner {
     /// Creates a runner that applies the node's memory limits.
     pub fn new(standalone: StandaloneContainers) -> Self {
         let limit = standalone.node().memory_limits.source_copies();
-        let description = format!("the file lists of all Git sources on the leader share {limit}");
+        let description = format!("the file lists of all Git sources on the build node share {limit}");
         let bytes = usize::try_from(limit.bytes).unwrap_or(usize::MAX);
         let source_copies = CopyMemoryPool::new(bytes, description);
         Self { standalone, in_flight: TaskTracker::new(), is_for_git_source: false, source_copies }
@@ -84,7 +84,7 @@ impl CommandRunner {
     }
 
     /// Moves a command into the cgroup that all Git sources share, so that no number of parallel
-    /// steps, services and sources can exhaust the leader.
+    /// steps, services and sources can exhaust the node.
     async fn share_source_limits(&self, spec: &mut ContainerSpec) -> Result<(), RuntimeError> {
         let runtime = self.node().runtime.clone();
         let memory_bytes = self.node().memory_limits.source_builds().signed_bytes();
@@ -100,10 +100,10 @@ impl CommandRunner {
         let shared = self.is_for_git_source.then(|| limits.source_builds());
         CommandError(match (limits.build_step(), shared) {
             (Some(step), Some(shared)) if step.bytes < shared.bytes => {
-                format!("{message}: each step on the leader may use {step}")
+                format!("{message}: each step on the build node may use {step}")
             }
             (_, Some(shared)) => {
-                format!("{message}: the builds of all Git sources on the leader share {shared}")
+                format!("{message}: the builds of all Git sources on the build node share {shared}")
             }
             (Some(step), None) => format!("{message}: each step on this node may use {step}"),
             (None, None) => message.to_owned(),

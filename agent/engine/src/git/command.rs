@@ -19,6 +19,7 @@ pub(super) const REPOSITORY_DIR: &str = "/repository";
 /// The container path of the directory that receives an archive.
 pub(super) const OUTPUT_DIR: &str = "/output";
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a transfer may take for each GiB of the fetch limit.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a transfer may write nothing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,8 +46,35 @@ const SETTINGS: [&str; 7] = [
 pub(super) enum Limits<'a> {
     /// The command is short and writes no files.
     Query,
-    /// The command adds up to `max_bytes` to `dir`.
-    Transfer { dir: &'a Path, max_bytes: u64 },
+    /// The command adds to `dir` what `budget` has left.
+    Transfer { dir: &'a Path, budget: Budget },
+}
+
+/// A source's fetch limit, and how much of it a sync has used. Both are in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Budget {
+    pub(super) limit: u64,
+    used: u64,
+}
+
+impl Budget {
+    pub(super) fn new(limit: u64) -> Self {
+        Self { limit, used: 0 }
+    }
+
+    /// Fails if fewer than `bytes` are left.
+    pub(super) fn check(self, bytes: u64) -> Result<(), FetchError> {
+        match self.used.saturating_add(bytes) > self.limit {
+            true => Err(FetchError::OverLimit(self.limit)),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn spend(&mut self, bytes: u64) -> Result<(), FetchError> {
+        self.check(bytes)?;
+        self.used += bytes;
+        Ok(())
+    }
 }
 
 pub(super) struct Output {
@@ -96,18 +124,14 @@ pub(super) async fn run(
     mut command: HelperCommand,
     limits: Limits<'_>,
 ) -> Result<Output, FetchError> {
-    let (timeout, helper) = match limits {
-        Limits::Query => (QUERY_TIMEOUT, Helper::GitQuery),
-        Limits::Transfer { .. } => (TRANSFER_TIMEOUT, Helper::GitTransfer),
+    let helper = match limits {
+        Limits::Query => Helper::GitQuery,
+        Limits::Transfer { .. } => Helper::GitTransfer,
     };
     let max_memory = node.memory_limits.helper(helper);
     command.max_memory = Some(max_memory);
 
-    let output = tokio::select! {
-        output = collect(node, command) => output?,
-        Err(error) = watch_disk(node, limits) => return Err(error),
-        () = tokio::time::sleep(timeout) => return Err(FetchError::Timeout(timeout)),
-    };
+    let output = within(node, limits, collect(node, command)).await?;
     // Git has the same exit code for all fatal errors.
     let lacks_memory = output.stderr.lines().any(|line| line.starts_with("fatal: Out of memory"));
     let has_given_up = output.code != 0 && lacks_memory;
@@ -115,6 +139,26 @@ pub(super) async fn run(
         return Err(FetchError::OutOfMemory(max_memory));
     }
     Ok(output)
+}
+
+/// Runs `work` until it ends, or exceeds a limit on time or disk space.
+pub(super) async fn within<T>(
+    node: &Node,
+    limits: Limits<'_>,
+    work: impl Future<Output = Result<T, FetchError>>,
+) -> Result<T, FetchError> {
+    let timeout = match limits {
+        Limits::Query => QUERY_TIMEOUT,
+        Limits::Transfer { budget, .. } => {
+            let gibibytes = u32::try_from(budget.limit.div_ceil(1 << 30)).unwrap_or(u32::MAX);
+            TRANSFER_TIMEOUT.saturating_mul(gibibytes)
+        }
+    };
+    tokio::select! {
+        result = work => result,
+        Err(error) = watch_disk(node, limits) => Err(error),
+        () = tokio::time::sleep(timeout) => Err(FetchError::Timeout(timeout)),
+    }
 }
 
 async fn collect(node: &Node, command: HelperCommand) -> Result<Output, FetchError> {
@@ -142,21 +186,19 @@ async fn collect(node: &Node, command: HelperCommand) -> Result<Output, FetchErr
 
 /// Fails when a transfer has written too much, has filled the disk or has stalled.
 async fn watch_disk(node: &Node, limits: Limits<'_>) -> Result<(), FetchError> {
-    let Limits::Transfer { dir, max_bytes } = limits else { return Ok(()) };
+    let Limits::Transfer { dir, budget } = limits else { return Ok(()) };
     let initial = usage(dir).await?.bytes;
     let mut last = initial;
     let mut changed_at = Instant::now();
     loop {
         tokio::time::sleep(DISK_CHECK_INTERVAL).await;
         let bytes = usage(dir).await?.bytes;
-        if bytes > initial + max_bytes {
-            return Err(FetchError::TooLarge { resource: "disk space", max_bytes });
-        }
+        budget.check(bytes.saturating_sub(initial))?;
         let is_full = || rustix::fs::statvfs(dir).is_ok_and(|disk| !has_free_space(&disk));
         if is_full() {
             let reclaimed = node.images.reclaim_space().await;
             if reclaimed.is_err() || is_full() {
-                return Err(io::Error::other("the leader's data directory is almost full").into());
+                return Err(FetchError::DiskFull);
             }
         }
         if bytes != last {

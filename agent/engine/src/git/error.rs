@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use shoal_proto::ByteSize;
 
+use super::SubmoduleError;
 use crate::helper::HelperError;
 use crate::host::memory_limits::MemoryLimit;
 
@@ -23,11 +24,27 @@ pub enum FetchError {
     /// A command has exceeded a limit.
     #[error("the repository is too large: it needs more than {} of {resource}", ByteSize(*.max_bytes))]
     TooLarge {
-        /// The limited resource, such as "disk space".
+        /// The limited resource, such as "refs and messages".
         resource: &'static str,
         /// The limit.
         max_bytes: u64,
     },
+    /// The downloads or the files have exceeded the source's fetch limit, in bytes.
+    #[error(
+        "the repository is too large: it needs more than {} of disk space; an admin can raise the \
+         limit with \"ctl stack source update --fetch-limit\"",
+        ByteSize(*.0)
+    )]
+    OverLimit(u64),
+    /// The project uses more than this number of submodules.
+    #[error("the project uses more than {0} submodules")]
+    TooManySubmodules(usize),
+    /// A submodule has no URL that may be fetched.
+    #[error(transparent)]
+    Submodule(#[from] SubmoduleError),
+    /// The files would take the disk's reserve.
+    #[error("the leader's data directory is almost full")]
+    DiskFull,
     /// A command has exceeded its memory limit.
     #[error("the repository is too large: git on the leader needs more than {0}")]
     OutOfMemory(MemoryLimit),
@@ -43,7 +60,15 @@ impl FetchError {
     /// Returns whether another attempt with the same commit would fail too.
     #[must_use]
     pub fn is_permanent(&self) -> bool {
-        matches!(self, Self::TooLarge { .. } | Self::OutOfMemory(_) | Self::InvalidCommit(_))
+        matches!(
+            self,
+            Self::TooLarge { .. }
+                | Self::OverLimit(_)
+                | Self::TooManySubmodules(_)
+                | Self::Submodule(_)
+                | Self::OutOfMemory(_)
+                | Self::InvalidCommit(_)
+        )
     }
 }
 

@@ -3,15 +3,18 @@
 //! The agent chooses every address that Git connects to: HTTP goes through a [`GitProxy`], and SSH
 //! gets a fixed IP address. It therefore does not matter if Git parses the URL differently.
 
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use shoal_image::GuardedClient;
 use shoal_image::build::GitProxy;
 use shoal_proto::git_url::{GitScheme, GitUrl};
 
 use super::FetchError;
 use super::command::{self, Limits, Output, QUERY_TIMEOUT, find, program};
 use crate::helper::HelperCommand;
+use crate::helper::scratch::Scratch;
 use crate::node::Node;
 
 /// The name under which `ssh` looks up the pinned keys.
@@ -39,6 +42,7 @@ const EXPLANATIONS: [(&str, &str); 6] = [
 const UNTRUSTED_CERTIFICATE: &str = "the server's TLS certificate is expired or not trusted; for a private CA, add its certificate to the source";
 
 /// A repository and its credentials. Has no `Debug` because of them.
+#[derive(Clone)]
 pub struct RemoteRepository {
     /// The URL as the user gave it.
     pub url: String,
@@ -88,6 +92,26 @@ impl<'a> Transport<'a> {
         git.has_network = true;
         let output = command::run(self.node, git, limits).await?;
         if output.code == 0 { Ok(output.stdout) } else { Err(self.explain(output)) }
+    }
+
+    /// Asks an SSH server for the address of its LFS server and for a token. Returns JSON.
+    pub(super) async fn authenticate_lfs(&self) -> Result<String, FetchError> {
+        let GitUrl { user, host, port, path, .. } = &self.remote.parts;
+        let (port, request) = (port.to_string(), format!("git-lfs-authenticate {path} download"));
+        let destination = if user.is_empty() { host.clone() } else { format!("{user}@{host}") };
+        let ssh = program("ssh", &["-p", &port, "--", &destination, &request])?;
+        self.run(ssh, Limits::Query).await
+    }
+
+    /// Returns an HTTP client that may reach the same addresses as Git, and trusts the source's CA.
+    pub(super) fn http_client(&self) -> Result<GuardedClient, FetchError> {
+        if self.remote.ca_pem.is_empty() {
+            return Ok(self.proxy.http_client(Vec::new())?);
+        }
+        let scratch = Scratch::new(&self.node.data_dir);
+        let ca_file = scratch.subdir("tls").map_err(io::Error::other)?.join("ca.pem");
+        std::fs::write(&ca_file, &self.remote.ca_pem)?;
+        Ok(self.proxy.http_client(vec![ca_file])?)
     }
 
     pub(super) async fn scan_host_keys(&self) -> Result<Vec<String>, FetchError> {
@@ -159,7 +183,9 @@ impl<'a> Transport<'a> {
         ]);
         // Unlike GIT_SSH_COMMAND, this variable needs no shell.
         git.env.push(("GIT_SSH".to_owned(), ssh.display().to_string()));
-        git.subprograms.push(ssh);
+        if git.program != ssh {
+            git.subprograms.push(ssh);
+        }
         Ok(())
     }
 
@@ -179,6 +205,6 @@ async fn exec_path(git: &Path) -> Result<PathBuf, FetchError> {
     let mut command = std::process::Command::new(git);
     command.arg("--exec-path").env_clear();
     let output = shoal_spawn::blocking(move || command.output()).await;
-    let output = output.map_err(std::io::Error::other)??;
+    let output = output.map_err(io::Error::other)??;
     Ok(String::from_utf8_lossy(&output.stdout).trim_end().into())
 }

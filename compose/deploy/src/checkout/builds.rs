@@ -15,6 +15,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use shoal_compose::Stack;
 use shoal_proto::StatusExt as _;
+use shoal_proto::api::git_source::BuildNode;
 use shoal_proto::text::hex;
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_progress::Progress;
@@ -30,13 +31,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::build_log::BuildLog;
+use super::build_node;
 use super::context::{self, Context};
 use super::tree::Tree;
 use super::{Checkout, LogSink};
 use crate::build::{self, BuildError, BuildPolicy, ContextWriter, Job, ProgressSender};
 use crate::{DeployError, DeployState};
 
-/// Maximum number of concurrent builds of one commit. They run on the leader.
+/// Maximum number of concurrent builds of one commit. They all run on one node.
 const MAX_PARALLEL: NonZeroUsize = NonZeroUsize::new(4).expect("4 is not zero");
 /// Maximum total size of the file lists of one build.
 const MAX_LIST_BYTES: usize = 32 << 20;
@@ -68,13 +70,15 @@ pub(super) async fn run(
     client: &mut Client,
     checkout: &mut Checkout,
     stack: &mut Stack,
+    node: &BuildNode,
     log: &LogSink,
 ) -> Result<(), DeployError> {
     let jobs = build::plan(client, checkout, stack, BuildPolicy::Changed).await?;
     let builder = Builder::new(client, checkout, stack, log).await?;
 
     let mut output = BuildLog::new(Arc::clone(log));
-    let start = |index, job, progress| Arc::clone(&builder).build(index, job, progress);
+    let start =
+        |index, job, progress| Arc::clone(&builder).build(index, job, node.clone(), progress);
     let show = |index: usize, progress| output.add(&jobs[index].name, progress);
     let built = build::run(&jobs, build::max_parallel(stack)?.min(MAX_PARALLEL), start, show).await;
 
@@ -178,6 +182,7 @@ impl Builder {
         self: Arc<Self>,
         index: usize,
         job: Job<Context>,
+        node: BuildNode,
         progress: ProgressSender,
     ) -> Result<BuildDone, Status> {
         let tag = tag(&job);
@@ -191,7 +196,22 @@ impl Builder {
             return Ok(BuildDone { digest, ..BuildDone::default() });
         }
 
-        (self.log)(&format!("Building {tag}"));
+        let (client, location) = build_node::connect(&self.client, &node)?;
+        (self.log)(&format!("Building {tag}{location}"));
+        let platforms = listed.job.spec.platforms.clone();
+        let done = self.upload_and_follow(client, index, listed, progress).await?;
+        build_node::collect(&self.client, &node, &tag, platforms, &done).await?;
+        Ok(done)
+    }
+
+    /// Sends a job to the builder behind `client`, and passes on its progress until it ends.
+    async fn upload_and_follow(
+        &self,
+        client: Client,
+        index: usize,
+        listed: ListedJob,
+        progress: ProgressSender,
+    ) -> Result<BuildDone, Status> {
         let (request_sender, request_receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let (cached_sender, cached_receiver) = std::sync::mpsc::channel();
 
@@ -207,7 +227,7 @@ impl Builder {
             }
         };
 
-        let mut builds = self.client.builds.clone();
+        let mut builds = client.builds;
         let follow = async move {
             let mut updates =
                 builds.build(ReceiverStream::new(request_receiver)).await?.into_inner();
@@ -244,6 +264,8 @@ impl Builder {
 
 impl ListedJob {
     pub(super) fn new(tree: &Tree, mut job: Job<Context>) -> io::Result<Self> {
+        context::check_fetched(tree, &job)?;
+
         let mut files = BTreeMap::new();
         let mut hasher = Sha256::new();
         let mut list_bytes = 0;

@@ -1,5 +1,6 @@
 //! Opens the Dockerfile, contexts and secrets of a build in a commit.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
@@ -10,8 +11,9 @@ use shoal_compose::ServiceBuild;
 use shoal_dockerfile::{Ignore, Matches};
 use shoal_proto::v1::{BuildSecret, BuildSpec, ListedFile};
 
+use super::copied_paths::CopiedPaths;
 use super::source::{MAX_TEXT_BYTES, first_existing, suggest_secret_file};
-use super::tree::{Node, ROOT, Tree};
+use super::tree::{Node, ROOT, Tree, Unfetched};
 use crate::build::{BuildContext, Job, MAX_SECRET_BYTES, is_supported_cache, is_url};
 use crate::default_files::DOCKERFILES;
 use crate::project_mounts::HashWriter;
@@ -131,9 +133,57 @@ fn ignore_rules(tree: &Tree, path: &str) -> io::Result<Option<String>> {
     }
 }
 
+/// Checks that the archive has the contents of everything in the contexts of `job` that the build may
+/// read. Returns the other entries that lack their contents, by absolute path.
+pub(super) fn check_fetched(
+    tree: &Tree,
+    job: &Job<Context>,
+) -> io::Result<BTreeMap<PathBuf, Unfetched>> {
+    let mut unread = BTreeMap::new();
+    let mut checked = Ok(());
+    for (context_name, context) in &job.contexts {
+        let Context::Dir { path: dir, ignore } = context else { continue };
+        let entries = included(tree, dir, ignore)?;
+        let dockerfile = job.spec.dockerfile.as_deref().filter(|_| context_name.is_empty());
+        let copied = LazyCell::new(|| copied_paths(dockerfile?, &entries));
+
+        for &(name, node) in &entries {
+            let path = dir.join(name);
+            let Some(entry) = tree.unfetched(&path, node)? else { continue };
+            if (*copied).as_ref().is_none_or(|copied| copied.reads(name)) {
+                // The observer must learn of all entries, not only of the first.
+                checked = checked.and(tree.check_fetched(&path, node));
+            } else {
+                unread.insert(path, entry);
+            }
+        }
+    }
+
+    let advice = "if the build does not need it, list it in .dockerignore";
+    checked.map(|()| unread).map_err(|error| io::Error::other(format!("{error}; {advice}")))
+}
+
+/// Returns what `dockerfile` reads of a context with `entries`, or `None` if that may be anything.
+fn copied_paths(dockerfile: &str, entries: &[(&Path, &Node)]) -> Option<CopiedPaths> {
+    let copied = CopiedPaths::parse(dockerfile)?;
+    let mut symlinks = entries.iter().filter(|(_, node)| matches!(node, Node::Symlink(_)));
+    let follows_symlink = symlinks.any(|(name, _)| copied.leads_through(name));
+    (!follows_symlink).then_some(copied)
+}
+
 /// Lists the entries of the context `dir` in the order of [`Tree::walk`]. Each version is a hash of
-/// the mode and the contents. Secret files are left out, so that `COPY .` puts none in an image.
+/// the mode and the contents.
 pub(super) fn list(tree: &Tree, dir: &Path, rules: &str) -> io::Result<Vec<ListedFile>> {
+    included(tree, dir, rules)?.into_iter().map(|(name, node)| describe(tree, name, node)).collect()
+}
+
+/// Returns the entries of `dir` that the ignore `rules` leave. Secret files are left out, so that
+/// `COPY .` puts none in an image.
+fn included<'a>(
+    tree: &'a Tree,
+    dir: &'a Path,
+    rules: &str,
+) -> io::Result<Vec<(&'a Path, &'a Node)>> {
     let ignore = Ignore::parse(".dockerignore", rules).map_err(io::Error::other)?;
     let mut files = Vec::new();
 
@@ -148,23 +198,19 @@ pub(super) fn list(tree: &Tree, dir: &Path, rules: &str) -> io::Result<Vec<Liste
         let is_included = !matches.is_ignored() && !matches!(node, Node::Secret(_));
         ancestors.push((matches, Some((name, node))));
         if is_included {
-            for (name, node) in ancestors.iter_mut().filter_map(|(_, entry)| entry.take()) {
-                files.push(describe(tree, dir, name, node)?);
-            }
+            files.extend(ancestors.iter_mut().filter_map(|(_, entry)| entry.take()));
         }
     }
     Ok(files)
 }
 
-fn describe(tree: &Tree, dir: &Path, name: &Path, node: &Node) -> io::Result<ListedFile> {
-    tree.check_fetched(&dir.join(name), node).map_err(|error| match error.kind() {
-        ErrorKind::Unsupported => {
-            io::Error::other(format!("{error}; commit its contents, or list it in .dockerignore"))
-        }
-        _ => error,
-    })?;
+fn describe(tree: &Tree, name: &Path, node: &Node) -> io::Result<ListedFile> {
     let path = name.as_os_str().as_bytes().to_vec();
-    Ok(ListedFile { path, version: version(tree, node)?, is_dir: matches!(node, Node::Dir) })
+    Ok(ListedFile {
+        path,
+        version: version(tree, node)?,
+        is_dir: matches!(node, Node::Dir | Node::Submodule),
+    })
 }
 
 /// Hashes the mode of an entry, and its contents or its target.

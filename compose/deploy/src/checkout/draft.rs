@@ -55,7 +55,13 @@ impl Parser<'_> {
         // A process with limits parses the commit first, so that it cannot exhaust this one's memory.
         let _permit = PARSER.acquire().await;
         trial::check(self.stack, &settings, Some((archive()?, self.additions)), self.limit)?;
-        Checkout::parse(self.stack, settings, self.additions, archive()?, Some(self.observer.clone()))
+        Checkout::parse(
+            self.stack,
+            settings,
+            self.additions,
+            archive()?,
+            Some(self.observer.clone()),
+        )
     }
 }
 
@@ -65,7 +71,7 @@ impl Parser<'_> {
 /// Fails if the project is invalid although no variable or file is missing.
 pub(super) async fn load(
     mut settings: StackSource,
-    parse: impl AsyncFn(StackSource) -> Result<(Checkout, Stack), DeployError>,
+    mut parse: impl AsyncFnMut(StackSource) -> Result<(Checkout, Stack), DeployError>,
 ) -> Result<Draft, DeployError> {
     let mut missing = GitMissingInputs::default();
     for _ in 0..MAX_ROUNDS {

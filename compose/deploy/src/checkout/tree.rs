@@ -90,7 +90,15 @@ impl Tree {
 
         let nodes = index::read(&archive, max_entries as usize)?;
         let mtime = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        Ok(Self { archive, nodes, mtime, loaded: 0.into(), streamed: 0.into(), max_streamed, observer })
+        Ok(Self {
+            archive,
+            nodes,
+            mtime,
+            loaded: 0.into(),
+            streamed: 0.into(),
+            max_streamed,
+            observer,
+        })
     }
 
     /// Forgets the work so far, so that a preview does not use up the limits of the deploy.

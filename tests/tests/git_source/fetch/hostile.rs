@@ -68,7 +68,8 @@ fn endless_responses_are_cut_off_and_a_crash_leaves_nothing() {
     let (_process, requests) = serve(&server.host, agent.file("requests", ""));
     let url = |name: &str| format!("http://{}:8000/{name}", server.host.address());
     assert_output(deploy(agent, &url("endless-refs"), &[]), 1, "the repository is too large");
-    assert_output(deploy(agent, &url("endless-object"), &[]), 1, "512MiB of disk space");
+    let flags = ["--fetch-limit=512m"];
+    assert_output(deploy(agent, &url("endless-object"), &flags), 1, "512MiB of disk space");
     wait_for_cleanup(agent, 0);
 
     assert_output(deploy(agent, &url("silent-object"), &["--detach"]), 0, "");

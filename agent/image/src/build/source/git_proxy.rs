@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::registry::{BlockedHost, SsrfGuard};
+use crate::registry::{BlockedHost, GuardedClient, SsrfGuard};
 
 /// Maximum number of unauthenticated connections. The oldest is dropped when the limit is reached,
 /// which is safe because Git authenticates immediately.
@@ -106,6 +107,16 @@ impl GitProxy {
     /// Fails if the lookup fails or every address is blocked.
     pub async fn lookup(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         Ok(self.state.ssrf_guard.lookup(host).await?.iter().map(SocketAddr::ip).collect())
+    }
+
+    /// Returns an HTTP client that may reach the same addresses as the proxy. It also trusts the CAs
+    /// in the PEM files `authorities`, which this call reads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file has no valid certificate.
+    pub fn http_client(&self, authorities: Vec<PathBuf>) -> io::Result<GuardedClient> {
+        GuardedClient::new(self.state.ssrf_guard.clone(), authorities)
     }
 
     async fn with(ssrf_guard: SsrfGuard, proxies: Matcher) -> io::Result<Self> {

@@ -1,4 +1,6 @@
 //! Lists the entries in the output of `git archive`, without trusting it to be well formed.
+//!
+//! Further archives can follow it. They fill in submodules, and replace LFS pointer files.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -10,11 +12,11 @@ use tar::EntryType;
 
 use super::{Node, ROOT};
 
-const MAX_ENTRIES: usize = 100_000;
-/// Maximum total size of all paths and symlink targets.
-const MAX_NAME_BYTES: usize = 16 << 20;
-/// Maximum size of the headers of one entry, which the parser holds in memory.
-const MAX_HEADER_BYTES: usize = 8 << 10;
+/// Maximum total size of all paths and symlink targets, for each entry that is allowed.
+const NAME_BYTES_PER_ENTRY: usize = 168;
+/// Maximum size of the headers of one entry, which the parser holds in memory. It includes the
+/// padding of a previous archive, which is up to 11 KiB.
+const MAX_HEADER_BYTES: usize = 20 << 10;
 
 /// Reads the archive without using the descriptor's shared offset.
 pub(super) struct Cursor<'a> {
@@ -54,22 +56,26 @@ impl Seek for HeaderReader<'_> {
     }
 }
 
-pub(super) fn read(archive: &OwnedFd) -> io::Result<BTreeMap<PathBuf, Node>> {
+pub(super) fn read(archive: &OwnedFd, max_entries: usize) -> io::Result<BTreeMap<PathBuf, Node>> {
     let cursor = Cursor { archive, position: 0 };
     let remaining = &Cell::new(MAX_HEADER_BYTES);
     let mut nodes = BTreeMap::from([(PathBuf::from(ROOT), Node::Dir)]);
+    let max_name_bytes = max_entries * NAME_BYTES_PER_ENTRY;
     let mut name_bytes = 0;
 
-    for entry in tar::Archive::new(HeaderReader { cursor, remaining }).entries_with_seek()? {
+    let mut archives = tar::Archive::new(HeaderReader { cursor, remaining });
+    archives.set_ignore_zeros(true);
+    for entry in archives.entries_with_seek()? {
         let entry = entry?;
         let name = entry.path()?;
         let target = entry.link_name()?.unwrap_or_default();
         let invalid = || io::Error::other(format!("invalid path {name:?}"));
         name_bytes += name.as_os_str().len() + target.as_os_str().len();
-        if nodes.len() > MAX_ENTRIES || name_bytes > MAX_NAME_BYTES {
+        if nodes.len() > max_entries || name_bytes > max_name_bytes {
             return Err(io::Error::other(format!(
-                "it has more than {MAX_ENTRIES} files or {} MiB of paths",
-                MAX_NAME_BYTES >> 20
+                "it has more than {max_entries} files or {} MiB of paths; an admin can allow more \
+                 with \"ctl stack source update --fetch-limit\"",
+                max_name_bytes >> 20
             )));
         }
 
@@ -92,9 +98,12 @@ pub(super) fn read(archive: &OwnedFd) -> io::Result<BTreeMap<PathBuf, Node>> {
             Some(parent @ (Node::Dir | Node::Submodule)) if is_plain => *parent = Node::Dir,
             _ => return Err(invalid()),
         }
-        if nodes.insert(path, node).is_some() {
-            return Err(invalid());
-        }
+        let node = match (nodes.get(&path), node) {
+            (Some(Node::Submodule), Node::Submodule) => Node::Dir,
+            (Some(Node::File { .. }), node @ Node::File { .. }) | (None, node) => node,
+            (Some(_), _) => return Err(invalid()),
+        };
+        nodes.insert(path, node);
         remaining.set(MAX_HEADER_BYTES);
     }
     Ok(nodes)

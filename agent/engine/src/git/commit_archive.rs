@@ -1,0 +1,227 @@
+//! The files of a commit as one file, to which submodules and LFS files are appended on request.
+//!
+//! The file is a sequence of tar archives. An entry of a later archive replaces the empty directory
+//! of a submodule, or a pointer file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Seek, SeekFrom};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use sha2::{Digest, Sha256};
+use shoal_files::free_space::has_free_space;
+use shoal_proto::git_lfs::{LfsFile, LfsObject};
+use shoal_proto::text::hex;
+use shoal_proto::v1::GitCommit;
+
+use super::cache::CachedDir;
+use super::command::{self, Budget};
+use super::repository::{Repository, Role};
+use super::{FetchError, GitClient, RemoteRepository, lfs, submodule};
+use crate::helper::scratch::Scratch;
+
+/// Maximum number of submodules that one sync tries to fetch, at all levels.
+const MAX_SUBMODULES: usize = 256;
+
+/// The archive of a fetched commit.
+pub struct CommitArchive {
+    client: GitClient,
+    /// Starts the cache keys. What was fetched with other credentials is out of reach.
+    scope: String,
+    file: File,
+    source: Repository,
+    /// The fetched submodules, by path.
+    submodules: BTreeMap<PathBuf, Repository>,
+    submodule_attempts: usize,
+    /// The hashes of the LFS objects that this commit has used.
+    used_objects: BTreeSet<String>,
+    downloads: Budget,
+    files: Budget,
+}
+
+impl CommitArchive {
+    pub(super) async fn fetch(
+        client: &GitClient,
+        stack: &str,
+        remote: &RemoteRepository,
+        reference: &str,
+        id: &str,
+        limit: u64,
+    ) -> Result<(GitCommit, Self), FetchError> {
+        let credentials = [remote.basic_auth.as_deref().unwrap_or_default(), &remote.private_key];
+        let credentials = hex(&Sha256::digest(credentials.concat()));
+        let scope = format!("{stack} {} {credentials}", remote.url);
+
+        let (mut downloads, mut files) = (Budget::new(limit), Budget::new(limit));
+        let role = Role::Source(reference);
+        let fetch =
+            Repository::fetch(client, &scope, remote.clone(), id, role, &mut downloads, files);
+        let (source, commit, read_only) = fetch.await?;
+        files.spend(read_only.metadata()?.len())?;
+
+        let path = format!("/proc/self/fd/{}", read_only.as_raw_fd());
+        let archive = Self {
+            client: client.clone(),
+            scope,
+            file: File::options().read(true).write(true).open(path)?,
+            source,
+            submodules: BTreeMap::new(),
+            submodule_attempts: 0,
+            used_objects: BTreeSet::new(),
+            downloads,
+            files,
+        };
+        Ok((commit, archive))
+    }
+
+    /// Returns a descriptor of the archive, which also sees later additions.
+    ///
+    /// # Errors
+    /// Fails if the process has too many open files.
+    pub fn descriptor(&self) -> Result<OwnedFd, FetchError> {
+        Ok(self.file.try_clone()?.into())
+    }
+
+    /// Appends the files of the submodule at `path`, without its own submodules.
+    ///
+    /// # Errors
+    /// Fails if the submodule is on another server, cannot be fetched or exceeds a limit.
+    pub async fn add_submodule(&mut self, path: &Path) -> Result<(), FetchError> {
+        self.submodule_attempts += 1;
+        if self.submodule_attempts > MAX_SUBMODULES {
+            return Err(FetchError::TooManySubmodules(MAX_SUBMODULES));
+        }
+        let (root, parent) = self.owner(path);
+        let inner = path.strip_prefix(root).ok().and_then(Path::to_str);
+        let (prefix, inner) = path.to_str().zip(inner).ok_or(submodule::SubmoduleError::Path)?;
+        let (remote, id) = submodule::locate(parent, inner).await?;
+
+        // Some servers redirect to the URL with the suffix, and Git follows no redirect with a token.
+        let with_suffix = submodule::with_git_suffix(&remote);
+        let mut fetched = self.fetch_submodule(remote, &id, prefix).await;
+        if let Some(remote) = with_suffix.filter(|_| matches!(fetched, Err(FetchError::Remote(_))))
+            && let Ok(retried) = self.fetch_submodule(remote, &id, prefix).await
+        {
+            fetched = Ok(retried);
+        }
+
+        let (repository, mut archive) = fetched?;
+        let bytes = archive.metadata()?.len();
+        self.append(bytes, move |file| io::copy(&mut archive, file).map(drop)).await?;
+        self.submodules.insert(path.to_owned(), repository);
+        Ok(())
+    }
+
+    /// Appends the contents of pointer files. Each comes from the repository that has the pointer.
+    ///
+    /// # Errors
+    /// Fails if an object cannot be fetched or the files exceed the limit.
+    pub async fn add_lfs_files(&mut self, files: Vec<LfsFile>) -> Result<(), FetchError> {
+        let bytes = files.iter().map(|file| file.object.size()).fold(0, u64::saturating_add);
+        self.files.check(bytes)?;
+        self.used_objects.extend(files.iter().map(|file| file.object.oid().to_owned()));
+
+        let key = format!("{} lfs", self.scope);
+        let store = self.client.cache.take(&key);
+        let store =
+            store.unwrap_or_else(|| CachedDir::new(Scratch::new(&self.client.node.data_dir)));
+        let dir = store.scratch.subdir("lfs").map_err(io::Error::other)?;
+        if command::usage(&dir).await?.bytes.saturating_add(bytes) > self.files.limit {
+            lfs::retain(&dir, &self.used_objects)?;
+        }
+
+        // Only verified objects have their final name, so the next attempt can continue.
+        let downloaded = self.download_lfs_files(&files, &dir).await;
+        let stored_bytes = command::usage(&dir).await?.bytes;
+        self.client.cache.keep(key, store.clone(), stored_bytes, self.files.limit);
+        downloaded?;
+
+        self.append(bytes, move |file| pack(&files, &dir, file)).await
+    }
+
+    /// Returns the innermost fetched repository that contains `path`, and its own path.
+    fn owner<'a>(&'a self, path: &'a Path) -> (&'a Path, &'a Repository) {
+        let mut parents = path.ancestors().skip(1);
+        let found = parents.find_map(|parent| Some((parent, self.submodules.get(parent)?)));
+        found.unwrap_or((Path::new(""), &self.source))
+    }
+
+    async fn fetch_submodule(
+        &mut self,
+        remote: RemoteRepository,
+        id: &str,
+        path: &str,
+    ) -> Result<(Repository, File), FetchError> {
+        let Self { client, scope, downloads, files, .. } = self;
+        let (url, role) = (remote.url.clone(), Role::Submodule(path));
+        match Repository::fetch(client, scope, remote, id, role, downloads, *files).await {
+            Ok((repository, _, archive)) => Ok((repository, archive)),
+            Err(FetchError::Remote(cause)) => Err(FetchError::Remote(format!("{url}: {cause}"))),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Downloads the objects that `dir` lacks.
+    async fn download_lfs_files(
+        &mut self,
+        files: &[LfsFile],
+        dir: &Path,
+    ) -> Result<(), FetchError> {
+        let mut seen = BTreeSet::<&LfsObject>::new();
+        let mut missing = BTreeMap::<&Path, (&Repository, Vec<&LfsFile>)>::new();
+        let mut downloads = self.downloads;
+        for file in files {
+            if seen.insert(&file.object) && !lfs::is_stored(dir, &file.object) {
+                downloads.spend(file.object.size())?;
+                let (root, repository) = self.owner(&file.path);
+                missing.entry(root).or_insert((repository, Vec::new())).1.push(file);
+            }
+        }
+
+        for (repository, files) in missing.into_values() {
+            lfs::download(&self.client.node, &repository.remote, &files, dir, self.downloads)
+                .await?;
+        }
+        self.downloads = downloads;
+        Ok(())
+    }
+
+    /// Lets `write` append about `bytes`. If it fails, the archive stays as it was.
+    async fn append(
+        &mut self,
+        bytes: u64,
+        write: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), FetchError> {
+        self.files.spend(bytes)?;
+        let mut disk = rustix::fs::fstatvfs(&self.file).map_err(io::Error::from)?;
+        disk.f_bavail = disk.f_bavail.saturating_sub(bytes / disk.f_frsize.max(1));
+        if !has_free_space(&disk) {
+            return Err(FetchError::DiskFull);
+        }
+
+        let mut file = self.file.try_clone()?;
+        let append = move || -> io::Result<()> {
+            let end = file.seek(SeekFrom::End(0))?;
+            let written = write(&mut file);
+            if written.is_err() {
+                file.set_len(end)?;
+            }
+            written
+        };
+        Ok(shoal_spawn::blocking(append).await.map_err(io::Error::other)??)
+    }
+}
+
+/// Writes a tar archive of `files`, whose objects are in `dir`.
+fn pack(files: &[LfsFile], dir: &Path, output: &mut File) -> io::Result<()> {
+    let mut archive = tar::Builder::new(output);
+    for file in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Regular);
+        header.set_mode(file.mode);
+        header.set_size(file.object.size());
+        archive.append_data(&mut header, &file.path, File::open(dir.join(file.object.oid()))?)?;
+    }
+    archive.finish()
+}

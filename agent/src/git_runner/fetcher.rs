@@ -1,0 +1,37 @@
+//! Lets the deploy of a commit ask the engine for submodules and LFS files.
+
+use std::path::Path;
+
+use shoal_deploy::checkout::Fetcher;
+use shoal_engine::{CommitArchive, FetchError};
+use shoal_manager::git::{GitError, GitRemote};
+use shoal_proto::git_lfs::LfsFile;
+use tonic::Status;
+
+pub(super) struct ArchiveFetcher {
+    pub(super) archive: CommitArchive,
+    /// Has the token that no error may show.
+    pub(super) remote: GitRemote,
+}
+
+impl ArchiveFetcher {
+    fn status(&self, error: &FetchError) -> Status {
+        match super::convert(&self.remote, error) {
+            GitError::Permanent(message) => Status::failed_precondition(message),
+            GitError::Transient(message) => Status::unavailable(message),
+        }
+    }
+}
+
+#[tonic::async_trait(?Send)]
+impl Fetcher for ArchiveFetcher {
+    async fn add_submodule(&mut self, path: &Path) -> Result<(), Status> {
+        let added = self.archive.add_submodule(path).await;
+        added.map_err(|error| self.status(&error))
+    }
+
+    async fn add_lfs_files(&mut self, files: Vec<LfsFile>) -> Result<(), Status> {
+        let added = self.archive.add_lfs_files(files).await;
+        added.map_err(|error| self.status(&error))
+    }
+}
