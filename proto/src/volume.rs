@@ -2,6 +2,7 @@
 
 pub mod copy_id;
 pub mod drill;
+pub mod file_image;
 pub mod mirror;
 pub mod node_copy;
 pub mod protection;

@@ -3,6 +3,7 @@
 mod commands;
 mod disk_use;
 mod fetch;
+mod files;
 mod limits;
 mod plan;
 mod pushes;

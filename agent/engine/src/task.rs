@@ -6,6 +6,7 @@ mod cleanup;
 mod container;
 mod events;
 mod fencing;
+pub(crate) mod file_images;
 mod host_shutdown;
 mod kept_data;
 pub(crate) mod mount_changes;

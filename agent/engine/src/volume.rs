@@ -41,7 +41,7 @@ pub use external_mount::unmount_volumes;
 use external_mount::{Mounts, detach};
 pub(crate) use host_copy::HostCopy;
 use options::requested_options;
-pub(crate) use project_files::MAX_RECORD_BYTES;
+pub(crate) use project_files::{FileImage, MAX_RECORD_BYTES};
 use records::{CopyError, Records};
 use references::VolumeRefs;
 

@@ -47,6 +47,13 @@ pub enum Event {
         /// The volume's name.
         volume: String,
     },
+    /// The changed files of a project path are being added to its image.
+    StoringFiles {
+        /// The absolute path.
+        path: String,
+        /// The size of the contents that the cluster lacks.
+        bytes: u64,
+    },
     /// A project path is being copied into a new volume.
     Seeding {
         /// The absolute path.
@@ -170,6 +177,7 @@ impl Event {
         match self {
             Self::Mounts { notice, .. } => matches!(notice, MountNotice::WritableCopy),
             Self::Seeding { .. }
+            | Self::StoringFiles { .. }
             | Self::FilesChanged { .. }
             | Self::LocalImageKept { .. }
             | Self::Waited { .. }
@@ -211,6 +219,9 @@ impl fmt::Display for Event {
             }
             Self::FilesDiscarded { files, volume } => {
                 write!(f, "warning: the deploy discards the copy of {files} in volume {volume}")
+            }
+            Self::StoringFiles { path, bytes } => {
+                write!(f, "Storing the changes to {path} ({} kB)", bytes.div_ceil(1000))
             }
             Self::Seeding { path, volume } => write!(f, "Copying {path} to volume {volume}"),
             Self::MountsUnchecked { node } => write!(

@@ -34,8 +34,8 @@ pub use event::{Event, EventSink, MountNotice};
 pub use project::{load, read_files};
 pub use project_mounts::tree_digest;
 pub use project_source::{
-    ArchiveWriter, CredentialLookup, FileVisitor, MAX_TREE_SIZE, ProjectSource, SourceError,
-    TREE_ENTRY_OVERHEAD, TreeError,
+    ArchiveWriter, CredentialLookup, FileVisitor, FileWalker, MAX_TREE_SIZE, ProjectEntry,
+    ProjectSource, SourceError, TREE_ENTRY_OVERHEAD, TreeError,
 };
 pub use stored_source::{absolute, relative, shorten_paths};
 pub use submit::{DeployOptions, DeployState, credentials_to_send, deploy, plan};

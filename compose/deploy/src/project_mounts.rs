@@ -2,16 +2,22 @@
 //!
 //! A project path exists only on the host that deploys it. It is either mounted there, which pins
 //! its service to that node, or copied into the stack. [`plan`] makes that choice. If that host
-//! is not a node, [`remote`] moves the paths that cannot be copied into volumes.
+//! is not a node, [`remote`] moves the paths that cannot be copied into volumes. Files that do
+//! not fit in a payload travel in [`images`].
 
 mod abandoned;
 mod backup;
 mod changes;
+mod compare;
+mod contents;
+mod host_paths;
+mod images;
 mod merge;
 mod plan;
 mod remote;
 mod rewrite;
 mod seed;
+mod stored_paths;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -27,18 +33,21 @@ use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition, FileTree,
-    Mount, MountType, PayloadKind, PayloadSpec, ServiceSpec, SourceMount, StackSpec,
+    Mount, MountType, PayloadKind, PayloadSpec, ServiceSpec, SourceMount, StackNode, StackSpec,
 };
 use shoal_rpc::client::Client;
 
-use crate::stored_source::{below, hex, relative};
+use crate::stored_source::{hex, relative};
 use crate::{DeployError, DeployState, Event, EventSink, ProjectSource, TreeError};
 use changes::MountChanges;
 pub(crate) use changes::list_changes;
+use contents::Contents;
+use images::FileImages;
 pub(crate) use merge::Merges;
 use plan::{Delivery, Location};
 pub(crate) use remote::HashWriter;
 use seed::Seed;
+use volume_files::Purpose;
 
 /// Maximum total size in bytes of the project files copied for a stack, bounded by the request size
 /// limit.
@@ -121,12 +130,19 @@ pub(crate) struct Cluster<'a> {
     previous: &'a [SourceMount],
     /// Whether to leave the data in a node's checkout behind.
     relocates: bool,
+    /// The ready nodes that have tasks of the stack.
+    nodes: &'a [StackNode],
+    /// Whether images can hold project files. Otherwise, the limits of release 0.2 apply.
+    uses_images: bool,
 }
 
 impl<'a> Cluster<'a> {
     pub(crate) fn new(state: &'a DeployState, is_local: bool, relocates: bool) -> Self {
         let id = state.info.node_id.clone();
         let name = state.info.node_name.clone();
+        // An old worker that joins later does not take the images away from a stack.
+        let has_images =
+            |service: &ServiceSpec| service.task().container().file_images().next().is_some();
         Self {
             project_node: is_local.then_some(LocalNode { id, name }),
             is_single_node: state.info.nodes == 1,
@@ -134,6 +150,9 @@ impl<'a> Cluster<'a> {
             volumes: state.stack.volumes.clone(),
             previous: state.stack.source.as_ref().map_or(&[], |source| &source.mounts),
             relocates,
+            nodes: &state.stack.nodes,
+            uses_images: state.stack.supports_file_images
+                || state.services.values().any(has_images),
         }
     }
 
@@ -160,6 +179,8 @@ pub(crate) struct ResolvedMounts {
     pub(crate) seeds: Vec<Seed>,
     /// The changed files to check before the deploy.
     pub(crate) merges: Merges,
+    /// The images to build before the deploy.
+    pub(crate) images: FileImages,
     /// The host paths whose data the delivered paths lack.
     pub(crate) abandoned: Vec<String>,
     /// See [`deleted_paths`].
@@ -167,9 +188,12 @@ pub(crate) struct ResolvedMounts {
 }
 
 impl ResolvedMounts {
-    /// Returns whether volumes or their records must be changed before the deploy.
+    /// Returns whether volumes, their records or images must be changed before the deploy.
     pub(crate) fn changes_volumes(&self) -> bool {
-        !self.seeds.is_empty() || !self.deleted.is_empty() || self.merges.has_updates()
+        !self.seeds.is_empty()
+            || !self.deleted.is_empty()
+            || self.merges.has_updates()
+            || self.images.has_changes()
     }
 
     /// Makes the managers stop tracking the project paths that were deleted.
@@ -238,6 +262,7 @@ fn deliver(
         per_node,
         notices,
         merges: Merges::default(),
+        contents: Contents::new(cluster),
         errors: Errors::default(),
     };
     let mut delivered = Vec::new();
@@ -247,7 +272,8 @@ fn deliver(
         delivered.push(mount);
     }
 
-    let MountBuilder { notices, merges, mut errors, .. } = builder;
+    let MountBuilder { notices, merges, contents, mut errors, .. } = builder;
+    contents.images.set_references(&mut stack.spec);
     backup::move_policies(stack, &delivered, &mut errors);
     if !errors.as_slice().is_empty() {
         return Err(DeployError::InvalidProject { errors });
@@ -258,6 +284,7 @@ fn deliver(
         delivered,
         seeds,
         merges,
+        images: contents.images,
         abandoned: Vec::new(),
         deleted: Vec::new(),
     })
@@ -267,10 +294,11 @@ fn deliver(
 struct MountBuilder<'a, S> {
     source: &'a S,
     cluster: &'a Cluster<'a>,
-    /// The paths that start empty on each node, and receive no files.
+    /// The paths of which each node or replica has its own volume.
     per_node: Vec<String>,
     notices: Vec<Event>,
     merges: Merges,
+    contents: Contents,
     errors: Errors,
 }
 
@@ -292,8 +320,15 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
         match (delivery, &cluster.project_node) {
             (Delivery::Copy(tree), _) => {
                 mount.digest = tree_digest(&tree);
-                files = Some(tree.encode_to_vec());
+                let data = tree.encode_to_vec();
+                // A task can write only to a copy from a payload.
+                let fits = self.contents.reserve_payload(&mount.digest, data.len());
+                files = match fits || !mount.read_only {
+                    true => Some(data),
+                    false => self.copy_from_image(stack, path, &mut mount),
+                };
             }
+            (Delivery::ImageCopy, _) => files = self.copy_from_image(stack, path, &mut mount),
             (Delivery::Direct { .. }, Some(project_node)) => {
                 mount.digest = job_input_digest(source, stack, path).unwrap_or_default();
                 mount.host_path.clone_from(&path.path);
@@ -309,23 +344,12 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
             (Delivery::Stored(Location::Host { path: host_path, node_id }), _) => {
                 mount.host_path = host_path;
                 mount.node_id = node_id;
-                self.merges.add_host_path(source, stack, path, old);
+                self.add_host_path(stack, path, &mount, old);
             }
             (Delivery::Stored(Location::Volume { name, subpath }), _) => {
                 mount.volume = name;
                 mount.subpath = subpath;
-                let is_per_node =
-                    self.per_node.iter().any(|outer| below(outer, &path.path).is_some());
-                if !is_per_node {
-                    files = self.merges.add_volume_path(
-                        source,
-                        stack,
-                        cluster,
-                        path,
-                        &mut mount,
-                        &mut self.notices,
-                    );
-                }
+                files = self.add_volume_path(stack, path, &mut mount);
             }
             (Delivery::Stored(Location::Snapshot { name, subpath }), _) => {
                 mount.volume = name;
@@ -342,6 +366,26 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
             }
         }
         (mount, files)
+    }
+
+    /// Plans an image for the read-only `path`, and sets the digest of `mount`. Returns the data of its
+    /// payload.
+    fn copy_from_image(
+        &mut self,
+        stack: &Stack,
+        path: &ProjectPath,
+        mount: &mut SourceMount,
+    ) -> Option<Vec<u8>> {
+        match self.contents.pack_in_image(self.source, stack, &path.path, Purpose::Copy) {
+            Ok(packed) => {
+                mount.digest = packed.digest;
+                Some(packed.data)
+            }
+            Err(error) => {
+                self.errors.push(path.diagnostic(format!("cannot copy {}: {error}", path.path)));
+                None
+            }
+        }
     }
 }
 

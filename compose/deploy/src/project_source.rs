@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::time::SystemTime;
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
@@ -24,8 +25,28 @@ pub type CredentialLookup<'a> = &'a (dyn Fn(&str) -> Option<RegistryAuth> + Sync
 /// Writes a tar archive. May block.
 pub type ArchiveWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 
-/// Receives the relative path, the mode, the size in bytes and the contents of a regular file.
-pub type FileVisitor<'a> = &'a mut dyn FnMut(&str, u32, u64, &mut dyn io::Read) -> io::Result<()>;
+/// An entry at or below a mounted path.
+pub enum ProjectEntry<'a> {
+    /// A regular file.
+    File {
+        /// The permission bits.
+        mode: u32,
+        /// The size in bytes.
+        size: u64,
+        /// The contents.
+        reader: &'a mut dyn io::Read,
+    },
+    /// A symlink with this target, which is never followed.
+    Symlink(&'a Path),
+    /// A directory.
+    Dir,
+}
+
+/// Receives an entry and its path relative to the mounted path.
+pub type FileVisitor<'a> = &'a mut dyn FnMut(&Path, ProjectEntry<'_>) -> io::Result<()>;
+
+/// Visits a file, whose relative path is empty, or the entries below a directory. May block.
+pub type FileWalker = Box<dyn FnOnce(FileVisitor<'_>) -> io::Result<()> + Send>;
 
 /// Provides a project's files, variables, registry credentials and build contexts.
 ///
@@ -130,11 +151,11 @@ pub trait ProjectSource: Sync {
     /// Fails if `path` cannot be opened.
     fn archive(&self, stack: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter>;
 
-    /// Visits the file `path`, whose relative path is empty, or the regular files below it.
+    /// Prepares to visit the file `path`, or the files, symlinks and directories below it.
     ///
     /// # Errors
-    /// Fails if a file cannot be read, or `visit` fails.
-    fn visit_files(&self, stack: &Stack, path: &str, visit: FileVisitor<'_>) -> io::Result<()>;
+    /// Fails if `path` cannot be opened.
+    fn walk_files(&self, stack: &Stack, path: &str) -> io::Result<FileWalker>;
 
     /// Returns the source of the deployed stack if this project omits `path` to leave it unchanged.
     fn inherited(&self, _path: &str) -> Option<&StackSource> {

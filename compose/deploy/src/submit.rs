@@ -106,18 +106,22 @@ pub async fn deploy(
     options: DeployOptions,
     events: EventSink<'_>,
 ) -> Result<DeployStackResponse, DeployError> {
-    let Prepared { request, mounts, private_tasks } =
+    let Prepared { mut request, mut mounts, private_tasks } =
         prepare(client, source, stack, state, &options, events).await?;
 
     // A refusal must come before the first change to a volume.
+    let mut volume_nodes = BTreeMap::new();
     if mounts.changes_volumes() || !state.stack.expired_volumes.is_empty() {
         let reveal = false;
         let planned = simulate(client, stack, request.clone(), reveal).await?;
         check_consent(planned.plan)?;
-        seed_volumes(client, source, stack, state, &planned.volume_nodes, &mounts, events).await?;
+        volume_nodes = planned.volume_nodes;
     }
 
     // Put the data and the images in place before any task needs them.
+    mounts.images.store(client, source, stack, events).await?;
+    mounts.images.set_references(request.spec.get_or_insert_default());
+    seed_volumes(client, source, stack, state, &volume_nodes, &mounts, events).await?;
     mounts.merges.record_choices(client).await?;
     mounts.forget_deleted(client, events).await;
     let _ = tokio::time::timeout(CLEANUP_TIMEOUT, delete_expired(client, &stack.spec, state)).await;
@@ -152,7 +156,8 @@ async fn seed_volumes(
     for seed in &mounts.seeds {
         let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
         seed.import(client, source, stack, node, events).await?;
-        mounts.merges.record_seed(client, &seed.volume, node).await?;
+        let is_new = state.stack.supports_file_images;
+        mounts.merges.record_seed(client, &seed.volume, node, is_new).await?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::path::Path;
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
 use shoal_proto::v1::{FileTree, RegistryAuth};
@@ -54,8 +55,19 @@ impl ProjectSource for MemoryProject {
         )
     }
 
-    fn visit_files(&self, _: &Stack, _: &str, _: FileVisitor<'_>) -> io::Result<()> {
-        Ok(())
+    fn walk_files(&self, _: &Stack, path: &str) -> io::Result<FileWalker> {
+        let (files, top) = (self.files.clone(), path.to_owned());
+        Ok(Box::new(move |visit| {
+            for (path, text) in files {
+                let Ok(name) = Path::new(path).strip_prefix(&top) else { continue };
+                let (size, reader) = (text.len() as u64, &mut text.as_bytes());
+                match text.strip_prefix("-> ") {
+                    Some(target) => visit(name, ProjectEntry::Symlink(Path::new(target)))?,
+                    None => visit(name, ProjectEntry::File { mode: 0o644, size, reader })?,
+                }
+            }
+            Ok(())
+        }))
     }
 
     fn read_text(&self, path: &str) -> io::Result<String> {
@@ -75,8 +87,14 @@ impl ProjectSource for MemoryProject {
         self.files.get(path) == Some(&"modified")
     }
 
-    fn read_tree(&self, _: &Stack, _: &str) -> Result<FileTree, TreeError> {
-        Ok(FileTree::default())
+    fn read_tree(&self, _: &Stack, path: &str) -> Result<FileTree, TreeError> {
+        let is_large =
+            |(file, text): (&&str, &&str)| file.starts_with(path) && text.len() > MAX_TREE_SIZE;
+        if self.files.iter().any(is_large) {
+            Err(TreeError::TooLarge)
+        } else {
+            Ok(FileTree::default())
+        }
     }
 
     fn archive(&self, _: &Stack, _: &str, _: bool) -> io::Result<ArchiveWriter> {

@@ -259,11 +259,13 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
     let cluster_protocol = shoal_core::rules::version::cluster_protocol(store);
     // Clients of release 0.2 send project files only if this is set.
     let delivers_files = true;
+    let supports_file_images = shoal_core::rules::version::supports_file_images(store);
     let Some(stack) = store.stack_by_name(name) else {
         return GetDeployStateResponse {
             volumes,
             cluster_protocol,
             delivers_files,
+            supports_file_images,
             ..GetDeployStateResponse::default()
         };
     };
@@ -273,6 +275,7 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
         revision: stack.revision,
         cluster_protocol,
         delivers_files,
+        supports_file_images,
         source_id: stack.spec.source.clone(),
         source: source.map(StackSource::without_contents),
         services: store.stack_services(stack.id).map(|service| (*service.spec).clone()).collect(),

@@ -56,7 +56,7 @@ pub(crate) fn measure() {
 }
 
 /// Returns the bytes transmitted on the host's uplink.
-fn tx_bytes(host: &Host) -> f64 {
+pub(crate) fn tx_bytes(host: &Host) -> f64 {
     let text = host.run("ip", &["-s", "-j", "link", "show", "up0"]);
     let links: Value = serde_json::from_str(&text).unwrap();
     links[0]["stats64"]["tx"]["bytes"].as_f64().unwrap()

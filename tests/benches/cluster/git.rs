@@ -1,20 +1,28 @@
 //! The time from a webhook to running tasks, compared with `ctl stack deploy` of the same change,
-//! and the Raft writes of polling unchanged stacks.
+//! the cost of a change in a large mounted directory, and the Raft writes of polling unchanged stacks.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
 
 use shoal_tests::bench_results::Figure;
 use shoal_tests::bench_stats::{percentile, seconds, wait};
 use shoal_tests::{API_FLAGS, Agent, GitServer, TestCluster, until};
 
+use crate::concurrent_pulls::tx_bytes;
+
 const METRICS_PORT: u16 = 9323;
 const REPLICAS: usize = 3;
 const IDLE_STACKS: usize = 100;
 const POLLS_PER_STACK: usize = 3;
+const LARGE_FILES: usize = 10_000;
+const FILE_BYTES: u64 = 20_000;
 
 pub(crate) fn measure(runs: usize) {
     let metrics = format!("--metrics-listen=127.0.0.1:{METRICS_PORT}");
     let cluster = TestCluster::start_with(3, 0, &[API_FLAGS, &[&metrics]].concat());
     let server = GitServer::start(&cluster.switch);
     compare_deploys(&cluster, &server, runs);
+    compare_directories(&cluster, &server, runs);
     count_idle_writes(&cluster.managers[0], &server);
 }
 
@@ -57,6 +65,64 @@ fn compare_deploys(cluster: &TestCluster, server: &GitServer, runs: usize) {
         Figure::lower("", &name, "s").shoal(&samples).record();
     }
     println!("target: the webhook takes at most 1 s longer");
+}
+
+fn compare_directories(cluster: &TestCluster, server: &GitServer, runs: usize) {
+    for (stack, option) in [("writable", "rw"), ("readonly", "ro")] {
+        for files in [1, LARGE_FILES] {
+            let stack = format!("{stack}{files}");
+            let (times, megabytes) = change_one_line(cluster, server, &stack, option, files, runs);
+
+            let change = format!("One-line commit in {files} files mounted `:{option}`");
+            let (time, traffic) = (percentile(&times, 50), percentile(&megabytes, 50));
+            println!("{change}: {time:.2} s, {traffic:.2} MB");
+            Figure::lower("", &format!("{change} → tasks running"), "s").shoal(&times).record();
+            Figure::lower("", &format!("{change}: traffic"), "MB").shoal(&megabytes).record();
+        }
+    }
+    println!("target: {LARGE_FILES} files take at most 3 s longer, and transfer under 2 MB");
+}
+
+/// Deploys a directory of random files to every node. Returns the seconds that each later commit takes,
+/// and the megabytes that all nodes send meanwhile.
+fn change_one_line(
+    cluster: &TestCluster,
+    server: &GitServer,
+    stack: &str,
+    option: &str,
+    files: usize,
+    runs: usize,
+) -> (Vec<f64>, Vec<f64>) {
+    let (agent, repository) = (&cluster.managers[0], server.repository(stack));
+    let mut random = File::open("/dev/urandom").unwrap();
+    for number in 0..files {
+        let dir = repository.dir.join(format!("site/{}", number / 100));
+        fs::create_dir_all(&dir).unwrap();
+        let mut file = File::create(dir.join(number.to_string())).unwrap();
+        io::copy(&mut (&mut random).take(FILE_BYTES), &mut file).unwrap();
+    }
+
+    let compose = format!(
+        "services: {{web: {{image: busybox, command: sleep 1000, stop_grace_period: 0s, volumes: \
+         ['./site:/site:{option}'], deploy: {{mode: global, update_config: {{parallelism: 0}}}}}}}}"
+    );
+    repository.commit("Start", &[("compose.yml", &compose), ("site/version", "")]);
+    let options = ["--poll-interval=0", "--monitor=1ms"];
+    agent.must(&[&["stack", "deploy", "--git", &repository.url, stack][..], &options].concat());
+
+    let sent = || cluster.agents().iter().map(|agent| tx_bytes(&agent.host)).sum::<f64>();
+    let measure = |run: usize| {
+        let version = format!("version {run}");
+        repository.commit("Change", &[("site/version", &version)]);
+        let before = sent();
+        let elapsed = seconds(|| drop(agent.must(&["stack", "sync", stack])));
+        let megabytes = (sent() - before) / 1e6;
+
+        let found = agent.must(&["exec", &format!("{stack}_web"), "cat", "/site/version"]);
+        assert_eq!(found.trim(), version);
+        (elapsed, megabytes)
+    };
+    (0..runs).map(measure).unzip()
 }
 
 fn count_idle_writes(agent: &Agent, server: &GitServer) {

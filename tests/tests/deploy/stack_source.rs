@@ -123,7 +123,7 @@ fn project_from_a_laptop_keeps_its_data_and_can_be_edited() {
     until("the edit is deployed", contents, |text| text == "key kept kept conf big b\n");
 
     let listed = laptop.must(&["stack", "export", "shop", "three"]);
-    for line in ["Omitted key: secret shop_key", "Omitted big: in volume", "shop_web: pinned to"] {
+    for line in ["Omitted key: secret shop_key", "Omitted big: too large", "shop_web: pinned to"] {
         assert!(listed.contains(line), "{listed}");
     }
     let deployed = laptop.shell(

@@ -59,8 +59,9 @@ fn remote_deploys_and_rollbacks_deliver_files_that_no_task_has_changed() {
     run("$deploy --keep-file dir/c --overwrite-file dir/b; ctl stack plan --exit-code");
     assert_eq!(contents(), "three a2 task b1\n");
 
-    refuses("echo a4 >dir/a; head -c 2000000 /dev/zero >dir/large", "dir/large changed, but");
-    run("$deploy --keep-file dir/large; ctl exec t_a.1 sh -c 'echo task >/app.conf'");
+    run("echo a4 >dir/a; head -c 2000000 /dev/zero >dir/large; $deploy");
+    assert_eq!(laptop.ctl(&["exec", "t_a.1", "stat", "-c%s", "/dir/large"]).stdout, "2000000\n");
+    run("ctl exec t_a.1 sh -c 'echo task >/app.conf'");
     assert_eq!(contents(), "task a4 task b1\n");
     let output = run(
         "ctl stack rollback --monitor 0s t; $deploy --overwrite-file app.conf; rm -r dir; ctl stack plan --exit-code",

@@ -268,8 +268,10 @@ fn versions_of_a_large_read_only_directory_expire_with_their_revisions() {
         commit
     };
     let commits = Vec::from_iter((1..=13).map(deploy));
-    assert_eq!(agent.must(&["volume", "ls", "-q"]).lines().count(), 11);
-    // The volume of version 3 has just expired, and that of version 1 is gone.
+    assert_eq!(agent.must(&["volume", "ls", "-q"]), "");
+    let images = || agent.must(&["image", "ls", "-a", "-q"]).lines().count();
+    until("only busybox and the images of ten revisions remain", images, |count| *count <= 11);
+    // The revisions of versions 1 to 3 have expired.
     deploy(3);
     deploy(1);
     expect(0, "stack rollback shop --to 6", "");

@@ -99,10 +99,15 @@ impl VolumeOps {
         let permit = COMPARISONS.acquire().await;
         self.blocking(move |standalone| {
             let _permit = permit;
-            let actions = standalone.node().volumes.compare_files(&request)?.into_iter();
-            Ok(v1::CompareVolumeFilesResponse {
-                actions: actions.map(|(path, action)| (path, action.into())).collect(),
-            })
+            let volumes = &standalone.node().volumes;
+            let mut response = v1::CompareVolumeFilesResponse::default();
+            if request.group_checksums.is_empty() {
+                let actions = volumes.compare_files(&request)?.into_iter();
+                response.actions = actions.map(|(path, action)| (path, action.into())).collect();
+            } else {
+                response.changed_groups = volumes.changed_groups(&request)?;
+            }
+            Ok(response)
         })
         .await
     }

@@ -13,7 +13,7 @@ use shoal_runtime::Namespaces;
 
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock};
 use crate::container;
-use crate::task::secrets_configs;
+use crate::task::{file_images, secrets_configs};
 
 /// Slot number of a service's first task.
 const SLOT: u64 = 1;
@@ -78,6 +78,8 @@ impl StandaloneContainers {
             spec: Some(TaskSpec { container: Some(spec.clone()), ..TaskSpec::default() }),
             ..Task::default()
         };
+        file_images::create_copies(node, &task, &spec.payloads, user, range).await?;
+
         let sent = lock(&standalone.sent_payloads).clone();
         secrets_configs::inject(node, &task, spec, user, range, &|used| self.payload(used, &sent))
     }

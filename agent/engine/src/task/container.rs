@@ -19,7 +19,9 @@ use shoal_runtime::{ContainerState, Namespaces};
 use tokio::sync::watch;
 
 use super::worker::TaskError;
-use super::{assignments, fencing, secrets_configs, template, volume_claims, volumes_from};
+use super::{
+    assignments, fencing, file_images, secrets_configs, template, volume_claims, volumes_from,
+};
 use crate::container::{self, CreateParams, Sandbox, StartError, UnknownMode};
 use crate::host;
 use crate::node::{Node, port};
@@ -93,6 +95,9 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
     let image = resolve_or_pull_image(node, task).await?;
     for name in container::image_mounts::mounted(&container_spec(task)) {
         container::image_mounts::ensure(node, name, &credentials(node, task, name)).await?;
+    }
+    for name in task.spec().container().file_images() {
+        file_images::ensure(node, task, name).await?;
     }
 
     if !task.ports.is_empty() {
@@ -261,8 +266,9 @@ pub(super) async fn start(
     let mut spec = container_spec(task);
     let snapshot = node.images.prepare_snapshot(&task.id, &image).await.map_err(rejected)?;
     let namespaces = resolve_namespaces(task, &spec).map_err(rejected)?;
-    let files = inject_payloads(node, task, &mut spec, &image, &snapshot, &namespaces).await?;
-    prepare_storage(node, task, &spec, &image, &snapshot, desired).await?;
+    let user = secrets_configs::user(node, &spec, &image.config, &snapshot).await;
+    let files = inject_payloads(node, task, &mut spec, user, &namespaces).await?;
+    prepare_storage(node, task, &spec, &image, &snapshot, user, desired).await?;
     let syncing = sync_in_background(node.clone(), task.id.clone());
 
     let addresses = interfaces.iter().map(|interface| (&interface.network, interface.address));
@@ -329,12 +335,11 @@ async fn inject_payloads(
     node: &Node,
     task: &Task,
     spec: &mut ContainerSpec,
-    image: &Image,
-    snapshot: &Snapshot,
+    user: (u32, u32),
     namespaces: &Namespaces,
 ) -> anyhow::Result<Vec<OciMount>> {
     let ids = container::id_mapping(node, &task.id, spec, namespaces)?;
-    let user = secrets_configs::user(node, spec, &image.config, snapshot).await;
+    file_images::create_copies(node, task, &spec.payloads, user, ids).await?;
     let sent = |used: &_| secrets_configs::assigned_payload(node, used);
     secrets_configs::inject(node, task, spec, user, ids, &sent)
 }
@@ -346,10 +351,11 @@ async fn prepare_storage(
     spec: &ContainerSpec,
     image: &Image,
     snapshot: &Snapshot,
+    user: (u32, u32),
     desired: &watch::Receiver<TaskState>,
 ) -> Result<(), TaskError> {
     volume_claims::fulfill(node, task, spec, MountType::Volume, desired).await?;
-    super::volume_files::deliver(node, task).await?;
+    super::volume_files::deliver(node, task, Some(user)).await?;
 
     // Skip volume population if an earlier attempt already initialized this writable layer.
     if !snapshot.is_initialized() {

@@ -20,6 +20,7 @@ use super::{mount_changes, project_files};
 use crate::container::secret_config_paths::{resolve_target, target};
 use crate::container::{blocking, rootfs};
 use crate::node::Node;
+use crate::volume::FileImage;
 
 /// Bind mount options. As in Docker there is no `noexec`, so the file mode decides whether a file
 /// is executable.
@@ -33,7 +34,7 @@ const MAX_VARIABLE_LEN: usize = 128 << 10;
 /// Callback that returns a referenced secret or config.
 pub(crate) type PayloadSource<'a> = &'a dyn Fn(&PayloadReference) -> anyhow::Result<Payload>;
 
-/// Resolves the container's UID and GID if any injected file needs them as its default owner.
+/// Resolves the container's UID and GID if any file or project volume needs them as its default owner.
 pub(crate) async fn user(
     node: &Node,
     container: &ContainerSpec,
@@ -42,7 +43,8 @@ pub(crate) async fn user(
 ) -> (u32, u32) {
     let needs_owner = |used: &PayloadReference| {
         let is_file = used.env.is_empty() && used.kind() != PayloadKind::Files;
-        is_file && (used.uid.is_none() || used.gid.is_none())
+        let lacks_owner = is_file && (used.uid.is_none() || used.gid.is_none());
+        lacks_owner || used.merge || !used.image.is_empty()
     };
     if !container.payloads.iter().any(needs_owner) {
         return (0, 0);
@@ -103,6 +105,13 @@ pub(crate) fn inject(
         let target = target(used);
         if target == Path::new("/") {
             bail!("{what}: target {:?} must not be the root directory", used.target);
+        }
+
+        // `file_images::create_copies` has written these files.
+        if !used.image.is_empty() {
+            let path = FileImage::copy_path(&node.copies_dir(&task.id).join(number.to_string()));
+            mounts.push(spec::mount("bind", &path, &target, &READ_ONLY)?);
+            continue;
         }
 
         if used.kind() == PayloadKind::Files {

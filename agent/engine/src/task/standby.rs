@@ -80,6 +80,9 @@ async fn prepare(node: &Node, task: &Task, pins: &mut BTreeSet<String>) -> anyho
     for name in image_mounts::mounted(spec) {
         images.push(image_mounts::ensure(node, name, &credentials(node, task, name)).await?);
     }
+    for name in spec.file_images() {
+        images.push(super::file_images::ensure(node, task, name).await?);
+    }
     for image in &images {
         let pin = format!("{PIN_PREFIX}{}", image.id.short());
         node.images.prepare_snapshot(&pin, image).await?;

@@ -5,10 +5,12 @@
 //! differs from the record, and is replaced only if it still matches the record.
 
 mod disk;
+mod image;
+mod owner;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -17,15 +19,19 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use shoal_files::{SafeDir, atomic};
 use shoal_proto::v1::{CompareVolumeFilesRequest, FileAction, VolumeFile};
+use shoal_proto::volume::file_image::{self, GROUPS, group_of};
 
 use super::{VolumeError, Volumes};
 use disk::Found;
+pub(crate) use image::FileImage;
 
 const RECORD_FILE: &str = "project-files.json";
 /// Maximum size in bytes of that file, which a volume move sends in one message.
-pub(crate) const MAX_RECORD_BYTES: usize = 3 << 20;
-/// Maximum number of bytes that one comparison hashes. No project path is larger.
-const MAX_HASHED_BYTES: u64 = 1 << 30;
+pub(crate) const MAX_RECORD_BYTES: usize = 48 << 20;
+/// Number of bytes that one comparison may hash in addition to the size of the project's files.
+const SPARE_HASHED_BYTES: u64 = 1 << 30;
+/// Maximum number of bytes that one comparison hashes.
+const MAX_HASHED_BYTES: u64 = 64 << 30;
 /// Maximum number of paths in a request's choices.
 const MAX_CHOICES: usize = 1000;
 
@@ -38,7 +44,7 @@ struct Version {
 
 impl Version {
     fn of(file: &VolumeFile) -> Self {
-        Self { digest: file.digest.clone(), executable: file.mode & 0o100 != 0 }
+        Self { digest: file.digest.clone(), executable: file.is_executable() }
     }
 }
 
@@ -55,13 +61,17 @@ struct Choice {
 struct Record {
     /// The version that was last delivered, or that the user declined.
     base: Option<Version>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     choice: Option<Choice>,
     /// Whether a write began and may not have finished.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     interrupted: bool,
     /// Whether the base was found in the volume instead of written. It may be a task's data that was
     /// copied into the project, so only a deploy may replace it, and a rollback may not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     adopted: bool,
     /// The version with which the latest deploy replaces an adopted base.
+    #[serde(skip_serializing_if = "Option::is_none")]
     approved: Option<Choice>,
 }
 
@@ -70,6 +80,7 @@ impl Record {
     fn action(
         &self,
         file: Option<&VolumeFile>,
+        has_image: bool,
         examine: impl FnOnce() -> io::Result<Found>,
     ) -> io::Result<Option<FileAction>> {
         let wanted = file.map(Version::of);
@@ -94,7 +105,7 @@ impl Record {
 
         let has_journal = matches!(found, Found::File { has_journal: true, .. });
         let was_changed_in_volume = !matches(&self.base) && !matches(&wanted);
-        let action = if file.is_some_and(|file| file.content.is_none()) {
+        let action = if !has_image && file.is_some_and(|file| file.content.is_none()) {
             FileAction::TooLarge
         } else if overwrite.is_some() {
             FileAction::Overwrite
@@ -148,11 +159,75 @@ impl Record {
     }
 }
 
+/// A path in the volume, and the project's version of it unless the project has deleted it.
+type Wanted<'a> = (PathBuf, Option<&'a VolumeFile>);
+
+/// Reads the files of a volume for one comparison.
+struct Examiner<'a> {
+    root: &'a SafeDir,
+    /// Number of bytes that may still be hashed.
+    budget: u64,
+    /// The files that the delivery deletes, which are not in the way of other files.
+    deleted: BTreeSet<PathBuf>,
+}
+
+impl<'a> Examiner<'a> {
+    fn new(root: &'a SafeDir, request: &CompareVolumeFilesRequest) -> Self {
+        let sizes = requested_files(request).iter().map(|file| file.size);
+        let budget = sizes.fold(SPARE_HASHED_BYTES, u64::saturating_add).min(MAX_HASHED_BYTES);
+        Self { root, budget, deleted: BTreeSet::new() }
+    }
+
+    fn examine(&mut self, path: &Path) -> io::Result<Found> {
+        let found = disk::examine(self.root, path, &mut self.budget)?;
+        let is_vacated = found == Found::Other && disk::is_vacated(self.root, path, &self.deleted);
+        Ok(if is_vacated { Found::Missing } else { found })
+    }
+
+    /// Returns the action for a file. Deleted files must come first.
+    fn action(
+        &mut self,
+        record: &Record,
+        path: &Path,
+        file: Option<&VolumeFile>,
+        has_image: bool,
+    ) -> io::Result<Option<FileAction>> {
+        let action = record.action(file, has_image, || self.examine(path))?;
+        if file.is_none() && matches!(action, Some(FileAction::Delete | FileAction::Overwrite)) {
+            self.deleted.insert(path.to_owned());
+        }
+        Ok(action)
+    }
+}
+
+fn requested_files(request: &CompareVolumeFilesRequest) -> &[VolumeFile] {
+    request.files.as_ref().map(|files| files.files.as_slice()).unwrap_or_default()
+}
+
+/// Returns the files of the request that differ in the host path that it names. Nothing records which
+/// side has changed there, so each is a conflict.
+fn compare_host_path(
+    request: &CompareVolumeFilesRequest,
+) -> io::Result<BTreeMap<String, FileAction>> {
+    let root = SafeDir::from_path(Path::new("/"))?;
+    let mut examiner = Examiner::new(&root, request);
+    let mut actions = BTreeMap::new();
+    for file in requested_files(request) {
+        let path = disk::join(request.name.trim_start_matches('/'), &file.path)?;
+        let found = examiner.examine(&path)?;
+        if !matches!(found, Found::File { digest, .. } if digest == file.digest) {
+            actions.insert(file.path.clone(), FileAction::Conflict);
+        }
+    }
+    Ok(actions)
+}
+
 /// A volume that is locked for a comparison or a delivery.
 struct Merge<'a> {
     request: &'a CompareVolumeFilesRequest,
     root: SafeDir,
-    file: PathBuf,
+    /// The parent of the volume's data.
+    dir: PathBuf,
     /// The records by path in the volume.
     records: BTreeMap<PathBuf, Record>,
     saved: BTreeMap<PathBuf, Record>,
@@ -162,26 +237,63 @@ struct Merge<'a> {
 impl<'a> Merge<'a> {
     fn open(dir: &Path, request: &'a CompareVolumeFilesRequest) -> io::Result<Self> {
         let lock = SafeDir::from_path(dir)?;
-        let file = dir.join(RECORD_FILE);
         flock(&lock, FlockOperation::LockExclusive)?;
+
         // Without a record, every file that differs is a conflict, so nothing is lost.
-        let saved: BTreeMap<PathBuf, Record> =
-            serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
+        let text = fs::read(dir.join(RECORD_FILE)).unwrap_or_default();
+        let saved: BTreeMap<PathBuf, Record> = serde_json::from_slice(&text).unwrap_or_default();
         let root = SafeDir::from_path(&dir.join(super::DATA_DIR))?;
-        Ok(Self { request, root, file, records: saved.clone(), saved, _lock: lock })
+        Ok(Self { request, root, dir: dir.to_owned(), records: saved.clone(), saved, _lock: lock })
     }
 
-    /// Returns the project's version of each file that the mounted path has or had.
-    fn files(&self) -> io::Result<BTreeMap<PathBuf, Option<&'a VolumeFile>>> {
+    /// Returns the records of the mounted path, each with its path relative to it and to the volume.
+    fn mounted_records(&self) -> impl Iterator<Item = (&str, &PathBuf, &Record)> {
+        self.records.iter().filter_map(|(path, record)| {
+            let name = path.strip_prefix(&self.request.subpath).ok()?.to_str()?;
+            Some((name, path, record))
+        })
+    }
+
+    /// Returns each file that the mounted path has or had. Deleted files come first, because a
+    /// directory may replace a file, and a file a directory.
+    fn files(&self) -> io::Result<Vec<Wanted<'a>>> {
         let request = self.request;
-        let known = self.records.iter().filter(|(path, record)| {
-            path.starts_with(&request.subpath) && (record.base.is_some() || record.interrupted)
-        });
-        let mut all: BTreeMap<_, _> = known.map(|(path, _)| (path.clone(), None)).collect();
-        for file in request.files.iter().flat_map(|files| &files.files) {
+        let groups: BTreeSet<u32> = request.groups.iter().copied().collect();
+
+        let mut all = BTreeMap::new();
+        for (name, path, record) in self.mounted_records() {
+            let is_selected = groups.is_empty() || groups.contains(&group_of(name));
+            if is_selected && (record.base.is_some() || record.interrupted) {
+                all.insert(path.clone(), None);
+            }
+        }
+        for file in requested_files(request) {
             all.insert(disk::join(&request.subpath, &file.path)?, Some(file));
         }
+
+        let mut all = Vec::from_iter(all);
+        all.sort_by_key(|(_, file)| file.is_some());
         Ok(all)
+    }
+
+    /// Returns the groups whose records differ from the request's checksums or are unfinished.
+    fn changed_groups(&self) -> Vec<u32> {
+        let bases = self.mounted_records().filter_map(|(name, _, record)| {
+            let base = record.base.as_ref()?;
+            Some((name, base.digest.as_str(), base.executable))
+        });
+        let checksums = file_image::group_checksums(bases);
+
+        let differs = |group: &u32| {
+            self.request.group_checksums.get(*group as usize) != checksums.get(*group as usize)
+        };
+        let mut changed: BTreeSet<u32> = (0..GROUPS).filter(differs).collect();
+        for (name, _, record) in self.mounted_records() {
+            if record.interrupted || record.choice.as_ref().is_some_and(|choice| choice.overwrite) {
+                changed.insert(group_of(name));
+            }
+        }
+        Vec::from_iter(changed)
     }
 
     /// Applies the request's choices to the records, and returns the action for each file. Saves
@@ -195,12 +307,11 @@ impl<'a> Merge<'a> {
         }
 
         let mut actions = BTreeMap::new();
-        let mut budget = MAX_HASHED_BYTES;
+        let mut examiner = Examiner::new(&self.root, self.request);
         for (path, file) in self.files()? {
             let name =
                 path.strip_prefix(&self.request.subpath).unwrap_or(&path).display().to_string();
             let record = self.records.entry(path.clone()).or_default();
-            let examine = || disk::examine(&self.root, &path, &mut budget);
             let chosen = choices.overwrites(&name);
             let is_deploy = self.request.choices.is_some();
 
@@ -215,7 +326,7 @@ impl<'a> Merge<'a> {
                 record.choice = Some(Choice { version, overwrite });
             }
 
-            match record.action(file, examine)? {
+            match examiner.action(record, &path, file, self.request.has_image)? {
                 Some(action) => drop(actions.insert(name, action)),
                 None if record.base.is_none() && record.choice.is_none() => record.adopt(file),
                 None => drop(record.choice.take_if(|choice| choice.overwrite)),
@@ -223,19 +334,56 @@ impl<'a> Merge<'a> {
         }
 
         if self.request.record {
+            if self.request.is_new {
+                owner::mark_new(&self.dir, &self.root)?;
+            }
             self.save()?;
         }
         Ok(actions)
     }
 
-    /// Writes and deletes the files that have no conflict. Records the intent first, so that an
-    /// interrupted write is repeated.
-    fn deliver(mut self) -> io::Result<()> {
+    /// Writes and deletes the files that have no conflict, and gives a new volume to `writer`.
+    /// Records the intent first, so that an interrupted write is repeated.
+    fn deliver(mut self, image: Option<&FileImage>, writer: Option<(u32, u32)>) -> io::Result<()> {
+        if self.records.is_empty() && owner::is_unused(&self.root)? {
+            owner::mark_new(&self.dir, &self.root)?;
+        }
+
+        let changes = self.plan_changes()?;
+        self.save()?;
+
+        let mut written = 0;
+        let mut result = Ok(());
+        for (path, file) in &changes {
+            if let Err(error) = self.apply(path, *file, image) {
+                let message = format!("cannot deliver {}: {error}", path.display());
+                result = Err(io::Error::other(message));
+                break;
+            }
+            written += 1;
+        }
+
+        // The records must not claim contents that a power loss could still take away.
+        let written = &changes[..written];
+        disk::sync(&self.root, &Vec::from_iter(written.iter().map(|(path, _)| path.as_path())))?;
+        for (path, file) in written {
+            self.records.entry(path.clone()).or_default().set_written(*file);
+        }
+        result.and(self.save())?;
+
+        match writer {
+            Some(user) => owner::claim(&self.dir, &self.root, &self.request.subpath, user),
+            None => Ok(()),
+        }
+    }
+
+    /// Updates the records of the files that need no write, and returns the other files.
+    fn plan_changes(&mut self) -> io::Result<Vec<Wanted<'a>>> {
         let mut changes = Vec::new();
-        let mut budget = MAX_HASHED_BYTES;
+        let mut examiner = Examiner::new(&self.root, self.request);
         for (path, file) in self.files()? {
             let record = self.records.entry(path.clone()).or_default();
-            match record.action(file, || disk::examine(&self.root, &path, &mut budget))? {
+            match examiner.action(record, &path, file, self.request.has_image)? {
                 None => record.adopt(file),
                 // From now on, the contents count as a task's change.
                 Some(FileAction::Conflict) if record.is_protected(file) => record.adopt(file),
@@ -247,21 +395,32 @@ impl<'a> Merge<'a> {
                 }
             }
         }
+        Ok(changes)
+    }
 
-        self.save()?;
-        // Delete first, because a directory may replace a deleted file.
-        changes.sort_by_key(|(_, file)| file.is_some());
-        let written = changes.into_iter().try_for_each(|(path, file)| {
-            let record = self.records.entry(path.clone()).or_default();
-            let result = match file {
-                Some(new) => disk::write(&self.root, &path, new, record.changes_mode(file)),
-                None => disk::delete(&self.root, &path),
-            };
-            result.map(|()| record.set_written(file)).map_err(|error| {
-                io::Error::other(format!("cannot deliver {}: {error}", path.display()))
-            })
-        });
-        written.and(self.save())
+    /// Writes `file` to `path`, or deletes the path.
+    fn apply(
+        &self,
+        path: &Path,
+        file: Option<&VolumeFile>,
+        image: Option<&FileImage>,
+    ) -> io::Result<()> {
+        let Some(file) = file else {
+            disk::delete(&self.root, path)?;
+            disk::delete_empty_parents(&self.root, path, Path::new(&self.request.subpath));
+            return Ok(());
+        };
+        if !file.link.is_empty() {
+            return disk::write_symlink(&self.root, path, &file.link);
+        }
+
+        let record = self.records.get(path);
+        let sets_mode = record.is_some_and(|record| record.changes_mode(Some(file)));
+        let mut content: Box<dyn io::Read + '_> = match image {
+            Some(image) => Box::new(image.open_content(file)?),
+            None => Box::new(file.content()),
+        };
+        disk::write(&self.root, path, &mut *content, file.mode, sets_mode)
     }
 
     fn save(&mut self) -> io::Result<()> {
@@ -273,7 +432,7 @@ impl<'a> Merge<'a> {
         if text.len() > MAX_RECORD_BYTES {
             return Err(io::Error::other("the volume has too many project files"));
         }
-        atomic::replace(&self.file, |file| file.write_all(&text))?;
+        atomic::replace(&self.dir.join(RECORD_FILE), |file| file.write_all(&text))?;
         self.saved.clone_from(&self.records);
         Ok(())
     }
@@ -301,16 +460,32 @@ impl Volumes {
         &self,
         request: &CompareVolumeFilesRequest,
     ) -> Result<BTreeMap<String, FileAction>, VolumeError> {
-        self.open_merge(request)?.compare().map_err(self.failed(&request.name))
+        let actions = match request.name.starts_with('/') {
+            true => compare_host_path(request),
+            false => self.open_merge(request)?.compare(),
+        };
+        actions.map_err(self.failed(&request.name))
+    }
+
+    /// Returns the groups of files in which [`Self::compare_files`] may find something to do.
+    pub(crate) fn changed_groups(
+        &self,
+        request: &CompareVolumeFilesRequest,
+    ) -> Result<Vec<u32>, VolumeError> {
+        Ok(self.open_merge(request)?.changed_groups())
     }
 
     /// Applies the project's changes to a volume, except for those that conflict with a task's.
+    /// `image` has the contents if the request does not. `writer` is the UID and GID of a task that
+    /// is going to write to the mounted path.
     pub(crate) fn deliver_files(
         &self,
         request: &CompareVolumeFilesRequest,
+        image: Option<&FileImage>,
+        writer: Option<(u32, u32)>,
     ) -> Result<(), VolumeError> {
         self.check_not_held(&request.name)?;
-        self.open_merge(request)?.deliver().map_err(self.failed(&request.name))
+        self.open_merge(request)?.deliver(image, writer).map_err(self.failed(&request.name))
     }
 
     /// Returns the encoded record of a volume's project files, which is empty if it has none.

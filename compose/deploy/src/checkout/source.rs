@@ -28,8 +28,8 @@ use crate::build::Job;
 use crate::stored_source::{ENV_FILE, relative};
 use crate::upload::{Environment, limits};
 use crate::{
-    ArchiveWriter, DeployError, FileWalker, ProjectEntry, MAX_TREE_SIZE, ProjectSource, SourceError,
-    TREE_ENTRY_OVERHEAD, TreeError, absolute,
+    ArchiveWriter, DeployError, FileWalker, MAX_TREE_SIZE, ProjectEntry, ProjectSource,
+    SourceError, TREE_ENTRY_OVERHEAD, TreeError, absolute,
 };
 
 /// Maximum size of a compose file, an env file or a Dockerfile.

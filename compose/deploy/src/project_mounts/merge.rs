@@ -3,136 +3,60 @@
 //! Tasks write the files when they start. A deploy only asks the volumes' nodes what the tasks
 //! would do, and stops if a change on either side would be lost.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use prost::Message;
 use shoal_compose::{Errors, ProjectPath, Stack};
-use shoal_proto::v1::{
-    CompareVolumeFilesRequest, FileAction, FileChoices, SourceMount, StackSpec, VolumeFiles,
-};
+use shoal_proto::v1::{CompareVolumeFilesRequest, FileAction, FileChoices, StackSpec, VolumeFiles};
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
-use tonic::{Code, Status};
+use tonic::Status;
 
-use super::{Cluster, volume_files};
-use crate::stored_source::{absolute, below, mounted, relative};
-use crate::{DeployError, Event, ProjectSource};
+use super::Cluster;
+use super::compare::{FileActions, compare};
+use super::host_paths::HostPath;
+use crate::stored_source::{absolute, below, relative};
+use crate::{DeployError, Event};
 
-/// How long a node may take to compare one path.
-const COMPARE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of files that a message names.
 const MAX_NAMED: usize = 5;
 
-/// The action that a task would take on each file of a mount, by the file's path.
-type FileActions = Vec<(String, FileAction)>;
-
-/// One mount of a project path that a volume holds.
-struct Merge {
-    path: ProjectPath,
-    request: CompareVolumeFilesRequest,
-    /// The node that has the volume, unless the volume is new.
-    node: Option<String>,
+/// One mount of a project path that volumes hold.
+pub(super) struct Merge {
+    pub(super) path: ProjectPath,
+    pub(super) request: CompareVolumeFilesRequest,
+    /// The node ID and the name of each volume that may exist. A global service has one on every node,
+    /// and separate replicas have one each.
+    pub(super) copies: BTreeSet<(String, String)>,
     /// Whether the files differ from those of the previous deploy.
-    is_changed: bool,
-    /// Whether the previous deploy mounted the path without recording its files, as release 0.1 does.
-    is_untracked: bool,
+    pub(super) is_changed: bool,
+    /// Whether the previous deploy mounted the path without recording its files.
+    pub(super) is_untracked: bool,
     /// Whether missing files were deleted on purpose, and a rollback can restore them. Otherwise,
     /// this may be a checkout that never had them.
-    may_delete: bool,
+    pub(super) may_delete: bool,
+}
+
+/// A writable path whose files cannot be listed.
+pub(super) struct Unlisted {
+    pub(super) path: ProjectPath,
+    pub(super) reason: String,
+    /// Whether the deploy may go on with a warning, because its user has accepted that before or has
+    /// no alternative.
+    pub(super) is_accepted: bool,
 }
 
 /// The project paths whose copies in the cluster may differ from the project.
 #[derive(Default)]
 pub(crate) struct Merges {
-    volumes: Vec<Merge>,
-    /// Changed paths that services mount from a node's checkout, which Shoal never writes to.
-    on_hosts: Vec<ProjectPath>,
+    pub(super) volumes: Vec<Merge>,
+    pub(super) on_hosts: Vec<HostPath>,
+    pub(super) unlisted: Vec<Unlisted>,
 }
 
 impl Merges {
     /// Returns whether [`Self::record_choices`] has anything to record.
     pub(super) fn has_updates(&self) -> bool {
         self.volumes.iter().any(Merge::has_updates)
-    }
-
-    /// Adds a path that a volume holds to the paths to check, and sets the digest of `mount`.
-    /// Returns the encoded files for its payload, or `None` if the path cannot be read, in which
-    /// case the mount keeps the payload of the previous deploy.
-    pub(super) fn add_volume_path(
-        &mut self,
-        source: &impl ProjectSource,
-        stack: &Stack,
-        cluster: &Cluster<'_>,
-        path: &ProjectPath,
-        mount: &mut SourceMount,
-        notices: &mut Vec<Event>,
-    ) -> Option<Vec<u8>> {
-        let old = cluster
-            .previous
-            .iter()
-            .find(|old| old.volume == mount.volume && old.subpath == mount.subpath);
-        mount.digest = old.map(|old| old.digest.clone()).unwrap_or_default();
-
-        let volume = cluster.volumes.iter().find(|candidate| {
-            candidate.name == mount.volume && super::remote::is_in_use(candidate)
-        });
-        let is_missing = source.is_dir(&path.path).is_err();
-        let files = match is_missing {
-            // A rollback to a volume that started empty removes the files that were delivered later.
-            true if volume.is_none() => Ok(VolumeFiles::default()),
-            true => return None,
-            false => volume_files::read(source, stack, &path.path),
-        };
-        let files = match files {
-            Ok(files) => files,
-            Err(error) => {
-                notices.push(Event::PathUntracked {
-                    path: path.path.clone(),
-                    reason: error.to_string(),
-                });
-                return None;
-            }
-        };
-
-        let previous_digest = std::mem::replace(&mut mount.digest, volume_files::digest(&files));
-        let data = files.encode_to_vec();
-        let was_stored = old.is_some_and(|old| !old.stored_digest.is_empty());
-        let has_visible_files = files.files.iter().any(|file| !file.path.starts_with('.'));
-        self.volumes.push(Merge {
-            path: path.clone(),
-            node: volume.map(|volume| volume.node_id.clone()).filter(|id| !id.is_empty()),
-            is_changed: previous_digest != mount.digest,
-            is_untracked: old.is_some() && previous_digest.is_empty(),
-            may_delete: was_stored && has_visible_files,
-            request: CompareVolumeFilesRequest {
-                name: mount.volume.clone(),
-                subpath: mount.subpath.clone(),
-                files: Some(files),
-                ..CompareVolumeFilesRequest::default()
-            },
-        });
-        Some(data)
-    }
-
-    /// Notes a path that stays on a node, if the project has changed it since the deploy of `old`.
-    pub(super) fn add_host_path(
-        &mut self,
-        source: &impl ProjectSource,
-        stack: &Stack,
-        path: &ProjectPath,
-        old: Option<&SourceMount>,
-    ) {
-        let is_changed = match old.filter(|old| !old.stored_digest.is_empty()) {
-            Some(old) => mounted::read(source, stack, &path.path)
-                .is_none_or(|files| mounted::digest(&files) != old.stored_digest),
-            // A copy of the stored project has these files only if its user has added them.
-            None => {
-                old.is_some()
-                    && source.overrides().is_some()
-                    && source.inherited(&path.path).is_none()
-            }
-        };
-        self.on_hosts.extend(is_changed.then(|| path.clone()));
     }
 
     /// Fails if a changed file cannot be delivered. Returns notices about the files that will be,
@@ -147,10 +71,12 @@ impl Merges {
     ) -> Result<Vec<Event>, DeployError> {
         let choices = absolute_choices(dir, stack, choices)?;
         let mut errors = Errors::default();
-        self.check_host_paths(dir, &choices, &mut errors);
+        let mut notices = self.check_unlisted(dir, &choices, &mut errors);
+        for path in &self.on_hosts {
+            path.check(client, dir, &choices, &mut errors).await?;
+        }
 
         let results = self.compare_volumes(client, &choices).await;
-        let mut notices = Vec::new();
         for (index, result) in results {
             let merge = &self.volumes[index];
             let actions = match result {
@@ -171,21 +97,25 @@ impl Merges {
         errors.into_result(notices).map_err(|errors| DeployError::InvalidProject { errors })
     }
 
-    /// Reports each changed path in a node's checkout, unless the user has chosen to keep it.
-    fn check_host_paths(&self, dir: &str, choices: &FileChoices, errors: &mut Errors) {
-        for path in &self.on_hosts {
-            let is_kept = choices.overwrites(&path.path) == Some(false);
-            if is_kept {
+    /// Reports each path whose files cannot be delivered. Returns a warning instead if the user has
+    /// chosen to keep it.
+    fn check_unlisted(&self, dir: &str, choices: &FileChoices, errors: &mut Errors) -> Vec<Event> {
+        let mut notices = Vec::new();
+        for Unlisted { path, reason, is_accepted } in &self.unlisted {
+            if *is_accepted || choices.overwrites(&path.path) == Some(false) {
+                let notice =
+                    Event::PathUntracked { path: path.path.clone(), reason: reason.clone() };
+                notices.push(notice);
                 continue;
             }
 
             let name = relative(dir, &path.path);
             errors.push(path.diagnostic(format!(
-                "cannot deliver the changes to {name}, because the service writes to that path in \
-                 the project directory on its node; edit it there, add \":ro\" to the mount, or \
-                 pass \"--keep-file {name}\""
+                "cannot deliver changes to {name}: {reason}; add \":ro\" to the mount if services \
+                 only read it, or pass \"--keep-file {name}\" to copy it only into a new volume"
             )));
         }
+        notices
     }
 
     /// Adds `choices` to the requests, and queries the nodes concurrently. Returns the responses
@@ -198,13 +128,16 @@ impl Merges {
         let mut queries = JoinSet::new();
         for (index, merge) in self.volumes.iter_mut().enumerate() {
             merge.request.choices = Some(choices_within(choices, &merge.path.path));
-            let Some(node) = &merge.node else { continue };
             let has_no_files = merge.request.files == Some(VolumeFiles::default());
             if has_no_files && !merge.has_updates() {
                 continue;
             }
-            let query = compare(client.for_node(node), merge.request.clone());
-            queries.spawn(async move { (index, query.await) });
+            for (node, name) in &merge.copies {
+                let request =
+                    CompareVolumeFilesRequest { name: name.clone(), ..merge.request.clone() };
+                let query = compare(client.for_node(node), request);
+                queries.spawn(async move { (index, query.await) });
+            }
         }
 
         let mut results = queries.join_all().await;
@@ -213,14 +146,16 @@ impl Merges {
     }
 
     /// Records the files of a volume that was just filled on `node`. Its first task may never start.
+    /// With `is_new`, the node also lets the service's user take the volume.
     pub(crate) async fn record_seed(
         &self,
         client: &Client,
         volume: &str,
         node: &str,
+        is_new: bool,
     ) -> Result<(), DeployError> {
         for merge in self.volumes.iter().filter(|merge| merge.request.name == volume) {
-            merge.record(client, node).await?;
+            merge.record(client, node, volume, is_new).await?;
         }
         Ok(())
     }
@@ -228,8 +163,10 @@ impl Merges {
     /// Tells the nodes which changes this deploy has checked, and the user's choices.
     pub(crate) async fn record_choices(&self, client: &Client) -> Result<(), DeployError> {
         for merge in self.volumes.iter().filter(|merge| merge.has_updates()) {
-            let Some(node) = &merge.node else { continue };
-            merge.record(client, node).await?;
+            for (node, volume) in &merge.copies {
+                let is_new = false;
+                merge.record(client, node, volume, is_new).await?;
+            }
         }
         Ok(())
     }
@@ -244,8 +181,16 @@ impl Merge {
 
     /// Makes `node` remember the choices, and the files that already match, for the task that
     /// delivers the files.
-    async fn record(&self, client: &Client, node: &str) -> Result<(), DeployError> {
-        let request = CompareVolumeFilesRequest { record: true, ..self.request.clone() };
+    async fn record(
+        &self,
+        client: &Client,
+        node: &str,
+        volume: &str,
+        is_new: bool,
+    ) -> Result<(), DeployError> {
+        let name = volume.to_owned();
+        let request =
+            CompareVolumeFilesRequest { name, record: true, is_new, ..self.request.clone() };
         compare(client.for_node(node), request)
             .await
             .map(drop)
@@ -283,9 +228,13 @@ impl Merge {
             };
 
             if let Some(problem) = self.problem(action, &files, &scope) {
-                errors.push(self.path.diagnostic(format!(
+                let error = self.path.diagnostic(format!(
                     "{problem}, or pass \"--keep-file {scope}\" to leave it as it is"
-                )));
+                ));
+                // The volumes of several nodes may have the same problem.
+                if !errors.as_slice().iter().any(|other| other.to_string() == error.to_string()) {
+                    errors.push(error);
+                }
                 continue;
             }
 
@@ -316,8 +265,8 @@ impl Merge {
                 format!("the project no longer has {files}; {overwrite}")
             }
             FileAction::TooLarge => format!(
-                "{files} changed, but the mounted path is too large to deliver that; add \
-                 \":ro\" to the mount, copy the changes with \"ctl cp\""
+                "{files} changed, but the mounted path is too large to deliver that until all \
+                 nodes are upgraded; copy the changes with \"ctl cp\""
             ),
             _ => return None,
         })
@@ -334,31 +283,11 @@ fn force_update(spec: &mut StackSpec, path: &ProjectPath, cluster: &Cluster<'_>)
 }
 
 /// Joins the first [`MAX_NAMED`] names, and counts the rest.
-fn summarize_names(names: &[String]) -> String {
+pub(super) fn summarize_names(names: &[String]) -> String {
     match names.split_at_checked(MAX_NAMED) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
     }
-}
-
-/// Asks `node` which action a task would take on each file.
-async fn compare(
-    mut node: Client,
-    request: CompareVolumeFilesRequest,
-) -> Result<FileActions, Status> {
-    let compared =
-        tokio::time::timeout(COMPARE_TIMEOUT, node.volumes.compare_volume_files(request));
-    let actions =
-        match compared.await.map_err(|_| Status::unavailable("its node does not respond"))? {
-            // No task has created the volume yet.
-            Err(status) if status.code() == Code::NotFound => return Ok(Vec::new()),
-            response => response?.into_inner().actions,
-        };
-
-    // An action that this version does not know counts as a conflict, which stops the deploy.
-    let decode =
-        |(path, action): (String, i32)| (path, action.try_into().unwrap_or(FileAction::Conflict));
-    Ok(actions.into_iter().map(decode).collect())
 }
 
 /// Resolves the user's paths. Fails if one has nothing to do with the project's mounts.

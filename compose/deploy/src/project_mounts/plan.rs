@@ -16,6 +16,8 @@ use crate::{ProjectSource, TreeError};
 pub(super) enum Delivery {
     /// Each task gets a snapshot.
     Copy(FileTree),
+    /// Each task gets a read-only snapshot, which an image holds because a payload is too small.
+    ImageCopy,
     /// Tasks run on the deploying node and mount the path itself.
     Direct {
         /// Why the path cannot be copied. `None` if no copy was attempted, because the deploying

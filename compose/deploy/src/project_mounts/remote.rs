@@ -10,7 +10,7 @@ use std::path::Path;
 use sha2::{Digest, Sha256};
 use shoal_compose::{Errors, ProjectPath, Stack};
 use shoal_proto::v1::{ClusterVolume, SourceMount, VolumeState};
-use shoal_proto::volume::PROJECT_VERSION_BYTES;
+use shoal_proto::volume::{PROJECT_VERSION_BYTES, is_project_version};
 
 use super::plan::{Delivery, Location};
 use super::{Cluster, Seed, is_global, mount_of, service_of};
@@ -41,9 +41,8 @@ pub(super) fn store_paths(
 
         let written_root = outermost(&written, &path.path);
         let is_per_node = matches!(delivery, Delivery::EachNode);
-        let needs_snapshot =
-            matches!(delivery, Delivery::Direct { copy_obstacle: Some(TreeError::TooLarge) })
-                && !service_of(&stack.spec, path).is_some_and(is_global);
+        let is_too_large =
+            matches!(delivery, Delivery::Direct { copy_obstacle: Some(TreeError::TooLarge) });
         let (location, seed) = match (written_root, nearest(&existing, &path.path)) {
             // An empty node ID means that every node has its own directory.
             (Some(_), Some(Location::Host { path, .. })) if is_per_node => {
@@ -63,9 +62,19 @@ pub(super) fn store_paths(
                 let needs_seed = !is_per_node && source.is_dir(root).is_ok();
                 (location, needs_seed.then_some(seed))
             }
-            _ if needs_snapshot => finder
-                .snapshot(&path.path)
-                .map_err(|error| path.diagnostic(format!("cannot read {}: {error}", path.path)))?,
+            _ if is_too_large => {
+                let snapshot = finder.snapshot_unless_image(path).map_err(|error| {
+                    path.diagnostic(format!("cannot read {}: {error}", path.path))
+                })?;
+                match snapshot {
+                    Some(snapshot) => snapshot,
+                    None if cluster.uses_images => {
+                        *delivery = Delivery::ImageCopy;
+                        continue;
+                    }
+                    None => continue,
+                }
+            }
             _ => continue,
         };
 
@@ -291,6 +300,32 @@ impl<S: ProjectSource> Finder<'_, S> {
 
     fn volume_location(&self, name: String, root: &str) -> Location {
         Location::Volume { name, subpath: self.subpath(root) }
+    }
+
+    /// Returns the volume for a large read-only path, as release 0.2 creates it. Once images are
+    /// available, only a volume with unchanged files stays, so that an upgrade restarts nothing.
+    fn snapshot_unless_image(
+        &self,
+        path: &ProjectPath,
+    ) -> io::Result<Option<(Location, Option<Seed>)>> {
+        let service = service_of(&self.stack.spec, path).filter(|service| !is_global(service));
+        let Some(service) = service else { return Ok(None) };
+        if !self.cluster.uses_images {
+            return self.snapshot(&path.path).map(Some);
+        }
+
+        let old = self.cluster.previous.iter().find(|old| {
+            old.service == service.name
+                && old.target == path.target
+                && is_project_version(&self.stack.spec.name, &old.volume)
+        });
+        let Some(old) = old else { return Ok(None) };
+        Ok(match self.snapshot(&path.path)? {
+            (Location::Snapshot { name, subpath }, None) if name == old.volume => {
+                Some((Location::Snapshot { name, subpath }, None))
+            }
+            _ => None,
+        })
     }
 
     /// Returns a volume that is named after the contents of `path`, and its seed if it is new.

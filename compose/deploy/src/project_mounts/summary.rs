@@ -50,6 +50,7 @@ fn describe_delivery(
         (Delivery::Copy(_), _) if mount.read_only || mount.disposable => {
             (MountNotice::Copied, source)
         }
+        (Delivery::ImageCopy, _) => (MountNotice::Copied, source),
         (Delivery::Copy(_), _) => (MountNotice::WritableCopy, source),
         (Delivery::Direct { copy_obstacle: Some(reason) }, Some(project_node)) => (
             MountNotice::PinnedToNode { node: project_node.name.clone() },

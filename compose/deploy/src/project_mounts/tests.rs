@@ -16,6 +16,8 @@ fn cluster() -> Cluster<'static> {
         volumes: Vec::new(),
         previous: &[],
         relocates: false,
+        nodes: &[],
+        uses_images: true,
     }
 }
 
@@ -218,5 +220,45 @@ fn backup_policy_can_name_the_volume_of_a_project_path() {
             Vec::from_iter(stack.spec.volumes.iter().map(|volume| &*volume.name)),
             [expected]
         );
+    }
+}
+
+/// Delivers `./dir`, whose one file has `text`, from another host. Returns what carries the files.
+fn carrier(uses_images: bool, deploy: &str, mount: &str, text: &'static str) -> &'static str {
+    let compose =
+        format!("services: {{s: {{image: i, deploy: {{{deploy}}}, volumes: ['{mount}']}}}}");
+    let mut source = MemoryProject::new(&compose);
+    source.files.insert("/shop/dir/file", text);
+    let mut stack = crate::load(&source, None).unwrap();
+    let remote = Cluster { project_node: None, uses_images, ..cluster() };
+    if deliver(&source, &mut stack, &remote).is_err() {
+        return "error";
+    }
+
+    let service = stack.spec.services[0].spec.as_ref().unwrap();
+    match service.task().container().payloads.first() {
+        None => "nothing",
+        Some(used) if used.image.is_empty() => "payload",
+        Some(_) => "image",
+    }
+}
+
+#[test]
+fn image_carries_what_a_payload_cannot_once_all_nodes_are_upgraded() {
+    let large: &'static str = "x".repeat(crate::MAX_TREE_SIZE + 1).leak();
+    for (deploy, mount, text, upgraded, mixed) in [
+        ("", "./dir:/d", "small", "payload", "payload"),
+        ("", "./dir:/d", large, "image", "payload"),
+        ("", "./dir:/d", "-> other", "image", "payload"),
+        ("", "./dir:/d:ro", "small", "payload", "payload"),
+        ("", "./dir:/d:ro", large, "image", "nothing"),
+        ("replicas: 2", "./dir/file:/f", large, "image", "payload"),
+        ("mode: global", "./dir:/d", "small", "payload", "nothing"),
+        ("mode: global", "./dir:/d", large, "image", "nothing"),
+        ("mode: global", "./dir/file:/f:ro", large, "image", "error"),
+        ("mode: replicated-job", "./dir:/d", large, "image", "payload"),
+    ] {
+        let found = [true, false].map(|uses_images| carrier(uses_images, deploy, mount, text));
+        assert_eq!(found, [upgraded, mixed], "{deploy} {mount} with {} bytes", text.len());
     }
 }

@@ -1,88 +1,198 @@
-//! Reads the project's version of a path that a volume holds.
+//! Lists the project's version of a mounted path, and decides whether a payload can hold it.
 
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::io::{self, Read};
+use std::path::Path;
 
 use prost::Message;
 use sha2::{Digest, Sha256};
 use shoal_compose::Stack;
 use shoal_proto::v1::{VolumeFile, VolumeFiles};
+use shoal_proto::volume::file_image::{LINK_PREFIX, MAX_LIST_BYTES, list_bytes};
 
 use super::remote::HashWriter;
 use crate::stored_source::hex;
-use crate::{MAX_TREE_SIZE, ProjectSource};
+use crate::{MAX_TREE_SIZE, ProjectEntry, ProjectSource};
 
-const MAX_FILES: usize = 4000;
-/// Maximum number of bytes that every deploy hashes for one path.
-const MAX_HASHED_BYTES: u64 = 1 << 30;
+/// Maximum number of files in a payload.
+const MAX_PAYLOAD_FILES: usize = 4000;
+/// Maximum size in bytes of a writable path outside Git. A larger path is probably a service's data,
+/// which every deploy would hash and every manager would store.
+const MAX_WRITABLE_BYTES: u64 = 1 << 30;
 /// Upper bound in bytes on a file's encoding, without its path and contents.
 const FILE_OVERHEAD: usize = 88;
 /// Name suffixes of SQLite's journals, which would corrupt any other copy of their database.
 const JOURNAL_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
-/// Lists the files at `path`. If their contents do not fit in a payload, the largest files have
-/// only a digest.
-pub(super) fn read(
-    source: &impl ProjectSource,
-    stack: &Stack,
-    path: &str,
-) -> io::Result<VolumeFiles> {
-    let mut files = Vec::new();
-    let mut by_size = BinaryHeap::new();
-    let mut hashed = 0_u64;
-    let mut encoded = 0;
+/// How tasks receive the files of a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Purpose {
+    /// As a read-only copy.
+    Copy,
+    /// As changes to a volume.
+    Merge,
+}
 
-    source.visit_files(stack, path, &mut |name, mode, size, reader| {
-        if is_excluded(name) {
+/// The entries of a path.
+pub(super) struct Listing {
+    /// The entries, sorted by path. The smallest files have their contents, as far as these fit in a
+    /// payload.
+    files: Vec<VolumeFile>,
+}
+
+/// Collects the entries of a [`Listing`].
+struct Lister {
+    purpose: Purpose,
+    files: Vec<VolumeFile>,
+    /// The size and index of each file that has its contents.
+    by_size: BinaryHeap<(usize, usize)>,
+    payload_bytes: usize,
+    list_bytes: usize,
+    /// Number of bytes of contents that may still be read.
+    remaining_bytes: u64,
+}
+
+impl Lister {
+    fn add(&mut self, path: &Path, entry: ProjectEntry<'_>) -> io::Result<()> {
+        if self.purpose == Purpose::Merge && path.iter().any(|part| part == ".git") {
             return Ok(());
         }
-        hashed = hashed.saturating_add(size);
-        if files.len() == MAX_FILES || hashed > MAX_HASHED_BYTES {
-            return Err(too_large());
+
+        let mut file = match entry {
+            ProjectEntry::Dir if self.purpose == Purpose::Merge => return Ok(()),
+            ProjectEntry::Dir => VolumeFile { is_dir: true, ..VolumeFile::default() },
+            ProjectEntry::Symlink(target) => {
+                let link = text_of(target)?;
+                let digest = format!("{LINK_PREFIX}{}", hex(&Sha256::digest(&link)));
+                VolumeFile { digest, link, ..VolumeFile::default() }
+            }
+            ProjectEntry::File { mode, size, reader } => self.read_file(mode, size, reader)?,
+        };
+        file.path = text_of(path)?;
+
+        self.list_bytes += list_bytes(&file);
+        if self.list_bytes > MAX_LIST_BYTES {
+            return Err(io::Error::other(format!("it has more than {} files", self.files.len())));
         }
+        if file.is_regular() {
+            self.payload_bytes += FILE_OVERHEAD + file.path.len() + file.content().len();
+            self.by_size.push((file.content().len(), self.files.len()));
+        }
+        self.files.push(file);
+
+        while self.payload_bytes > MAX_TREE_SIZE
+            && let Some((size, largest)) = self.by_size.pop()
+        {
+            self.files[largest].content = None;
+            self.payload_bytes -= size;
+        }
+        Ok(())
+    }
+
+    fn read_file(&mut self, mode: u32, size: u64, reader: &mut dyn Read) -> io::Result<VolumeFile> {
+        self.remaining_bytes = self.remaining_bytes.checked_sub(size).ok_or_else(|| {
+            io::Error::other(format!("it has more than {} GiB", MAX_WRITABLE_BYTES >> 30))
+        })?;
 
         let mut content = Vec::new();
         (&mut *reader).take(MAX_TREE_SIZE as u64).read_to_end(&mut content)?;
         let mut hasher = HashWriter(Sha256::new_with_prefix(&content));
-        io::copy(reader, &mut hasher)?;
-        encoded += FILE_OVERHEAD + name.len() + content.len();
-        by_size.push((content.len(), files.len()));
+        let size = content.len() as u64 + io::copy(reader, &mut hasher)?;
+
         let digest = hex(&hasher.0.finalize());
-        files.push(VolumeFile { path: name.to_owned(), digest, mode, content: Some(content) });
+        Ok(VolumeFile { digest, mode, size, content: Some(content), ..VolumeFile::default() })
+    }
+}
 
-        while encoded > MAX_TREE_SIZE {
-            let (size, largest) = by_size.pop().ok_or_else(too_large)?;
-            files[largest].content = None;
-            encoded -= size;
+fn text_of(path: &Path) -> io::Result<String> {
+    let text = path.to_str().map(str::to_owned);
+    text.ok_or_else(|| io::Error::other(format!("the name {path:?} is not valid UTF-8")))
+}
+
+impl Listing {
+    /// Lists and hashes the entries at `path`.
+    pub(super) fn read(
+        source: &impl ProjectSource,
+        stack: &Stack,
+        path: &str,
+        purpose: Purpose,
+    ) -> io::Result<Self> {
+        // A commit has already passed the limits of its source.
+        let is_limited = purpose == Purpose::Merge && source.git_sync().is_none();
+        let mut lister = Lister {
+            purpose,
+            files: Vec::new(),
+            by_size: BinaryHeap::new(),
+            payload_bytes: 0,
+            list_bytes: 0,
+            remaining_bytes: if is_limited { MAX_WRITABLE_BYTES } else { u64::MAX },
+        };
+        let walk = source.walk_files(stack, path)?;
+        walk(&mut |path, entry| lister.add(path, entry))?;
+
+        let mut files = lister.files;
+        if purpose == Purpose::Merge {
+            remove_journals(&mut files);
         }
-        Ok(())
-    })?;
+        files.sort_by(|left, right| left.path.cmp(&right.path));
+        Ok(Self { files })
+    }
 
-    files.sort_by(|left, right| left.path.cmp(&right.path));
-    Ok(VolumeFiles { files })
+    /// Returns whether [`Self::for_payload`] omits nothing.
+    pub(super) fn fits_payload(&self) -> bool {
+        self.files.len() <= MAX_PAYLOAD_FILES
+            && self.files.iter().all(|file| file.content.is_some())
+    }
+
+    /// Returns what a payload of release 0.2 has: no symlinks, and only the smallest contents.
+    pub(super) fn for_payload(&self) -> io::Result<VolumeFiles> {
+        let regular = self.files.iter().filter(|file| file.is_regular());
+        let files = regular.map(|file| VolumeFile { size: 0, ..file.clone() }).collect();
+        let payload = VolumeFiles { files };
+
+        if payload.files.len() > MAX_PAYLOAD_FILES || payload.encoded_len() > MAX_TREE_SIZE {
+            return Err(io::Error::other(format!(
+                "more than {MAX_PAYLOAD_FILES} files need an upgrade of all nodes"
+            )));
+        }
+        Ok(payload)
+    }
+
+    /// Returns all entries without their contents.
+    pub(super) fn for_image(&self) -> VolumeFiles {
+        let files = self.files.iter().map(|file| VolumeFile { content: None, ..file.clone() });
+        VolumeFiles { files: files.collect() }
+    }
 }
 
-fn is_excluded(name: &str) -> bool {
-    name.split('/').any(|part| part == ".git")
-        || JOURNAL_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+/// Removes the journals of the databases among `files`.
+fn remove_journals(files: &mut Vec<VolumeFile>) {
+    let paths: BTreeSet<String> = files.iter().map(|file| file.path.clone()).collect();
+    files.retain(|file| {
+        let mut databases = JOURNAL_SUFFIXES.iter().filter_map(|end| file.path.strip_suffix(end));
+        !databases.any(|database| paths.contains(database))
+    });
 }
 
-fn too_large() -> io::Error {
-    io::Error::other(format!(
-        "it has more than {MAX_FILES} files or {} GiB",
-        MAX_HASHED_BYTES >> 30
-    ))
+/// Returns the name of the payload that holds `files`.
+pub(super) fn payload_digest(files: &VolumeFiles) -> String {
+    digest("volume files", files)
 }
 
-/// Returns the name of the payload for `files`. It is the same for every checkout and umask.
-pub(super) fn digest(files: &VolumeFiles) -> String {
-    let mut hasher = Sha256::new_with_prefix("volume files");
+/// Returns the name of the payload that stands for an image with `files`.
+pub(super) fn image_digest(files: &VolumeFiles) -> String {
+    digest("file image", files)
+}
+
+/// Hashes `files` in a way that is the same for every checkout and umask.
+fn digest(prefix: &str, files: &VolumeFiles) -> String {
+    let mut hasher = Sha256::new_with_prefix(prefix);
     for VolumeFile { path, digest, mode, .. } in &files.files {
         let version = VolumeFile {
             path: path.clone(),
             digest: digest.clone(),
             mode: mode & 0o100,
-            content: None,
+            ..VolumeFile::default()
         };
         hasher.update(version.encode_length_delimited_to_vec());
     }

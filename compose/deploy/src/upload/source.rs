@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,7 +19,8 @@ use super::limits::{self, MAX_READ_BYTES};
 use crate::build::{BuildContext, Job};
 use crate::stored_source::{absolute, relative};
 use crate::{
-    ArchiveWriter, DeployError, FileVisitor, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError,
+    ArchiveWriter, DeployError, FileWalker, MAX_TREE_SIZE, ProjectEntry, ProjectSource,
+    SourceError, TreeError,
 };
 
 /// An uploaded project.
@@ -234,17 +236,17 @@ impl ProjectSource for Upload {
         }))
     }
 
-    fn visit_files(&self, _: &Stack, path: &str, visit: FileVisitor<'_>) -> io::Result<()> {
-        for entry in self.entries(path)? {
-            let Some(Content::Data(data)) = entry.content else { continue };
-            visit(
-                &String::from_utf8_lossy(&entry.path),
-                entry.mode,
-                data.len() as u64,
-                &mut &data[..],
-            )?;
-        }
-        Ok(())
+    fn walk_files(&self, _: &Stack, path: &str) -> io::Result<FileWalker> {
+        let entries = self.entries(path)?;
+        Ok(Box::new(move |visit| {
+            for entry in entries {
+                let Some(Content::Data(data)) = entry.content else { continue };
+                let name = String::from_utf8_lossy(&entry.path).into_owned();
+                let (mode, size) = (entry.mode, data.len() as u64);
+                visit(Path::new(&name), ProjectEntry::File { mode, size, reader: &mut &data[..] })?;
+            }
+            Ok(())
+        }))
     }
 
     fn inherited(&self, path: &str) -> Option<&StackSource> {

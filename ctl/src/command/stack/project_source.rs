@@ -12,9 +12,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
-use shoal_deploy::{
-    ArchiveWriter, DeployError, FileVisitor, ProjectSource, SourceError, TreeError,
-};
+use shoal_deploy::{ArchiveWriter, DeployError, FileWalker, ProjectSource, SourceError, TreeError};
 use shoal_proto::v1::{FileTree, RegistryAuth, StackSource};
 
 use super::exported::MANIFEST;
@@ -120,12 +118,9 @@ impl ProjectSource for ProjectInput {
         Ok(tree)
     }
 
-    fn visit_files(&self, stack: &Stack, path: &str, visit: FileVisitor<'_>) -> io::Result<()> {
+    fn walk_files(&self, stack: &Stack, path: &str) -> io::Result<FileWalker> {
         let untrusted = WritableMounts::from_stack(stack).untrusted_dirs();
-        archive::visit_files(
-            &untrusted.resolve(Path::new(&self.locate(path)), ResolveMode::Follow)?,
-            visit,
-        )
+        archive::walk_files(&untrusted.resolve(Path::new(&self.locate(path)), ResolveMode::Follow)?)
     }
 
     fn archive(&self, stack: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter> {

@@ -74,7 +74,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "name labels subnet gateway mtu ip_range aux_addresses internal attachable enable_ipv6 \
          subnet6 pairs encrypted docker_options gateway6 ip_range6 aux_addresses6 bridge",
     ),
-    ("PayloadReference", "kind payload_id name target uid gid mode env writable merge"),
+    ("PayloadReference", "kind payload_id name target uid gid mode env writable merge image"),
     ("Placement", "constraints spread max_replicas_per_node strategy affinities platforms"),
     ("Platform", "architecture os variant"),
     (

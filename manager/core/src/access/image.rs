@@ -182,9 +182,10 @@ fn is_http(url: &str) -> bool {
     ["http://", "https://", "github.com/"].iter().any(|start| url.starts_with(start))
 }
 
-/// Returns the images that a task runs or mounts.
+/// Returns the images that a task runs, mounts or takes project files from.
 pub(super) fn images(task: &TaskSpec) -> impl Iterator<Item = &str> {
     let mounted = mounts::of_task(task).filter(|mount| mount.r#type() == MountType::Image);
     let run_image = task.container.iter().map(|container| container.image.as_str());
-    run_image.chain(mounted.map(|mount| mount.source.as_str()))
+    let mounted = mounted.map(|mount| mount.source.as_str());
+    run_image.chain(mounted).chain(task.container().file_images())
 }

@@ -333,7 +333,8 @@ impl Policy<'_> {
                 let request = v1::VolumeOperationRequest::decode(message)?;
                 self.authorize_volume_cancel(&request.operation_id)?;
             }
-            "CompareVolumeFiles" | "ExportVolume" | "ListVolumeDirectory" | "ReadVolumeFile" => {
+            "CompareVolumeFiles" => self.check_compared(&target(message)?)?,
+            "ExportVolume" | "ListVolumeDirectory" | "ReadVolumeFile" => {
                 self.check_volume(&target(message)?)?
             }
             "RemoveVolume" => *encoded = self.confine_removal(target(message)?)?.encode_to_vec(),

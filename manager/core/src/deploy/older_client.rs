@@ -16,6 +16,9 @@ pub fn restore_unknown_fields(protocol: u32, old: &ServiceSpec, new: &mut Servic
     if !Feature::JobLimits.is_in(protocol) {
         new.job_timeout = old.job_timeout;
     }
+    if !Feature::FileImages.is_in(protocol) {
+        restore_file_images(old, new);
+    }
 
     // Fields of protocol version 10.
     if protocol <= RELEASE_0_1_PROTOCOL {
@@ -35,6 +38,18 @@ fn restore_http_check(old: &ServiceSpec, new: &mut ServiceSpec) {
         && check.test.is_empty()
     {
         check.http.clone_from(&before.http);
+    }
+}
+
+/// Restores the images of project files, whose payloads are named after their contents.
+fn restore_file_images(old: &ServiceSpec, new: &mut ServiceSpec) {
+    let Some(container) = new.task.as_mut().and_then(|task| task.container.as_mut()) else {
+        return;
+    };
+    for used in &mut container.payloads {
+        let mut earlier = old.task().container().payloads.iter();
+        let before = earlier.find(|other| other.kind == used.kind && other.name == used.name);
+        used.image = before.map(|before| before.image.clone()).unwrap_or_default();
     }
 }
 

@@ -401,6 +401,13 @@ fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
                 format!("{kind} {name}: only project files can be merged into a volume"),
             ));
         }
+        let may_have_image = kind == shoal_proto::v1::PayloadKind::Files && !used.writable;
+        let is_valid_image = may_have_image && used.image.contains('@');
+        if !used.image.is_empty() && !is_valid_image {
+            let rule =
+                format!("{kind} {name}: an image needs a digest and must hold project files");
+            return Err(invalid(object, rule));
+        }
         if used.mode > 0o7777 {
             let rule = format!("{kind} {name}: invalid file mode {:o}", used.mode);
             return Err(invalid(object, rule));

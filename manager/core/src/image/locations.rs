@@ -410,6 +410,7 @@ impl RequiredImages {
             let mounted = mounts.filter(|mount| mount.r#type() == MountType::Image);
             let names = mounted.map(|mount| &mount.source).chain([&container.image]);
             names.for_each(|name| needed.add(name));
+            container.file_images().for_each(|name| needed.add(name));
         }
         needed
     }

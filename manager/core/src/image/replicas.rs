@@ -25,18 +25,27 @@ pub struct ReplicatedImage {
 pub fn images(store: &Store) -> BTreeSet<ReplicatedImage> {
     let nodes = store.nodes().filter_map(|node| node.description.platform.as_ref());
     let nodes: BTreeSet<Platform> = nodes.map(Platform::from).collect();
-    let services = store.services().filter(|service| !service.removing);
-    services
-        .filter_map(|service| {
-            let task = service.spec.task.as_ref()?;
-            let (image, origin) = (&task.container.as_ref()?.image, task.image_origin());
-            (origin != ImageOrigin::Registry && image.contains('@')).then(|| ReplicatedImage {
-                reference: service.image_to_prefetch(),
+
+    let mut images = BTreeSet::new();
+    for service in store.services().filter(|service| !service.removing) {
+        let task = service.spec.task();
+        let origin = task.image_origin();
+        if origin != ImageOrigin::Registry && task.container().image.contains('@') {
+            let reference = service.image_to_prefetch();
+            images.insert(ReplicatedImage {
+                reference,
                 origin,
                 platforms: task.image_platforms(&nodes),
-            })
-        })
-        .collect()
+            });
+        }
+
+        for image in task.container().file_images() {
+            let reference = image.to_owned();
+            let origin = ImageOrigin::Local;
+            images.insert(ReplicatedImage { reference, origin, platforms: nodes.clone() });
+        }
+    }
+    images
 }
 
 /// Returns the workers that keep copies in addition to all managers, so that two nodes have them.

@@ -94,7 +94,16 @@ pub(crate) fn task_features(task: &TaskSpec) -> Vec<(Feature, &'static str)> {
     if health_check.is_some_and(|check| !check.http.is_empty()) {
         features.push((Feature::HttpHealthChecks, "x-shoal-http"));
     }
+    if task.container().file_images().next().is_some() {
+        features.push((Feature::FileImages, "volumes"));
+    }
     features
+}
+
+/// Returns whether deploys may store project files in images.
+#[must_use]
+pub fn supports_file_images(store: &Store) -> bool {
+    require_on_all_nodes(store, Feature::FileImages).is_ok()
 }
 
 /// Returns whether the agent on `node` has all of the [`task_features`] in `features`.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{BuiltImage, BuiltImageUse, MountType, ServiceSpec};
+use shoal_proto::volume::file_image;
 
 use super::history::previous_revision;
 use crate::rules::revision;
@@ -83,6 +84,10 @@ impl References {
             let recent_in = recent.contains(&revision.id.number).then_some(&*stack.spec.name);
             for spec in revision.snapshot.services.iter().flat_map(|service| &service.spec) {
                 self.add_spec(spec, revision.meta.created_version, recent_in);
+                if spec.task().container().file_images().next().is_some() {
+                    let repository = file_image::repository(&stack.spec.name);
+                    self.built_repositories.insert(image_name::repository(&repository));
+                }
             }
 
             for (tag, digest) in built_by(revision) {
@@ -119,12 +124,13 @@ impl References {
         }
     }
 
-    /// Adds the images that `spec` runs or mounts.
+    /// Adds the images that `spec` runs, mounts or takes project files from.
     fn add_spec(&mut self, spec: &ServiceSpec, version: u64, recent_in: Option<&str>) {
         let container = spec.task().container();
         let mounted = container.mounts.iter().filter(|mount| mount.r#type() == MountType::Image);
 
-        for name in mounted.map(|mount| &mount.source).chain([&container.image]) {
+        let mounted = mounted.map(|mount| mount.source.as_str());
+        for name in mounted.chain([container.image.as_str()]).chain(container.file_images()) {
             let key = match name.split_once('@') {
                 Some((_, digest)) => digest.to_owned(),
                 None => image_name::fully_qualified(name),

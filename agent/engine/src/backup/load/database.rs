@@ -19,7 +19,7 @@ use crate::container::{self, CreateParams, Sandbox, UnknownMode};
 use crate::helper::scratch::Scratch;
 use crate::host::random_bits;
 use crate::node::Node;
-use crate::task::{self, secrets_configs};
+use crate::task::{self, file_images, secrets_configs};
 
 /// A running database. It is killed and removed when this is dropped or the agent exits.
 pub(super) struct Database {
@@ -97,8 +97,11 @@ impl Database {
         let rootfs = container::rootfs(snapshot.clone());
         let scratch = &*self.scratch.insert(Scratch::new(&node.data_dir));
 
+        let name = name.unwrap_or_default();
+        let user = tokio::task::block_in_place(|| node.runtime.resolve_user(&rootfs, &name))?;
+        file_images::create_copies(node, &task, &spec.payloads, user, ids).await?;
+
         let files = tokio::task::block_in_place(|| {
-            let user = node.runtime.resolve_user(&rootfs, &name.unwrap_or_default())?;
             let sent = |used: &PayloadReference| {
                 let found = loader.payloads.iter().find(|payload| payload.id == used.payload_id);
                 found

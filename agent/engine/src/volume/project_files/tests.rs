@@ -1,6 +1,6 @@
 //! Tests of three-way delivery on a real directory.
 
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 
 use sha2::{Digest, Sha256};
 use shoal_proto::v1::{FileChoices, VolumeFiles};
@@ -15,6 +15,7 @@ fn request(files: &[(&str, &str)]) -> CompareVolumeFilesRequest {
         digest: Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect(),
         mode: 0o644,
         content: (text != "large").then(|| text.into()),
+        ..VolumeFile::default()
     });
     CompareVolumeFilesRequest {
         files: Some(VolumeFiles { files: files.collect() }),
@@ -39,7 +40,7 @@ impl Volume {
     }
 
     fn deliver(&self, files: &[(&str, &str)]) -> io::Result<()> {
-        Merge::open(self.0.path(), &request(files))?.deliver()
+        Merge::open(self.0.path(), &request(files))?.deliver(None, None)
     }
 
     fn choose(&self, files: &[(&str, &str)], keep: &[&str], overwrite: &[&str]) -> Vec<FileAction> {
@@ -142,4 +143,99 @@ fn files_share_one_hash_budget() {
     let is_skipped = [(); 2]
         .map(|()| disk::examine(&root, Path::new("a"), &mut budget).unwrap() == Found::Other);
     assert_eq!(is_skipped, [false, true]);
+}
+
+#[test]
+fn file_and_directory_replace_each_other() {
+    let (as_file, as_dir) = ([("a", "1")], [("a/b/c", "2")]);
+    let volume = Volume::with(&as_file);
+    for (files, path, text) in [(as_dir, "a/b/c", "2"), (as_file, "a", "1"), (as_dir, "a/b/c", "2")]
+    {
+        assert!(!volume.choose(&files, &[], &[]).contains(&FileAction::Conflict), "{path}");
+        volume.deliver(&files).unwrap();
+        assert_eq!(volume.read(path), text);
+    }
+
+    fs::write(volume.path("a/own"), "task").unwrap();
+    assert!(volume.choose(&as_file, &[], &[]).contains(&FileAction::Conflict));
+}
+
+#[test]
+fn only_the_groups_of_changed_files_need_a_comparison() {
+    let volume = Volume::with(&[("same", "1"), ("edited", "1"), ("deleted", "1")]);
+    let mut new = request(&[("same", "1"), ("edited", "2")]);
+    let files = requested_files(&new).iter();
+    new.group_checksums =
+        file_image::group_checksums(files.map(|file| (&*file.path, &*file.digest, false)));
+
+    let changed = Merge::open(volume.0.path(), &new).unwrap().changed_groups();
+    assert_eq!(BTreeSet::from_iter(changed), BTreeSet::from(["edited", "deleted"].map(group_of)));
+
+    new.groups = Vec::from_iter((0..GROUPS).filter(|group| *group != group_of("deleted")));
+    let actions = Merge::open(volume.0.path(), &new).unwrap().compare().unwrap();
+    assert!(!actions.contains_key("deleted"), "{actions:?}");
+}
+
+#[test]
+fn host_path_names_the_files_that_differ() {
+    let volume = Volume::with(&[("same", "1"), ("edited", "1"), ("own", "1")]);
+    let name = volume.path("").canonicalize().unwrap().display().to_string();
+    let files = request(&[("same", "1"), ("edited", "2"), ("added", "2")]);
+    let actions = compare_host_path(&CompareVolumeFilesRequest { name, ..files }).unwrap();
+    assert_eq!(Vec::from_iter(actions.into_keys()), ["added", "edited"]);
+}
+
+/// Writes an image with one layer in `dir`. Each regular file of `files` must have its contents.
+fn image(dir: &Path, files: &[VolumeFile]) -> FileImage {
+    let (changes, contents) = (dir.join("changes"), dir.join("contents"));
+    fs::create_dir(&changes).unwrap();
+    fs::create_dir(&contents).unwrap();
+    fs::write(changes.join("0"), file_image::encode_changes(files)).unwrap();
+    for file in files.iter().filter(|file| file.is_regular()) {
+        fs::write(contents.join(&file.digest), file.content()).unwrap();
+    }
+    FileImage::open(&[dir.to_owned()]).unwrap()
+}
+
+fn link(path: &str, target: &str) -> VolumeFile {
+    let digest = format!("link:{}", shoal_proto::text::hex(&Sha256::digest(target)));
+    VolumeFile { path: path.into(), digest, link: target.into(), ..VolumeFile::default() }
+}
+
+#[test]
+fn image_delivers_files_of_every_type_to_volumes_and_copies() {
+    let mut files = requested_files(&request(&[("bin/run", "\0\x7f"), ("empty", "")])).to_vec();
+    files[0].mode = 0o755;
+    files.push(link("run", "bin/run"));
+    let layer = tempfile::tempdir().unwrap();
+    let image = image(layer.path(), &files);
+
+    let volume = Volume::with(&[("run", "a file")]);
+    let request =
+        CompareVolumeFilesRequest { files: Some(image.files()), has_image: true, ..request(&[]) };
+    Merge::open(volume.0.path(), &request).unwrap().deliver(Some(&image), None).unwrap();
+    let copy = volume.path("../copy");
+    image.copy_to(&copy, (0, 0)).unwrap();
+
+    for dir in [volume.path(""), FileImage::copy_path(&copy)] {
+        assert_eq!(fs::read_link(dir.join("run")).unwrap(), Path::new("bin/run"));
+        assert_eq!(fs::read(dir.join("run")).unwrap(), b"\0\x7f");
+        assert_eq!(fs::metadata(dir.join("run")).unwrap().mode() & 0o777, 0o755);
+        assert_eq!(fs::read(dir.join("empty")).unwrap(), b"");
+    }
+}
+
+#[test]
+fn copy_of_an_image_cannot_leave_its_directory() {
+    let file = |path: &str| requested_files(&request(&[(path, "x")]))[0].clone();
+    for files in [
+        vec![link("", "/")],
+        vec![link(".", "/")],
+        vec![link("a", "../.."), file("a/escaped")],
+        vec![file("../../escaped")],
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let copied = image(dir.path(), &files).copy_to(&dir.path().join("copy"), (0, 0));
+        assert!(copied.is_err() && !dir.path().join("escaped").exists(), "{files:?}");
+    }
 }

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Stat, fstat};
-use shoal_deploy::{ArchiveWriter, FileVisitor};
+use shoal_deploy::{ArchiveWriter, FileVisitor, FileWalker, ProjectEntry};
 use shoal_files::{Packer, SafeDir, Source, Walk, kind, regular_at};
 
 use crate::host::untrusted_path::ResolvedPath;
@@ -32,32 +32,41 @@ pub(super) fn open(
     }
 }
 
-/// Visits a file, or the regular files below a directory whose paths are valid UTF-8.
-pub(super) fn visit_files(found: &ResolvedPath, visit: FileVisitor<'_>) -> io::Result<()> {
-    let mut visit = |name: &str, file: Option<File>| {
-        let Some(mut file) = file else { return Ok(()) };
-        let mode = shoal_files::platform::mode_bits(&fstat(&file)?);
-        let size = file.metadata()?.len();
-        visit(name, mode, size, &mut file)
-    };
-
+/// Opens a file to visit it, or a directory to visit the entries below it. Special files are skipped.
+pub(super) fn walk_files(found: &ResolvedPath) -> io::Result<FileWalker> {
     let itself = found.fd_path()?;
-    let root = match SafeDir::from_path(&itself) {
+    match SafeDir::from_path(&itself) {
+        Ok(root) => Ok(Box::new(move |visit| visit_dir(&root, visit))),
         Err(error) if error.kind() == ErrorKind::NotADirectory => {
-            return visit("", regular_at(&itself)?);
+            let file = regular_at(&itself)?;
+            Ok(Box::new(move |visit| visit_file(Path::new(""), file, visit)))
         }
-        opened => opened?,
-    };
+        Err(error) => Err(error),
+    }
+}
 
-    let mut walk = Walk::new(&root);
+fn visit_dir(root: &SafeDir, visit: FileVisitor<'_>) -> io::Result<()> {
+    let mut walk = Walk::new(root);
     while let Some(entry) = walk.next()? {
-        if kind(&entry.stat) == FileType::RegularFile
-            && let Some(name) = entry.path.to_str().filter(|name| *name != super::MANIFEST)
-        {
-            visit(name, entry.dir.open_file_checked(&entry.name)?)?;
+        match kind(&entry.stat) {
+            FileType::RegularFile if entry.path != Path::new(super::MANIFEST) => {
+                visit_file(&entry.path, entry.dir.open_file_checked(&entry.name)?, visit)?;
+            }
+            FileType::Symlink => {
+                visit(&entry.path, ProjectEntry::Symlink(&entry.dir.read_link(&entry.name)?))?;
+            }
+            FileType::Directory => visit(&entry.path, ProjectEntry::Dir)?,
+            _ => {}
         }
     }
     Ok(())
+}
+
+fn visit_file(name: &Path, file: Option<File>, visit: FileVisitor<'_>) -> io::Result<()> {
+    let Some(mut file) = file else { return Ok(()) };
+    let mode = shoal_files::platform::mode_bits(&fstat(&file)?);
+    let size = file.metadata()?.len();
+    visit(name, ProjectEntry::File { mode, size, reader: &mut file })
 }
 
 fn pack_dir(root: &SafeDir, with_times: bool, output: &mut dyn Write) -> io::Result<()> {

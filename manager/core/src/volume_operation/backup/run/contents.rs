@@ -104,6 +104,8 @@ pub(crate) fn images_of(task: &TaskSpec) -> Vec<(&str, Option<ImageOrigin>)> {
     let Some(container) = &task.container else { return Vec::new() };
     let mounts = container.mounts.iter().filter(|mount| mount.r#type() == MountType::Image);
     let mut images: Vec<_> = mounts.map(|mount| (mount.source.as_str(), None)).collect();
+    images.extend(container.file_images().map(|image| (image, Some(ImageOrigin::Local))));
+
     let name = container.image.as_str();
     let origin = task.image_origin();
     let is_pinned = name.contains('@');
