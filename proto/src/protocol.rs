@@ -38,13 +38,25 @@ pub enum Feature {
     AlreadyFailingServices,
     /// A job's runs can have a time limit, and a skipped run raises an alert.
     JobLimits,
+    /// A Git sync can wait for missing grants, variables and files, a source records who requires its
+    /// approvals, and it can have the grant for the Docker socket.
+    GitMissingInputs,
     /// A task waits for its routed ports, and its status records that.
     PortGate,
+    /// A Git source records the inputs of its stack, and posts statuses on its commits.
+    GitResults,
     /// A build can say that it is part of a deploy, so that its image expires.
     ExpiringImages,
+    /// Project files can be stored in images, and reach symlinks and the volumes of every node.
+    FileImages,
     /// The records of operations name their author, their cancellation and the start of a wait, a
     /// volume keeps the results of earlier operations, and a failed operation raises an alert.
     OperationRecords,
+    /// A Git source stores domains, an override file, the references between its variables and what
+    /// its syncs find out about the project.
+    GitProjectSettings,
+    /// A Git source has a fetch limit and build constraints, and any node can run its builds.
+    GitJobSettings,
 }
 
 impl Feature {
@@ -58,8 +70,13 @@ impl Feature {
             | Self::Readmission
             | Self::AlreadyFailingServices
             | Self::JobLimits
+            | Self::GitMissingInputs
             | Self::PortGate
+            | Self::GitResults
             | Self::ExpiringImages
+            | Self::FileImages
+            | Self::GitProjectSettings
+            | Self::GitJobSettings
             | Self::HttpHealthChecks
             | Self::KeptAnonymousVolumes
             | Self::RestoreOntoPresentData

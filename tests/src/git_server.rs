@@ -84,7 +84,9 @@ impl GitServer {
         until("the Git server listens", || self.log(), |log| log.starts_with("listening"));
     }
 
-    fn log(&self) -> String {
+    /// Returns the requests that the HTTP server has answered, one per line.
+    #[must_use]
+    pub fn log(&self) -> String {
         fs::read_to_string(self.dir.path().join("log")).unwrap()
     }
 
@@ -112,6 +114,17 @@ impl GitServer {
         curl.args(["-sSk", "-o", "/dev/null", "-w", "%{http_code}", "-H", header]);
         curl.args(["-H", "Content-Type: application/json", "-d", Self::WEBHOOK_PAYLOAD]);
         must(curl.arg(format!("{}/hooks/git/{stack}", agent.api_url()))).parse().unwrap()
+    }
+
+    /// Stores an LFS object for all repositories, and returns its pointer file.
+    #[must_use]
+    pub fn store_lfs_object(&self, contents: &str) -> String {
+        let upload = self.dir.path().join("upload");
+        fs::write(&upload, contents).unwrap();
+        let sum = must(Command::new("sha256sum").arg(&upload));
+        let (oid, size) = (&sum[..64], contents.len());
+        fs::rename(upload, self.dir.path().join(oid)).unwrap();
+        format!("version https://git-lfs.github.com/spec/v1\noid sha256:{oid}\nsize {size}\n")
     }
 
     /// Creates a repository without commits.

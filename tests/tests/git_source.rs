@@ -3,6 +3,10 @@
 mod commands;
 mod disk_use;
 mod fetch;
+mod files;
 mod limits;
+mod plan;
 mod pushes;
+mod results;
 mod scenarios;
+mod settings;

@@ -106,18 +106,22 @@ pub async fn deploy(
     options: DeployOptions,
     events: EventSink<'_>,
 ) -> Result<DeployStackResponse, DeployError> {
-    let Prepared { request, mounts, private_tasks } =
+    let Prepared { mut request, mut mounts, private_tasks } =
         prepare(client, source, stack, state, &options, events).await?;
 
     // A refusal must come before the first change to a volume.
+    let mut volume_nodes = BTreeMap::new();
     if mounts.changes_volumes() || !state.stack.expired_volumes.is_empty() {
         let reveal = false;
         let planned = simulate(client, stack, request.clone(), reveal).await?;
         check_consent(planned.plan)?;
-        seed_volumes(client, source, stack, state, &planned.volume_nodes, &mounts, events).await?;
+        volume_nodes = planned.volume_nodes;
     }
 
     // Put the data and the images in place before any task needs them.
+    mounts.images.store(client, source, stack, events).await?;
+    mounts.images.set_references(request.spec.get_or_insert_default());
+    seed_volumes(client, source, stack, state, &volume_nodes, &mounts, events).await?;
     mounts.merges.record_choices(client).await?;
     mounts.forget_deleted(client, events).await;
     let _ = tokio::time::timeout(CLEANUP_TIMEOUT, delete_expired(client, &stack.spec, state)).await;
@@ -152,7 +156,8 @@ async fn seed_volumes(
     for seed in &mounts.seeds {
         let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
         seed.import(client, source, stack, node, events).await?;
-        mounts.merges.record_seed(client, &seed.volume, node).await?;
+        let is_new = state.stack.supports_file_images;
+        mounts.merges.record_seed(client, &seed.volume, node, is_new).await?;
     }
     Ok(())
 }
@@ -234,6 +239,17 @@ pub async fn plan(
     Ok(planned.plan.unwrap_or_default())
 }
 
+/// Returns the request that [`deploy`] would send. Changes nothing and emits no events.
+pub(crate) async fn request(
+    client: &Client,
+    source: &impl ProjectSource,
+    stack: &mut Stack,
+    state: &DeployState,
+    options: &DeployOptions,
+) -> Result<DeployStackRequest, DeployError> {
+    Ok(prepare(client, source, stack, state, options, &|_: Event| {}).await?.request)
+}
+
 /// Has the leader plan `request` without committing it.
 async fn simulate(
     client: &mut Client,
@@ -241,7 +257,7 @@ async fn simulate(
     request: DeployStackRequest,
     reveal: bool,
 ) -> Result<PlanStackResponse, DeployError> {
-    let plan = |deploy| PlanStackRequest { deploy: Some(deploy), reveal };
+    let plan = |deploy| PlanStackRequest { deploy: Some(deploy), reveal, preview: None };
     let fallback = for_older_agent(&request);
     let mut planned = client.stacks.plan_stack(plan(request)).await;
     if let Some(request) = fallback.filter(|_| is_unsupported(&planned)) {
@@ -334,6 +350,7 @@ fn new_request(
         expected_revision: options.expected_revision,
         source: Some(stored),
         git_sync: source.git_sync().map_or(0, |(number, _)| number),
+        git_findings: source.git_findings(),
         abandoned_paths: Vec::new(),
     }
 }
@@ -383,7 +400,7 @@ fn credentials_by_service(
 }
 
 /// Converts a deploy error, adding its location in the compose file if the manager supplied one.
-fn deploy_error(stack: &Stack, status: Status) -> DeployError {
+pub(crate) fn deploy_error(stack: &Stack, status: Status) -> DeployError {
     let location = shoal_proto::StatusExt::field(&status);
     match location.and_then(|location| stack.diagnostic(&location, status.message())) {
         Some(shown) => DeployError::Rejected { shown: Box::new(shown) },

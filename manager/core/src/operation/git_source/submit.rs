@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 
 use super::machine::describe_commit;
 use super::obstacle::hold;
-use super::{SourceError, enter};
+use super::{SourceError, enter, findings};
 use crate::clock_random::Context;
 use crate::consequence::{self, ImageVolumes, Origin, Request};
 use crate::deploy::{DeployError, DeploySummary, git_source_id, keep_rotated_secrets};
@@ -23,12 +23,15 @@ const DEFAULT_ROLLOUT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Size in bytes above which a stored plan loses its details.
 const MAX_PLAN_BYTES: usize = 256 << 10;
 
-fn stack_name(request: &DeployStackRequest) -> &str {
+pub(super) fn stack_name(request: &DeployStackRequest) -> &str {
     request.spec.as_ref().map_or("", |spec| &spec.name)
 }
 
 /// Returns the source whose sync has sent `request`, provided that it may still deploy.
-fn syncing(store: &Store, request: &DeployStackRequest) -> Result<GitSource, SourceError> {
+pub(super) fn syncing(
+    store: &Store,
+    request: &DeployStackRequest,
+) -> Result<GitSource, SourceError> {
     let name = stack_name(request);
     let commit = request.source.as_ref().and_then(|source| source.commit.as_ref());
     let found = store.git_source(name).filter(|source| {
@@ -109,7 +112,9 @@ pub fn await_approval(
     let sync = source.status.sync.clone().unwrap_or_default();
     // An approval covers only the consequences that the reviewer has seen.
     let is_accepted = match sync.reviewed_by.is_empty() {
-        true => found.is_empty() && !source.spec.require_approval,
+        true => {
+            found.is_empty() && !source.spec.require_approval && !findings::checks_rules(&source)
+        }
         false => found.iter().all(|consequence| sync.consequences.contains(consequence)),
     };
     if is_accepted {
@@ -129,11 +134,12 @@ pub fn await_approval(
     sync.consequences = found;
     sync.reviewed_by.clear();
     source.plan = Some(bounded(plan));
+    findings::record(store, &mut source, request);
     Ok(Some(source))
 }
 
 /// Describes the consequences of a sync that need approval, and those that are only warnings.
-fn find_consequences(
+pub(super) fn find_consequences(
     store: &Store,
     source: &GitSource,
     request: &DeployStackRequest,
@@ -146,6 +152,7 @@ fn find_consequences(
     let verdict = consequence::review(store, deploy, circumstances)?;
     let mut found: Vec<String> =
         verdict.unaccepted.into_iter().map(|consequence| consequence.description).collect();
+    found.extend(findings::consequences(store, source, request));
 
     if source.choices.secrets() == SecretChoice::Unspecified {
         let name = stack_name(request);
@@ -167,7 +174,7 @@ fn secret_conflicts(store: &Store, spec: &StackSpec) -> Vec<String> {
     }
 }
 
-fn bounded(mut plan: StackPlan) -> StackPlan {
+pub(super) fn bounded(mut plan: StackPlan) -> StackPlan {
     if plan.encoded_len() > MAX_PLAN_BYTES {
         plan.changes.iter_mut().for_each(|change| change.fields.clear());
         plan.tasks.clear();
@@ -215,6 +222,7 @@ pub fn record(
     }
 
     let mut source = syncing(store, request)?;
+    findings::record_deploy(store, &mut source, request);
     let sync = enter(&mut source, GitSourceState::Deploying, context);
     if let Some(stack) = changes.stack_mut() {
         sync.stack_id = stack.id.to_string();
