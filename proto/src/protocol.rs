@@ -45,6 +45,8 @@ pub enum Feature {
     /// The records of operations name their author, their cancellation and the start of a wait, a
     /// volume keeps the results of earlier operations, and a failed operation raises an alert.
     OperationRecords,
+    /// The recovery key can be replaced, and nodes also read the repositories of earlier keys.
+    KeyRotation,
 }
 
 impl Feature {
@@ -59,6 +61,7 @@ impl Feature {
             | Self::AlreadyFailingServices
             | Self::JobLimits
             | Self::PortGate
+            | Self::KeyRotation
             | Self::ExpiringImages
             | Self::HttpHealthChecks
             | Self::KeptAnonymousVolumes

@@ -6,6 +6,7 @@ pub mod mirror;
 pub mod node_copy;
 pub mod protection;
 pub mod recovery_key;
+pub mod s3_credentials;
 pub mod snapshot;
 
 /// Number of hex digits of the target's hash in the name of an anonymous volume.

@@ -2,6 +2,7 @@
 
 use shoal_files::truncate_text::excerpt;
 use shoal_proto::v1::BackupSecrets;
+use shoal_proto::volume::s3_credentials::assignment;
 
 use super::BackupError;
 
@@ -30,9 +31,7 @@ pub(super) fn variables(secrets: &BackupSecrets) -> Result<Vec<(String, String)>
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let pair = line.strip_prefix("export ").unwrap_or(line).split_once('=');
-        let (name, value) = pair.ok_or(BackupError::Credentials(number))?;
-        let (name, value) = (name.trim(), value.trim().trim_matches(['"', '\'']));
+        let (name, value) = assignment(line).ok_or(BackupError::Credentials(number))?;
         if !ALLOWED_VARIABLES.contains(&name) {
             // The error quotes the text only if it looks like a name, since it may be a secret.
             let is_name = name.contains('_')
@@ -58,7 +57,11 @@ mod tests {
     use super::*;
 
     fn parse(password: &str, credentials: &str) -> Result<Vec<String>, BackupError> {
-        let secrets = BackupSecrets { password: password.into(), credentials: credentials.into() };
+        let secrets = BackupSecrets {
+            password: password.into(),
+            credentials: credentials.into(),
+            earlier: Vec::new(),
+        };
         Ok(variables(&secrets)?.iter().map(|(name, value)| format!("{name}={value}")).collect())
     }
 

@@ -64,9 +64,10 @@ fn secrets_for(store: &Store, batch: &str, repository: &BackupRepository) -> Bac
         planned.map_or(stored, |secret| secret.data.clone())
     };
 
-    let BackupSecrets { password, credentials } = policy::secrets(store, repository);
+    let BackupSecrets { password, credentials, earlier } = policy::secrets(store, repository);
     BackupSecrets {
         password: or_planned(password, &repository.password_secret),
         credentials: or_planned(credentials, &repository.credentials_secret),
+        earlier,
     }
 }

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod coverage;
+mod keys;
 mod repository;
 mod storage;
 mod validate;
@@ -17,6 +18,7 @@ pub(crate) use cluster::inherited_keep;
 pub use cluster::{PolicyUpdate, cluster_policy, config, use_repository};
 pub use coverage::coverage;
 pub(crate) use coverage::{anonymous_volumes, unrecorded_data};
+pub use keys::{earlier_keys, use_earlier_keys};
 pub use repository::{cluster_repository, keyed_repository, repository_name, secrets};
 pub use storage::{Exclusion, needs_admin};
 pub(crate) use validate::check_stack;

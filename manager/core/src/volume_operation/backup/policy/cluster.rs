@@ -8,8 +8,9 @@ use shoal_proto::v1::{
     SetBackupPolicyRequest,
 };
 use shoal_proto::volume::recovery_key::RecoveryKey;
+use shoal_proto::volume::s3_credentials;
 
-use super::{PolicyError, validate};
+use super::{PolicyError, keys, validate};
 use crate::clock_random::Context;
 use crate::store::Store;
 
@@ -72,12 +73,16 @@ pub fn use_repository(
         |old: &ClusterRepository| old.location == location && old.recovery_key == recovery_key;
     let network_directory =
         config.repositories.iter().any(|old| is_same(old) && old.network_directory);
+    let same_key = config.repositories.iter().rfind(|old| old.recovery_key == recovery_key);
+    let earlier_keys = same_key.map(|old| old.earlier_keys.clone()).unwrap_or_default();
+
     config.repositories.retain(|old| !is_same(old));
     config.repositories.push(ClusterRepository {
         location,
         credentials,
         recovery_key,
         network_directory,
+        earlier_keys,
     });
 }
 
@@ -91,14 +96,16 @@ pub struct PolicyUpdate {
     pub credentials: Vec<u8>,
     /// The key for the location.
     pub key: RecoveryKey,
-    /// Whether the cluster has used another key at this location.
+    earlier_keys: Vec<RecoveryKey>,
+    /// Whether the cluster has used another key at this location, and the request has named `key`.
     pub replaces_key: bool,
     /// Whether the location is a directory on a network filesystem. Set by the caller.
     pub network_directory: bool,
 }
 
 impl PolicyUpdate {
-    /// Merges `request` into the current policy. `new_key` is used if there is no other key.
+    /// Merges `request` into the current policy. `new_key` is used if the request rotates the key,
+    /// or if there is no other.
     ///
     /// # Errors
     /// Fails if the result is invalid.
@@ -119,17 +126,8 @@ impl PolicyUpdate {
         validate::check(&policy, now)?;
 
         let here = known.iter().rfind(|repository| repository.location == location);
-        let key: RecoveryKey = match (request.recovery_key.as_str(), here.or(known.last())) {
-            ("", None) => new_key.clone(),
-            ("", Some(stored)) => stored.recovery_key.parse()?,
-            (text, _) => text.parse()?,
-        };
-
-        let credentials = request.credentials.as_ref().or(here.map(|here| &here.credentials));
-        let credentials = credentials.unwrap_or(&request.default_credentials);
-        if credentials.len() > MAX_CREDENTIALS_BYTES {
-            return Err(PolicyError::Invalid("the credentials must not be larger than 16 KiB"));
-        }
+        let keys = keys::choose(store, location, request, new_key)?;
+        let is_generated_or_stored = request.recovery_key.is_empty();
 
         Ok(Self {
             policy,
@@ -137,9 +135,11 @@ impl PolicyUpdate {
                 && !request.keep_all
                 && request.policy.iter().all(|given| given.keep.is_empty()),
             location: location.to_owned(),
-            credentials: if location.starts_with('/') { Vec::new() } else { credentials.clone() },
-            replaces_key: here.is_some_and(|here| here.recovery_key != key.expose()),
-            key,
+            credentials: choose_credentials(location, request, here)?,
+            replaces_key: !is_generated_or_stored
+                && here.is_some_and(|here| here.recovery_key != keys.current.expose()),
+            key: keys.current,
+            earlier_keys: keys.earlier,
             network_directory: false,
         })
     }
@@ -159,12 +159,39 @@ impl PolicyUpdate {
         config.policy = Some(self.policy.clone());
         config.updated_at = Some(context.stamp());
         use_repository(state, &self.location, self.credentials.clone(), &self.key);
+        keys::use_earlier_keys(state, &self.earlier_keys);
         if let Some(current) =
             state.backup.as_mut().and_then(|backup| backup.repositories.last_mut())
         {
             current.network_directory = self.network_directory;
         }
     }
+}
+
+/// Returns the credentials that `request` has, or else those that are `stored` for the location.
+fn choose_credentials(
+    location: &str,
+    request: &SetBackupPolicyRequest,
+    stored: Option<&ClusterRepository>,
+) -> Result<Vec<u8>, PolicyError> {
+    if location.starts_with('/') {
+        return match request.credentials.iter().all(Vec::is_empty) {
+            true => Ok(Vec::new()),
+            false => Err(PolicyError::Invalid("a backup directory takes no S3 credentials")),
+        };
+    }
+
+    let credentials = match (&request.credentials, stored) {
+        (Some(given), _) => given,
+        (None, Some(stored)) if !s3_credentials::has_key(&request.default_credentials) => {
+            &stored.credentials
+        }
+        (None, _) => &request.default_credentials,
+    };
+    if credentials.len() > MAX_CREDENTIALS_BYTES {
+        return Err(PolicyError::Invalid("the credentials must not be larger than 16 KiB"));
+    }
+    Ok(credentials.clone())
 }
 
 /// Returns the `current` or default settings with those of the request, without a repository.

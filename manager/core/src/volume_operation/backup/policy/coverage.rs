@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::spec::volume::Kind;
 use shoal_proto::v1::{BackupCoverage, BackupGap, Mount, MountType};
-use shoal_proto::volume::{describe, is_project_version};
+use shoal_proto::volume::{describe, is_project_version, s3_credentials};
 
 use super::warnings::{NO_LOAD, lacks_load};
 use super::{
@@ -53,7 +53,14 @@ pub fn coverage(store: &Store) -> BackupCoverage {
         covered,
         gaps: listed.collect(),
         omitted_gaps: u32::try_from(gaps.count()).unwrap_or(u32::MAX),
+        access_key_id: access_key_id(store).unwrap_or_default(),
+        bucket: None,
     }
+}
+
+fn access_key_id(store: &Store) -> Option<String> {
+    cluster_policy(store)?;
+    s3_credentials::key_id(&config(store)?.repositories.last()?.credentials)
 }
 
 /// Adds the data of services that has no record. `gaps` maps each subject to its reason.

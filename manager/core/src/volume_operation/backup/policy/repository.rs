@@ -1,9 +1,9 @@
 //! Names the restic repositories and provides their secrets.
 
 use shoal_proto::v1::{BackupRepository, BackupSecrets, PayloadKind};
-use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey, VOLUME_REPOSITORIES};
+use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, VOLUME_REPOSITORIES};
 
-use super::{PolicyError, config, validate};
+use super::{PolicyError, config, keys, validate};
 use crate::store::{Store, Volume};
 
 /// Returns the directory name of a volume's repository. It does not change when the data moves.
@@ -16,12 +16,12 @@ pub fn repository_name(volume: &Volume) -> String {
     }
 }
 
-/// Returns the repository at the path `key_name` below the policy's most recent location.
+/// Returns the repository `key_name` of the current key in the policy's most recent location.
 #[must_use]
 pub fn keyed_repository(store: &Store, key_name: &str) -> Option<BackupRepository> {
-    let location = format!("{}/{key_name}", config(store)?.repositories.last()?.location);
+    let current = config(store)?.repositories.last()?;
     Some(BackupRepository {
-        location,
+        location: keys::key_of(current)?.repository(&current.location, key_name),
         key_name: key_name.to_owned(),
         ..BackupRepository::default()
     })
@@ -63,13 +63,18 @@ pub fn secrets(store: &Store, repository: &BackupRepository) -> BackupSecrets {
     BackupSecrets {
         password: data(&repository.password_secret),
         credentials: data(&repository.credentials_secret),
+        earlier: Vec::new(),
     }
 }
 
 /// Selects the secrets by location, because the policy may change during an operation.
 fn derived_secrets(store: &Store, repository: &BackupRepository) -> Option<BackupSecrets> {
-    let location = repository.location.strip_suffix(&repository.key_name)?.strip_suffix('/')?;
-    let known = config(store)?.repositories.iter().rfind(|known| known.location == location)?;
-    let password = known.recovery_key.parse::<RecoveryKey>().ok()?.password(&repository.key_name);
-    Some(BackupSecrets { password: password.into_bytes(), credentials: known.credentials.clone() })
+    let name = &repository.key_name;
+    config(store)?.repositories.iter().rev().find_map(|known| {
+        let key = keys::key_of(known)?;
+        let is_match = key.repository(&known.location, name) == repository.location;
+        is_match.then(|| {
+            key.secrets(&known.location, name, &known.credentials, &keys::earlier_keys(known))
+        })
+    })
 }

@@ -8,6 +8,7 @@ use shoal_proto::volume::recovery_key::RecoveryKeyError;
 
 use super::{all, schedule, secret_names};
 use crate::rules::cron_schedule::ScheduleError;
+use crate::rules::version::UpgradeRequired;
 use crate::store::Store;
 
 /// Maximum length of a repository's location, in bytes.
@@ -30,6 +31,13 @@ pub enum PolicyError {
     NoClusterPolicy,
     #[error(transparent)]
     RecoveryKey(#[from] RecoveryKeyError),
+    #[error(
+        "this recovery key has been replaced, so it cannot encrypt new backups; omit \
+         --recovery-key-file and unset SHOAL_RECOVERY_KEY"
+    )]
+    ReplacedKey,
+    #[error("cannot replace the recovery key: {0}")]
+    Upgrade(#[from] UpgradeRequired),
     #[error("{0}")]
     Invalid(&'static str),
     // The location is not quoted, because it may contain a password.
