@@ -60,13 +60,13 @@ pub(crate) async fn read(
     mut client: StateBackupsClient<Channel>,
     request: ClusterRepositoryRequest,
 ) -> Result<Store, Status> {
-    let key = key_of(&request);
+    let secrets = request.secrets.clone().unwrap_or_default();
     let mut file = Vec::new();
     let mut chunks = client.read_state(request).await?.into_inner();
     while let Some(chunk) = chunks.message().await? {
         file.extend(chunk.data);
     }
-    let opened = shoal_spawn::blocking(move || Backup::open(&file, Some(&key))).await;
+    let opened = shoal_spawn::blocking(move || Backup::open_saved(&file, &secrets)).await;
     let opened = opened.map_err(|error| Status::internal(error.to_string()))?;
     Ok(opened.map_err(|error| Status::failed_precondition(error.to_string()))?.store)
 }

@@ -6,8 +6,8 @@ use std::time::SystemTime;
 use prost::Message as _;
 use sha2::{Digest, Sha256};
 use shoal_core::clock_random::Context;
-use shoal_core::store::Store;
-use shoal_proto::v1::{ClusterRecovery, ClusterState, StoreSnapshot};
+use shoal_core::store::{Changes, Store};
+use shoal_proto::v1::{BackupSecrets, ClusterRecovery, ClusterState, StoreSnapshot};
 use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
 
 use crate::ca::ClusterCa;
@@ -107,6 +107,46 @@ impl Backup {
         Ok(Self { store, ca })
     }
 
+    /// Decodes the file in a snapshot of the repository that `secrets` open, or of an earlier one.
+    ///
+    /// # Errors
+    ///
+    /// See [`BackupError`].
+    pub fn open_saved(file: &[u8], secrets: &BackupSecrets) -> Result<Self, BackupError> {
+        let earlier = secrets.earlier.iter().rev().map(|repository| &repository.password);
+        let mut attempts = std::iter::once(&secrets.password)
+            .chain(earlier)
+            .map(|password| Self::open(file, Some(&repository_key(password))));
+        attempts
+            .find(|opened| !matches!(opened, Err(BackupError::WrongKey)))
+            .unwrap_or(Err(BackupError::WrongKey))
+    }
+
+    /// Gives the state a new root CA. Unlike a rotation, it leaves no time in which the certificates
+    /// of the backup's CA are valid, so no node of the original cluster can connect.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if key generation fails or the state is inconsistent.
+    pub fn replace_ca(&mut self) -> Result<(), BackupError> {
+        let failed = |error: &dyn std::fmt::Display| BackupError::Content(error.to_string());
+        let context = Context { now: SystemTime::now(), random: &mut crate::random::bits };
+        let stored = self.store.cluster().ok_or_else(|| failed(&"it is empty"))?;
+        let mut cluster = (**stored).clone();
+
+        let root = ClusterCa::generate_root(&cluster.state.id, context.now);
+        cluster.state.root = Some(root.map_err(|error| failed(&error))?);
+        cluster.state.next_root = None;
+        cluster.state.next_root_issues = false;
+        cluster.state.former_api_certificates.clear();
+        self.ca = ClusterCa::from_state(&cluster.state).map_err(|error| failed(&error))?;
+
+        let mut changes = Changes::default();
+        changes.update(&context, cluster);
+        let version = self.store.version() + 1;
+        self.store.apply(version, changes.into_vec()).map(drop).map_err(|error| failed(&error))
+    }
+
     /// Makes the state that of a new, paused instance. See
     /// [`shoal_core::operation::recovery::begin`].
     ///
@@ -192,6 +232,17 @@ mod tests {
         let other = UnlockKey::generate();
         assert_eq!(Backup::open(&file, Some(&other)).err(), Some(BackupError::WrongKey));
         assert!(Backup::open(&file, Some(&key)).is_ok());
+    }
+
+    #[test]
+    fn replaced_ca_trusts_nothing_of_the_backup() {
+        let mut backup = Backup::open(&encode(&store(None)), None).unwrap();
+        let old_root = backup.ca.root_pem().to_owned();
+        backup.replace_ca().unwrap();
+
+        let restarted = Backup::open(&encode(&backup.store), None).unwrap();
+        assert_eq!(restarted.ca.roots_pem(), backup.ca.root_pem());
+        assert_ne!(restarted.ca.root_pem(), old_root);
     }
 
     #[test]

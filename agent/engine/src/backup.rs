@@ -4,11 +4,11 @@
 //! either the volume's files in `/data`, or the file `/dump/dump`.
 
 mod dump;
+mod earlier_keys;
 mod error;
 mod load;
 mod locks;
 mod restic;
-mod retention;
 mod save;
 mod secrets;
 mod snapshots;
@@ -53,7 +53,7 @@ pub(crate) async fn list(
     location: &str,
     secrets: &BackupSecrets,
 ) -> Result<Vec<VolumeSnapshot>, BackupError> {
-    snapshots::list(&Restic::new(node, location, secrets, MountAccess::Read)?).await
+    earlier_keys::list_all(&Restic::new(node, location, secrets, MountAccess::Read)?).await
 }
 
 /// Restores a snapshot into the empty directory `dir` and verifies the files. A dump becomes the
@@ -66,14 +66,14 @@ pub(crate) async fn restore(
     dir: &Path,
 ) -> Result<(VolumeSnapshot, Vec<u8>), BackupError> {
     let restic = Restic::new(node, location(job), secrets, MountAccess::Read)?;
-    let _reading = restic.local.data.read().await;
-    let listed = snapshots::list(&restic).await?;
+    let listed = earlier_keys::list_all(&restic).await?;
     let snapshot = select(&listed, &job.snapshot, &job.instance)?.clone();
     if snapshot.dump && !job.accept_dump {
         return Err(BackupError::IsDump(snapshot.id));
     }
     let root = if snapshot.dump { DUMP_DIR } else { FILES_DIR };
-    download(&restic, &snapshot.id, root, &[], dir).await?;
+    let restic = earlier_keys::holder(&restic, &snapshot.id).await?;
+    download(restic, &snapshot.id, root, &[], dir).await?;
     let delivered = read_delivered_files(&restic.metadata_dir()?).unwrap_or_default();
     Ok((snapshot, delivered))
 }
@@ -96,8 +96,8 @@ pub(crate) async fn extract(
     dir: &Path,
 ) -> Result<(), BackupError> {
     let restic = Restic::new(node, location, secrets, MountAccess::Read)?;
-    let _reading = restic.local.data.read().await;
-    download(&restic, snapshot_id, FILES_DIR, paths, dir).await
+    let restic = earlier_keys::holder(&restic, snapshot_id).await?;
+    download(restic, snapshot_id, FILES_DIR, paths, dir).await
 }
 
 /// Restores `paths` below `root` in the snapshot `id`, or all of `root`, into `dir`.
@@ -108,6 +108,8 @@ async fn download(
     paths: &[&str],
     dir: &Path,
 ) -> Result<(), BackupError> {
+    let _reading = restic.local.data.read().await;
+
     // Name what to restore, because a forged snapshot can contain other paths than it declares,
     // such as files in /proc.
     let includes: Vec<String> = match paths {
@@ -139,11 +141,11 @@ pub(crate) async fn delete(
     ids: &[String],
 ) -> Result<(), BackupError> {
     let restic = Restic::new(node, location, secrets, MountAccess::Write)?;
-    let listed = snapshots::list(&restic).await?;
+    let listed = earlier_keys::list_all(&restic).await?;
     if let Some(id) = ids.iter().find(|id| listed.iter().all(|snapshot| snapshot.id != **id)) {
         return Err(BackupError::NoSnapshot(id.clone()));
     }
-    snapshots::delete(&restic, ids).await
+    earlier_keys::delete(&restic, ids).await
 }
 
 /// Verifies a repository's structure and a sample or all of its data. Returns the damage, if any.
@@ -156,8 +158,30 @@ pub(crate) async fn check(
     read_all: bool,
 ) -> Result<Option<String>, BackupError> {
     let restic = Restic::new(node, location, secrets, MountAccess::Read)?;
+    let mut outcome = check_one(&restic, read_all).await;
+    for earlier in &restic.earlier {
+        let is_intact = matches!(outcome, Ok(None));
+        if is_intact || has_no_snapshots(&outcome) {
+            let next = check_one(earlier, read_all).await;
+            if !has_no_snapshots(&next) {
+                outcome = next;
+            }
+        }
+    }
+    outcome
+}
+
+fn has_no_snapshots(outcome: &Result<Option<String>, BackupError>) -> bool {
+    matches!(
+        outcome,
+        Err(BackupError::NoRepository { .. } | BackupError::Select(SelectError::Empty))
+    )
+}
+
+/// Checks the repository of one recovery key.
+async fn check_one(restic: &Restic<'_>, read_all: bool) -> Result<Option<String>, BackupError> {
     let _reading = restic.local.data.read().await;
-    let before = snapshots::list(&restic).await?;
+    let before = snapshots::list(restic).await?;
     if before.is_empty() {
         return Err(SelectError::Empty.into());
     }
@@ -170,7 +194,7 @@ pub(crate) async fn check(
     }
 
     // The check also fails if the server has gone away, or if another node has deleted data.
-    let after = snapshots::list(&restic).await?;
+    let after = snapshots::list(restic).await?;
     match before.iter().all(|snapshot| after.contains(snapshot)) {
         true => Ok(Some(done.message)),
         false => Err(BackupError::Busy),

@@ -11,7 +11,7 @@ use shoal_engine::{Node, StateRepository};
 use shoal_manager::keys::UnlockKey;
 use shoal_manager::state_file::{self, Backup, BackupError};
 use shoal_proto::v1::{
-    BackupSecrets, ClusterRecovery, RecoveryMode, RestoreClusterRequest, RestoreClusterResponse,
+    ClusterRecovery, RecoveryMode, RestoreClusterRequest, RestoreClusterResponse,
     cluster_restore_server,
 };
 use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey};
@@ -93,9 +93,10 @@ impl RestoreApi {
     ) -> Result<(Backup, Vec<String>), Status> {
         let location = request.location.trim_end_matches('/');
         let key = self.check_repository_request(location, &request)?;
-        let password = key.password(CLUSTER_REPOSITORY).into_bytes();
-        let secrets = BackupSecrets { password, credentials: request.credentials.clone() };
-        let state_location = format!("{location}/{CLUSTER_REPOSITORY}");
+        let earlier_keys = self.earlier_keys(location, &key, &request.credentials).await?;
+        let secrets =
+            key.secrets(location, CLUSTER_REPOSITORY, &request.credentials, &earlier_keys);
+        let state_location = key.repository(location, CLUSTER_REPOSITORY);
         let repository = StateRepository::new(&self.node, &state_location, &secrets);
 
         let snapshots = repository.list().await.map_err(failed)?;
@@ -107,12 +108,11 @@ impl RestoreApi {
             false => vec![base],
         };
 
-        let file_key = state_file::repository_key(&secrets.password);
         let mut opened = Vec::new();
         let mut states = Vec::new();
         for &candidate in &candidates {
             let file = repository.read_state(&candidate.snapshot_id).await.map_err(failed)?;
-            let backup = Backup::open(&file, Some(&file_key)).map_err(failed)?;
+            let backup = Backup::open_saved(&file, &secrets).map_err(failed)?;
             states.push((candidate, backup.store.clone()));
             opened.push(backup);
         }
@@ -137,10 +137,40 @@ impl RestoreApi {
         backup
             .begin_recovery(origin, |state| {
                 state.recovery.iter_mut().for_each(|recovery| sources.record(recovery));
-                policy::use_repository(state, location, secrets.credentials.clone(), &key)
+                policy::use_repository(state, location, secrets.credentials.clone(), &key);
+                policy::use_earlier_keys(state, &earlier_keys);
             })
             .map_err(failed)?;
         Ok((backup, warnings))
+    }
+
+    /// Returns the keys that `key` has replaced. Each of its backups has them in its state.
+    async fn earlier_keys(
+        &self,
+        location: &str,
+        key: &RecoveryKey,
+        credentials: &[u8],
+    ) -> Result<Vec<RecoveryKey>, Status> {
+        if !key.is_replacement() {
+            return Ok(Vec::new());
+        }
+        let secrets = key.secrets(location, CLUSTER_REPOSITORY, credentials, &[]);
+        let state_location = key.repository(location, CLUSTER_REPOSITORY);
+        let repository = StateRepository::new(&self.node, &state_location, &secrets);
+
+        let mut problem = failed("this key has no backup yet; use the key that it has replaced");
+        for summary in repository.list().await.map_err(failed)? {
+            let file = repository.read_state(&summary.snapshot_id).await.map_err(failed);
+            match file.and_then(|file| Backup::open_saved(&file, &secrets).map_err(failed)) {
+                Ok(backup) => {
+                    let config = policy::config(&backup.store);
+                    let current = config.and_then(|config| config.repositories.last());
+                    return Ok(current.map(policy::earlier_keys).unwrap_or_default());
+                }
+                Err(status) => problem = status,
+            }
+        }
+        Err(problem)
     }
 
     /// Checks the repository's `location`, and returns the request's recovery key.

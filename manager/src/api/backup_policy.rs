@@ -7,7 +7,7 @@ use shoal_core::store::Store;
 use shoal_core::volume_operation::backup::policy::{self, PolicyError, PolicyUpdate};
 use shoal_core::volume_operation::backup::run;
 use shoal_proto::v1::backup_policies_server::BackupPolicies;
-use shoal_proto::v1::{self, BackupSecrets};
+use shoal_proto::v1::{self, BackupCoverage, RecoveryMode};
 use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey, VOLUME_REPOSITORIES};
 use shoal_seal::DataKey;
 use tonic::{Request, Response, Status};
@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 use super::Api;
 use super::cluster::cluster;
 use super::error::not_found;
+use crate::bucket;
 
 /// Time after which a directory, which may be a stalled network mount, counts as unreachable.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,15 +39,25 @@ impl BackupPolicies for Api {
         request: Request<v1::SetBackupPolicyRequest>,
     ) -> Result<Response<v1::SetBackupPolicyResponse>, Status> {
         let before = self.store().await?;
-        before.check_not_paused().map_err(refused)?;
-        let new_key = RecoveryKey::from_random(*DataKey::generate().bytes());
-        let mut update = PolicyUpdate::new(&before, request.get_ref(), &new_key, SystemTime::now())
-            .map_err(to_status)?;
+        let rotates_key = request.get_ref().rotate_key;
+        let random = *DataKey::generate().bytes();
+        let new_key = match rotates_key {
+            true => RecoveryKey::replacement(random),
+            false => RecoveryKey::from_random(random),
+        };
+        let update = PolicyUpdate::new(&before, request.get_ref(), &new_key, SystemTime::now());
+        let may_be_paused = rotates_key
+            && update.as_ref().is_ok_and(|update| is_held_at(&before, &update.location));
+        if !may_be_paused {
+            before.check_not_paused().map_err(refused)?;
+        }
+        let mut update = update.map_err(to_status)?;
 
         update.network_directory =
             update.location.starts_with('/') && test_directory(&update.location).await?;
         let is_empty = self.test_location(&update).await?;
-        let keeps_all = !is_empty && update.drop_default_retention();
+        let may_have_backups = !is_empty || update.has_earlier_keys();
+        let keeps_all = may_have_backups && update.drop_default_retention();
 
         let ((), store) = self
             .change(|store, context, changes| {
@@ -70,7 +81,7 @@ impl BackupPolicies for Api {
 
         // From here on, problems become warnings, because an error would withhold the recovery key.
         let mut response = v1::SetBackupPolicyResponse {
-            coverage: Some(policy::coverage(&store)),
+            coverage: Some(coverage_with_bucket(&store).await),
             ..Default::default()
         };
         if update.key == new_key {
@@ -82,7 +93,7 @@ impl BackupPolicies for Api {
         }
 
         // In a location with backups, the user may want to restore first.
-        if is_empty {
+        if is_empty && !store.is_paused() {
             match self.start_first_backup().await {
                 Ok(()) => response.started = true,
                 Err(status) => response
@@ -97,8 +108,12 @@ impl BackupPolicies for Api {
         &self,
         request: Request<v1::GetBackupPolicyRequest>,
     ) -> Result<Response<v1::GetBackupPolicyResponse>, Status> {
-        let coverage = Some(policy::coverage(&self.store_for(&request).await?));
-        Ok(Response::new(v1::GetBackupPolicyResponse { coverage }))
+        let store = self.store_for(&request).await?;
+        let coverage = match request.get_ref().inspect_bucket {
+            true => coverage_with_bucket(&store).await,
+            false => policy::coverage(&store),
+        };
+        Ok(Response::new(v1::GetBackupPolicyResponse { coverage: Some(coverage) }))
     }
 
     async fn remove_backup_policy(
@@ -133,12 +148,9 @@ impl Api {
     /// Checks that the location is reachable and has no other key. Returns whether it is empty.
     async fn test_location(&self, update: &PolicyUpdate) -> Result<bool, Status> {
         let location = &update.location;
-        let secrets = BackupSecrets {
-            password: update.key.password(CLUSTER_REPOSITORY).into_bytes(),
-            credentials: update.credentials.clone(),
-        };
-        let probe =
-            self.probe_repository(&format!("{location}/{CLUSTER_REPOSITORY}"), secrets).await?;
+        let repository = update.key.repository(location, CLUSTER_REPOSITORY);
+        let secrets = update.key.secrets(location, CLUSTER_REPOSITORY, &update.credentials, &[]);
+        let probe = self.probe_repository(&repository, secrets).await?;
 
         // In a directory, volumes are backed up before the cluster's repository is created.
         let has_old_volume_backups =
@@ -151,6 +163,23 @@ impl Api {
         }
         Ok(probe.missing)
     }
+}
+
+/// Returns whether the cluster was restored from `location` and waits for its resume. It may replace
+/// its key, so that not even its first backup has a key that was stolen from the original.
+fn is_held_at(store: &Store, location: &str) -> bool {
+    let current = policy::config(store).and_then(|config| config.repositories.last());
+    store.recovery().is_some_and(|recovery| recovery.mode() == RecoveryMode::Held)
+        && current.is_some_and(|current| current.location == location)
+}
+
+async fn coverage_with_bucket(store: &Store) -> BackupCoverage {
+    let mut coverage = policy::coverage(store);
+    let current = policy::config(store).and_then(|config| config.repositories.last());
+    if let Some(current) = current.filter(|_| coverage.policy.is_some()) {
+        coverage.bucket = bucket::inspect(&current.location, &current.credentials).await;
+    }
+    coverage
 }
 
 /// Checks that `location` is a writable directory. Returns whether it is on a network filesystem.
@@ -210,8 +239,11 @@ fn find_key(
     };
 
     let key_name = format!("{VOLUME_REPOSITORIES}/{name}");
-    let key = key.parse::<RecoveryKey>().map_err(refused)?.password(&key_name);
-    Ok(v1::GetBackupKeyResponse { location: format!("{location}/{key_name}"), key })
+    let key = key.parse::<RecoveryKey>().map_err(refused)?;
+    Ok(v1::GetBackupKeyResponse {
+        location: key.repository(&location, &key_name),
+        key: key.password(&key_name),
+    })
 }
 
 fn refused(error: impl ToString) -> Status {
@@ -220,7 +252,7 @@ fn refused(error: impl ToString) -> Status {
 
 fn to_status(error: PolicyError) -> Status {
     match error {
-        PolicyError::NoClusterPolicy => refused(error),
+        PolicyError::NoClusterPolicy | PolicyError::Upgrade(_) => refused(error),
         _ => Status::invalid_argument(error.to_string()),
     }
 }

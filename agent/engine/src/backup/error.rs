@@ -40,7 +40,7 @@ pub(crate) enum BackupError {
     #[error("another restore, check or deletion is using the repository; try again later")]
     Busy,
     #[error(
-        "the repository {location} keeps failing; check its server and its free space: {message}"
+        "the repository {location} keeps failing; check its server, credentials and free space: {message}"
     )]
     Refused { location: String, message: String },
     #[error(

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use shoal_proto::v1::BackupSecrets;
-use shoal_proto::volume::recovery_key::VOLUME_REPOSITORIES;
+use shoal_proto::volume::recovery_key::{KEY_DIRECTORY_PREFIX, VOLUME_REPOSITORIES};
 use shoal_runtime::ConsoleEvent;
 
 use super::locks::LocalLocks;
@@ -40,6 +40,12 @@ const EXIT_GO_FATAL: i32 = 2;
 const EXIT_NO_REPOSITORY: i32 = 10;
 const EXIT_LOCKED: i32 = 11;
 const EXIT_WRONG_PASSWORD: i32 = 12;
+/// The start of restic's message that it will ask for the repository's configuration again.
+const CONFIG_RETRY: &str = "Stat(<config/>) returned error, retrying";
+/// Parts of the S3 errors `NoSuchBucket`, `SignatureDoesNotMatch` and `InvalidAccessKeyId`.
+const NO_BUCKET: &str = "bucket does not exist";
+const WRONG_CREDENTIALS: [&str; 2] =
+    ["does not match the signature you provided", "does not exist in our records"];
 /// The commands that do not load the repository's index.
 const QUERIES: [&str; 6] = ["cat", "init", "key", "list", "snapshots", "unlock"];
 /// Allowance for thread stacks and for heap that Go has released but keeps mapped.
@@ -61,6 +67,8 @@ pub(super) struct Restic<'a> {
     secrets: Vec<(String, String)>,
     pub(super) scratch: Scratch,
     pub(super) local: Arc<LocalLocks>,
+    /// The same volume's repositories under replaced recovery keys, oldest first.
+    pub(super) earlier: Vec<Self>,
 }
 
 /// The result of a restic command.
@@ -96,6 +104,17 @@ impl<'a> Restic<'a> {
         if !location.starts_with('/') && !location.starts_with("s3:") {
             return Err(BackupError::Location);
         }
+
+        let mut earlier = Vec::new();
+        for repository in &secrets.earlier {
+            let secrets = BackupSecrets {
+                password: repository.password.clone(),
+                credentials: secrets.credentials.clone(),
+                earlier: Vec::new(),
+            };
+            earlier.push(Self::new(node, &repository.location, &secrets, access)?);
+        }
+
         Ok(Self {
             node,
             program: helper::find_program("restic").ok_or(BackupError::NotInstalled)?,
@@ -104,6 +123,7 @@ impl<'a> Restic<'a> {
             secrets: secrets::variables(secrets)?,
             scratch: Scratch::new(&node.data_dir),
             local: LocalLocks::of(location),
+            earlier,
         })
     }
 
@@ -116,21 +136,23 @@ impl<'a> Restic<'a> {
     pub(super) async fn init(&self) -> Result<(), BackupError> {
         let _writer = self.local.writer.lock().await;
         if let Some(dir) = self.dir() {
-            self.create_dir(dir).await?;
+            Self::create_dir(dir).await?;
         }
         self.run(&["init"]).await.map(drop)
     }
 
-    /// Creates `dir` but not its parent, which may be on a disk that is not mounted.
-    async fn create_dir(&self, dir: &Path) -> Result<(), BackupError> {
-        // The directory of all volumes is below the location that the operator has created.
-        if let Some(volumes) = dir.parent().filter(|parent| parent.ends_with(VOLUME_REPOSITORIES)) {
-            Self::create_one_dir(volumes).await?;
+    /// Creates `dir`, and the directories of a key and of all volumes above it. Does not create the
+    /// operator's location, which may be on a disk that is not mounted.
+    pub(super) async fn create_dir(dir: &Path) -> Result<(), BackupError> {
+        let parents: Vec<&Path> =
+            dir.ancestors().skip(1).take_while(|parent| groups_repositories(parent)).collect();
+        for parent in parents.into_iter().rev() {
+            Self::create_one_dir(parent).await?;
         }
         Self::create_one_dir(dir).await
     }
 
-    pub(super) async fn create_one_dir(dir: &Path) -> Result<(), BackupError> {
+    async fn create_one_dir(dir: &Path) -> Result<(), BackupError> {
         match tokio::fs::DirBuilder::new().mode(0o700).create(dir).await {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -212,6 +234,9 @@ impl<'a> Restic<'a> {
                 ConsoleEvent::Stdout(data) => keep_tail(&mut stdout, data, MAX_STDOUT_BYTES),
                 ConsoleEvent::Stderr(data) => {
                     let text = String::from_utf8_lossy(&data);
+                    if let Some(error) = self.rejection(&text) {
+                        return Err(error);
+                    }
                     // `restic check` also prints retries for damaged files. Let it finish, so that
                     // it reports the damage.
                     if name != "check" && watchdog.is_refused(start.elapsed(), &text) {
@@ -242,6 +267,20 @@ impl<'a> Restic<'a> {
             stdout: String::from_utf8_lossy(&stdout).into_owned(),
             message: self.summary(&stderr).unwrap_or_else(|| format!("exit code {code}")),
         })
+    }
+
+    /// Returns the error for a server's final answer to restic's first request. Current releases
+    /// repeat that request for minutes.
+    fn rejection(&self, stderr: &str) -> Option<BackupError> {
+        let line = stderr.lines().find(|line| line.starts_with(CONFIG_RETRY))?;
+        let location = self.location.clone();
+        if line.contains(NO_BUCKET) {
+            return Some(BackupError::NoRepository { location });
+        }
+
+        let message = self.summary(line.rsplit(": ").next()?.as_bytes())?;
+        let is_final = WRONG_CREDENTIALS.iter().any(|text| line.contains(text));
+        is_final.then_some(BackupError::Unreachable { location, message })
     }
 
     fn out_of_memory(&self, command: &str) -> BackupError {
@@ -316,7 +355,7 @@ impl<'a> Restic<'a> {
 fn open_error(done: &Output, location: &str) -> Option<BackupError> {
     let says = |text: &str| done.code == EXIT_FAILURE && done.message.contains(text);
     let has_no_config = says("unable to open config file");
-    let is_absent = has_no_config && (says("key does not exist") || says("bucket does not exist"));
+    let is_absent = has_no_config && (says("key does not exist") || says(NO_BUCKET));
     let location = location.to_owned();
     let message = done.message.clone();
 
@@ -331,6 +370,12 @@ fn open_error(done: &Output, location: &str) -> Option<BackupError> {
     } else {
         has_no_config.then_some(BackupError::Unreachable { location, message })
     }
+}
+
+/// Returns whether `dir` is the directory of a recovery key or of all volumes.
+fn groups_repositories(dir: &Path) -> bool {
+    let name = dir.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    name == VOLUME_REPOSITORIES || name.starts_with(KEY_DIRECTORY_PREFIX)
 }
 
 /// Returns whether Go's runtime reports that the kernel has refused it memory.

@@ -44,6 +44,7 @@ pub(super) fn options(snapshot: &VolumeSnapshot) -> Vec<String> {
         ("history", snapshot.history.as_str()),
         ("restored", flag(snapshot.restored)),
         ("run", snapshot.run_id.as_str()),
+        ("attempt", snapshot.attempt.as_str()),
         ("group", snapshot.retention_group.as_str()),
         ("revisions", snapshot.revisions.as_str()),
         ("size", size.as_str()),
@@ -63,12 +64,12 @@ pub(super) fn options(snapshot: &VolumeSnapshot) -> Vec<String> {
     tags.chain([host]).collect()
 }
 
-/// Lists the snapshots of a volume, oldest first. Takes no lock, so that read access is enough.
+/// Lists the snapshots in one repository, oldest first. Takes no lock, so that read access is enough.
 pub(super) async fn list(restic: &Restic<'_>) -> Result<Vec<VolumeSnapshot>, BackupError> {
     parse(&restic.run(&["snapshots", "--no-lock", "--json"]).await?)
 }
 
-/// Deletes snapshots and frees their space.
+/// Deletes snapshots in one repository, and frees their space.
 pub(super) async fn delete(restic: &Restic<'_>, ids: &[String]) -> Result<(), BackupError> {
     for ids in ids.chunks(MAX_IDS) {
         let exclusive = tokio::time::timeout(READER_TIMEOUT, restic.local.data.write()).await;
@@ -89,8 +90,13 @@ fn parse(output: &str) -> Result<Vec<VolumeSnapshot>, BackupError> {
             || snapshot.paths == [DUMP_DIR]
     });
     let mut snapshots: Vec<_> = restorable.map(convert).collect();
-    snapshots.sort_by_key(|snapshot| snapshot.created_at.map(|time| (time.seconds, time.nanos)));
+    sort(&mut snapshots);
     Ok(snapshots)
+}
+
+/// Sorts snapshots by age, oldest first.
+pub(super) fn sort(snapshots: &mut [VolumeSnapshot]) {
+    snapshots.sort_by_key(|snapshot| snapshot.created_at.map(|time| (time.seconds, time.nanos)));
 }
 
 fn convert(listed: Listed) -> VolumeSnapshot {
@@ -108,12 +114,13 @@ fn convert(listed: Listed) -> VolumeSnapshot {
         history: take("history"),
         restored: take("restored") == "true",
         run_id: take("run"),
+        attempt: take("attempt"),
         retention_group: take("group"),
         revisions: take("revisions"),
         size_bytes: take("size").parse().ok(),
         inconsistent: take("inconsistent") == "true",
         labels: tags,
-        repository: None,
+        ..VolumeSnapshot::default()
     }
 }
 
@@ -144,6 +151,7 @@ mod tests {
             history: "h".into(),
             restored: true,
             run_id: "r".into(),
+            attempt: "o".into(),
             retention_group: "stack:shop".into(),
             revisions: "shop:7 wiki:1".into(),
             size_bytes: Some(0),

@@ -72,7 +72,7 @@ impl StateRepository {
         Self { node: node.clone(), location: location.to_owned(), secrets: secrets.clone() }
     }
 
-    /// Lists the backups, oldest first.
+    /// Lists the backups, oldest first. Several snapshots may claim to be the same backup.
     ///
     /// # Errors
     ///
@@ -155,7 +155,7 @@ impl StateRepository {
             // A node of release 0.1 that shares the mount does not create this directory. If it
             // cannot be created, the first backup reports why.
             let volumes = Path::new(&self.location).with_file_name(VOLUME_REPOSITORIES);
-            let _ = Restic::create_one_dir(&volumes).await;
+            let _ = Restic::create_dir(&volumes).await;
         }
         Ok(ProbeRepositoryResponse { missing, wrong_password })
     }
@@ -168,8 +168,8 @@ impl StateRepository {
     ) -> Result<SavedState, StateError> {
         let mut summary = job.backup.clone().unwrap_or_default();
         let parameters = self.parameters(&job, &summary);
-        let backup = Backup::open(&self.node, &parameters, &self.secrets)?;
-        let mut earlier = labels::backups(backup.snapshots().await?);
+        let backup = Backup::open(&self.node, &parameters, &self.secrets, &summary.id)?;
+        backup.prepare().await?;
 
         let scratch = Scratch::new(&self.node.data_dir);
         let dir = scratch.subdir("state").map_err(BackupError::from)?;
@@ -186,18 +186,7 @@ impl StateRepository {
             // Such a snapshot never expires the last complete backup.
             source.inconsistency = "a volume or an image is missing".to_owned();
         }
-        let mut result = backup.save(source).await?;
-
-        // Report the expired snapshots by their backup IDs.
-        let deleted = earlier.extract_if(.., |backup| result.deleted.contains(&backup.snapshot_id));
-        result.deleted = deleted.map(|backup| backup.id).collect();
-        if job.policy.is_some_and(|policy| !policy.keep.is_empty()) {
-            earlier.retain(|backup| {
-                backup.instance == summary.instance && backup.stack == summary.stack
-            });
-            saved.retained =
-                earlier.into_iter().map(|backup| backup.id).chain([summary.id]).collect();
-        }
+        let result = backup.save(source).await?;
         Ok(SavedState { result: Some(result), ..saved })
     }
 

@@ -1,15 +1,21 @@
 //! Finds the host files that a helper program needs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use elf::ElfStream;
+use elf::abi::PT_INTERP;
+use elf::endian::AnyEndian;
 use parking_lot::Mutex;
 
 /// Tells the dynamic loader about libraries outside its default directories (ld.so(8)).
 const LOADER_CACHE: &str = "/etc/ld.so.cache";
+/// Maximum length of the loader's path in a program, in bytes. It is Linux's `PATH_MAX`.
+const MAX_LOADER_PATH_LEN: usize = 4096;
 /// Resolver settings, and the CA certificates of common distributions with their symlink targets.
 const NETWORK_PATHS: [&str; 10] = [
     "/etc/hosts",
@@ -63,11 +69,24 @@ fn libraries_of(program: &Path) -> io::Result<BTreeSet<PathBuf>> {
     // ldd(1) fails for a static binary, and then lists nothing.
     let listed = Command::new("ldd").arg(program).env_remove("LD_LIBRARY_PATH").output();
     let listed = listed.map_err(|error| io::Error::other(format!("cannot run ldd: {error}")))?;
-    let paths = libraries(&String::from_utf8_lossy(&listed.stdout));
+    let mut paths = libraries(&String::from_utf8_lossy(&listed.stdout));
+    paths.extend(loader_of(program).filter(|loader| loader.exists()));
     if listed.status.success() {
         KNOWN.lock().insert(program.to_owned(), (version, paths.clone()));
     }
     Ok(paths)
+}
+
+/// Returns the dynamic loader that `program` names (`PT_INTERP` in elf(5)). ldd(1) omits it for a
+/// program without libraries, such as a position-independent Go program.
+fn loader_of(program: &Path) -> Option<PathBuf> {
+    let file = File::open(program).ok()?;
+    let headers = ElfStream::<AnyEndian, _>::open_stream(&file).ok()?;
+    let segment = headers.segments().iter().find(|segment| segment.p_type == PT_INTERP)?;
+
+    let mut path = vec![0; usize::try_from(segment.p_filesz).ok()?.min(MAX_LOADER_PATH_LEN)];
+    file.read_exact_at(&mut path, segment.p_offset).ok()?;
+    Some(str::from_utf8(&path).ok()?.trim_end_matches('\0').into())
 }
 
 /// Returns the files in the output of ldd(1), including the dynamic loader.
@@ -78,6 +97,13 @@ fn libraries(output: &str) -> BTreeSet<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_the_loader_from_the_program() {
+        let loader = loader_of(Path::new("/bin/sh")).unwrap();
+        assert!(loader.is_absolute() && loader.is_file(), "{loader:?}");
+        assert_eq!(loader_of(Path::new("/etc/passwd")), None);
+    }
 
     #[test]
     fn lists_the_libraries_and_the_loader() {

@@ -3,16 +3,17 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use shoal_proto::ProtoDuration;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::backup_policies_client::BackupPoliciesClient;
 use shoal_proto::v1::{
-    BackupCoverage, BackupPolicy, BackupRepository, GetBackupPolicyRequest,
-    RemoveBackupPolicyRequest, SetBackupPolicyRequest,
+    BackupCoverage, BackupPolicy, BackupRepository, BucketProtection, BucketStatus,
+    GetBackupPolicyRequest, RemoveBackupPolicyRequest, SetBackupPolicyRequest,
 };
+use shoal_proto::volume::s3_credentials;
 
 use super::{read_credentials, read_recovery_key};
 use crate::client::Client;
@@ -71,13 +72,16 @@ pub(crate) struct Set {
     /// Fail the backup of a volume after this long (initially 12h)
     #[arg(long, value_name = "DURATION", value_parser = cluster::time)]
     timeout: Option<ProtoDuration>,
-    /// Read the S3 credentials from NAME=VALUE lines ("-" for stdin); a new repository defaults to
-    /// the AWS variables of the environment
+    /// Read the S3 credentials from NAME=VALUE lines ("-" for stdin); with REPOSITORY or without
+    /// any option, they default to the AWS variables of the environment
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
     /// Read the key of a repository that already has backups ("-" for stdin)
     #[arg(long, value_name = "FILE")]
     recovery_key_file: Option<PathBuf>,
+    /// Replace the recovery key, so that the present key and its passwords open no later backup
+    #[arg(long, conflicts_with = "recovery_key_file")]
+    rotate_key: bool,
 }
 
 impl Set {
@@ -105,15 +109,23 @@ impl Set {
 
         let credentials =
             self.credentials_file.map(|file| read_credentials(Some(&file))).transpose()?;
-        let key = read_recovery_key(self.recovery_key_file.as_deref())?;
-        // The environment may hold the user's personal credentials, so send them only if needed.
-        let names_bucket =
-            policy.repository.iter().any(|repository| repository.location.starts_with("s3:"));
+        let key = match self.rotate_key {
+            true => None,
+            false => read_recovery_key(self.recovery_key_file.as_deref())?,
+        };
+
+        // The environment may hold the user's personal credentials, which a command that only
+        // changes other settings must not send.
+        let names_bucket = location(&policy).starts_with("s3:");
+        let has_settings =
+            policy != BackupPolicy::default() || !self.keep.is_empty() || self.rotate_key;
+        let uses_environment = credentials.is_none() && (names_bucket || !has_settings);
         Ok(SetBackupPolicyRequest {
-            default_credentials: match names_bucket && credentials.is_none() {
+            default_credentials: match uses_environment {
                 true => read_credentials(None)?,
                 false => Vec::new(),
             },
+            rotate_key: self.rotate_key,
             policy: Some(policy),
             credentials,
             recovery_key: key.map(|key| key.expose().to_owned()).unwrap_or_default(),
@@ -125,27 +137,10 @@ impl Set {
 pub(super) async fn run(client: &Client, command: Command) -> anyhow::Result<ExitCode> {
     let mut policies = BackupPoliciesClient::new(client.transport());
     match command {
-        Command::Set(args) => {
-            let response = policies.set_backup_policy(args.into_request()?).await?.into_inner();
-            describe(&response.coverage.unwrap_or_default()).into_iter().for_each(output::note);
-            output::warnings(&response.warnings);
-            if response.started {
-                output::note("The first backup is starting; follow it with \"ctl backup ls\".");
-            }
-
-            if response.recovery_key.is_empty() {
-                output::note(
-                    "No new recovery key was created; \"ctl backup key\" prints the key in use.",
-                );
-            } else {
-                output::note(
-                    "Store this recovery key outside the cluster. No backup can be read without it:",
-                );
-                output::line(response.recovery_key)?;
-            }
-        }
+        Command::Set(args) => set(client, args.into_request()?).await?,
         Command::Show { format } => {
-            let response = policies.get_backup_policy(GetBackupPolicyRequest {}).await?;
+            let request = GetBackupPolicyRequest { inspect_bucket: true };
+            let response = policies.get_backup_policy(request).await?;
             let coverage = response.into_inner().coverage.unwrap_or_default();
             match format.as_str() {
                 "json" => output::document(&output::api(&coverage))?,
@@ -159,6 +154,60 @@ pub(super) async fn run(client: &Client, command: Command) -> anyhow::Result<Exi
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn set(client: &Client, request: SetBackupPolicyRequest) -> anyhow::Result<()> {
+    let rotates_key = request.rotate_key;
+    let has_credentials_file = request.credentials.is_some();
+    let mut policies = BackupPoliciesClient::new(client.transport());
+    let mut response = policies.set_backup_policy(request).await?.into_inner();
+
+    let coverage = response.coverage.unwrap_or_default();
+    if !has_credentials_file {
+        response.warnings.extend(unused_key_warning(&coverage, &read_credentials(None)?));
+    }
+    describe(&coverage).into_iter().for_each(output::note);
+    output::warnings(&response.warnings);
+    if response.started {
+        output::note("The first backup is starting; follow it with \"ctl backup ls\".");
+    }
+
+    if response.recovery_key.is_empty() {
+        ensure!(!rotates_key, "the leader cannot replace the key; run \"ctl cluster upgrade\"");
+        output::note("No new recovery key was created; \"ctl backup key\" prints the key in use.");
+        return Ok(());
+    }
+    if rotates_key {
+        output::note("Keep the previous key until the next backup of the cluster is complete.");
+    }
+    output::note("Store this recovery key outside the cluster. No backup can be read without it:");
+    output::line(response.recovery_key)?;
+    Ok(())
+}
+
+/// Returns a warning if the `environment` has an S3 key that the policy does not use.
+fn unused_key_warning(coverage: &BackupCoverage, environment: &[u8]) -> Option<String> {
+    let location = location(coverage.policy.as_ref()?);
+    let key_id = s3_credentials::key_id(environment)?;
+    (location.starts_with("s3:") && key_id != coverage.access_key_id).then(|| {
+        format!(
+            "the S3 key {key_id} in the environment is not used; to use it, run \"ctl backup \
+             policy set {location}\""
+        )
+    })
+}
+
+fn describe_bucket(bucket: &BucketStatus) -> String {
+    let protection = match bucket.protection() {
+        BucketProtection::Locked => "locked",
+        BucketProtection::Versioned => "versioned",
+        BucketProtection::None => "neither locked nor versioned; any node can destroy the backups",
+        BucketProtection::Unspecified => "unknown",
+    };
+    match bucket.detail.as_str() {
+        "" => protection.to_owned(),
+        detail => format!("{protection} ({detail})"),
+    }
 }
 
 fn location(policy: &BackupPolicy) -> &str {
@@ -177,6 +226,10 @@ fn describe(coverage: &BackupCoverage) -> Vec<String> {
         let rules: Vec<_> =
             policy.keep.iter().map(|(rule, count)| format!("{rule}={count}")).collect();
         rows.push(("Repository:", location(policy).to_owned()));
+        rows.extend(coverage.bucket.iter().map(|bucket| ("Bucket:", describe_bucket(bucket))));
+        if !coverage.access_key_id.is_empty() {
+            rows.push(("S3 key ID:", coverage.access_key_id.clone()));
+        }
         rows.push(("Schedule:", format!("{} ({zone})", policy.schedule)));
         if !policy.check_schedule.is_empty() {
             rows.push(("Checks:", format!("{} ({zone})", policy.check_schedule)));

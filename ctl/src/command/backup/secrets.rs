@@ -15,12 +15,14 @@ use shoal_proto::volume::recovery_key::RecoveryKey;
 use crate::client::Client;
 use crate::ui::output;
 
-const CREDENTIAL_VARIABLES: [&str; 5] = [
+const CREDENTIAL_VARIABLES: [&str; 7] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
     "AWS_SESSION_TOKEN",
     "AWS_DEFAULT_REGION",
     "AWS_REGION",
+    "AWS_ACCESS_KEY",
+    "AWS_SECRET_KEY",
 ];
 const KEY_VARIABLE: &str = "SHOAL_RECOVERY_KEY";
 const MAX_FILE_BYTES: u64 = 16 << 10;

@@ -45,6 +45,9 @@ pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
     };
     let (location, credentials) = match args.location.contains(':') && !path.exists() {
         true => (args.location.clone(), read_credentials(args.credentials_file.as_deref())?),
+        false if args.credentials_file.is_some() => {
+            anyhow::bail!("--credentials-file applies only to a repository that starts with s3:")
+        }
         false => (std::path::absolute(path)?.display().to_string(), Vec::new()),
     };
     let backup = args.backup.unwrap_or_default();

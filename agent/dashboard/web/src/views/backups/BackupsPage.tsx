@@ -16,6 +16,7 @@ import { Empty, Loaded, Notices } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 import { BackupGaps } from "@/views/volumes/BackupCoverage";
+import { BucketProtectionText } from "./bucket";
 import { formatRetention, PolicyDialog, RemovePolicyDialog, ShowKeyDialog } from "./policy";
 import { BackUpNowDialog, RestoreStackDialog } from "./runs";
 
@@ -49,7 +50,7 @@ export function BackupsPage() {
 }
 
 function Coverage({ coverage }: { coverage: BackupCoverage }) {
-  const { policy, covered, backedUpAt } = coverage;
+  const { policy, covered, backedUpAt, accessKeyId } = coverage;
   if (!policy) {
     return (
       <Card>
@@ -63,6 +64,12 @@ function Coverage({ coverage }: { coverage: BackupCoverage }) {
     <>
       <Properties>
         <Property name="Repository">{policy.repository?.location}</Property>
+        {policy.repository?.location.startsWith("s3:") && (
+          <Property name="Bucket">
+            <BucketProtectionText location={policy.repository.location} keyId={accessKeyId} />
+          </Property>
+        )}
+        {accessKeyId && <Property name="S3 key ID">{accessKeyId}</Property>}
         <Property name="Schedule">
           <code>{policy.schedule}</code> ({policy.timeZone || "UTC"})
         </Property>

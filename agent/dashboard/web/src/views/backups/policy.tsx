@@ -3,7 +3,7 @@ import { api } from "@/api/client";
 import type { BackupPolicy } from "@/generated";
 import { CopyButton } from "@/ui/Button";
 import { FormDialog, openDialog, type SubmitHandler } from "@/ui/Dialog";
-import { InputField, TextField } from "@/ui/fields";
+import { Checkbox, InputField, TextField } from "@/ui/fields";
 import { ResultDialog } from "@/ui/ResultDialog";
 import { Notice, Notices } from "@/ui/states";
 
@@ -30,6 +30,7 @@ export function PolicyDialog({ policy }: { policy?: BackupPolicy }) {
   };
   const [location, setLocation] = useState(before.location ?? "");
   const [keep, setKeep] = useState(before.keep ?? "");
+  const [rotateKey, setRotateKey] = useState(false);
   const save: SubmitHandler = async (field) => {
     const credentials = field("credentials").replaceAll("\r", "").trim();
     const { recoveryKey, warnings, started } = await api.backupPolicies.setBackupPolicy({
@@ -42,6 +43,7 @@ export function PolicyDialog({ policy }: { policy?: BackupPolicy }) {
       keepAll: keep.trim() === "all",
       credentials: credentials ? new TextEncoder().encode(credentials) : undefined,
       recoveryKey: field("key").trim(),
+      rotateKey,
     });
     if (recoveryKey || warnings.length > 0)
       openDialog(<KeyDialog recoveryKey={recoveryKey} warnings={warnings} />);
@@ -87,6 +89,18 @@ export function PolicyDialog({ policy }: { policy?: BackupPolicy }) {
           type="password"
           hint="Only for a repository that already has backups."
         />
+      )}
+      {policy && (
+        <Checkbox
+          label="Replace the recovery key"
+          checked={rotateKey}
+          onChange={(event) => setRotateKey(event.currentTarget.checked)}
+        />
+      )}
+      {rotateKey && (
+        <Notice tone="warning">
+          The present key will open no later backup. Keep it until the next backup is complete.
+        </Notice>
       )}
       {![before.keep, "", "all"].includes(keep) && (
         <Notice tone="warning">

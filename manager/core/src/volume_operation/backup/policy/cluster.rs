@@ -144,6 +144,12 @@ impl PolicyUpdate {
         })
     }
 
+    /// Returns whether the key has replaced others, whose backups may be in the location.
+    #[must_use]
+    pub fn has_earlier_keys(&self) -> bool {
+        !self.earlier_keys.is_empty()
+    }
+
     /// Drops retention rules that the user has not chosen, because they could delete snapshots that
     /// an earlier policy kept. Returns whether there were any.
     pub fn drop_default_retention(&mut self) -> bool {

@@ -24,7 +24,15 @@ fn set(
     request: &SetBackupPolicyRequest,
     new_key: u8,
 ) -> Result<(), PolicyError> {
-    let update = PolicyUpdate::new(&cluster.store, request, &key(new_key), cluster.now)?;
+    set_with(cluster, request, &key(new_key))
+}
+
+fn set_with(
+    cluster: &mut Cluster,
+    request: &SetBackupPolicyRequest,
+    new_key: &RecoveryKey,
+) -> Result<(), PolicyError> {
+    let update = PolicyUpdate::new(&cluster.store, request, new_key, cluster.now)?;
     let mut object = (**cluster.store.cluster().unwrap()).clone();
     cluster.with(|_, context| update.apply(&mut object.state, context));
     cluster.put(object);
@@ -194,6 +202,62 @@ fn changing_the_location_or_the_key_keeps_earlier_backups_readable() {
         assert_eq!(secrets.password, key(number).password("_volumes/data").as_bytes());
         assert_eq!(secrets.credentials, credentials.as_bytes());
     }
+}
+
+/// Replaces the key, and returns the new one.
+fn rotate(cluster: &mut Cluster, number: u8) -> RecoveryKey {
+    let request = SetBackupPolicyRequest { rotate_key: true, ..Default::default() };
+    let new_key = RecoveryKey::replacement([number; 32]);
+    set_with(cluster, &request, &new_key).unwrap();
+    new_key
+}
+
+#[test]
+fn replaced_keys_open_only_their_own_repositories_and_never_return() {
+    let mut cluster = cluster(&[mount("data")]);
+    set(&mut cluster, &at("s3:host/copy"), 9).unwrap();
+    let second = rotate(&mut cluster, 2);
+    let third = rotate(&mut cluster, 3);
+
+    // The first location was last used with the first key.
+    for location in ["s3:host/copy", BUCKET, "s3:host/new"] {
+        set(&mut cluster, &at(location), 9).unwrap();
+        let repository = policy_of(&cluster, "data").unwrap().repository.unwrap();
+        let earlier = [key(1), second.clone()];
+        let expected = third.secrets(location, "_volumes/data", location.as_bytes(), &earlier);
+        assert_eq!(repository.location, third.repository(location, "_volumes/data"));
+        assert_eq!(secrets(&cluster.store, &repository), expected);
+    }
+
+    for replaced in [key(1), second] {
+        let request =
+            SetBackupPolicyRequest { recovery_key: replaced.expose().into(), ..at(BUCKET) };
+        assert_eq!(set(&mut cluster, &request, 9), Err(PolicyError::ReplacedKey));
+    }
+}
+
+#[test]
+fn credentials_are_used_or_refused() {
+    let mut cluster = cluster(&[]);
+    for (file, environment, key_id) in [
+        (None, "AWS_ACCESS_KEY_ID=first", "first"),
+        (None, "export AWS_ACCESS_KEY='second'", "second"),
+        (None, "AWS_REGION=eu-west-1", "second"),
+        (None, "", "second"),
+        (Some("AWS_ACCESS_KEY_ID=file"), "AWS_ACCESS_KEY_ID=other", "file"),
+        (Some(""), "", ""),
+    ] {
+        let request = SetBackupPolicyRequest {
+            credentials: file.map(Vec::from),
+            default_credentials: environment.into(),
+            ..at(BUCKET)
+        };
+        set(&mut cluster, &request, 2).unwrap();
+        assert_eq!(coverage(&cluster.store).access_key_id, key_id, "{file:?} {environment}");
+    }
+
+    let request = SetBackupPolicyRequest { credentials: Some("A=b".into()), ..at("/backups") };
+    assert!(matches!(set(&mut cluster, &request, 2), Err(PolicyError::Invalid(_))));
 }
 
 #[test]
