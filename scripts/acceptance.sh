@@ -52,6 +52,9 @@ fi
     micromamba create -q -y -p "$PWD/target/test-images/gitea" --override-channels -c conda-forge gitea=1.25
 [ -e target/test-images/ntfy/bin/ntfy ] ||
     micromamba create -q -y -p "$PWD/target/test-images/ntfy" --override-channels -c conda-forge ntfy=2
+[ -e target/test-images/minio/bin/minio ] ||
+    micromamba create -q -y -p "$PWD/target/test-images/minio" --override-channels -c conda-forge \
+        minio-server minio-client rclone 'restic>=0.18'
 install -Dm644 -t target/test-images/oidc-provider tests/tests/ingress/single_sign_on/{.npmrc,package*.json}
 npm_install target/test-images/oidc-provider
 examples/images/pack.sh target/test-images django etcd router

@@ -1,6 +1,7 @@
 //! Backups and restores of volumes, stacks and the cluster state.
 
 mod booted_hosts;
+mod breach;
 mod capture;
 mod clones;
 mod cluster_state;
@@ -8,6 +9,7 @@ mod drills;
 mod dumps;
 mod faults;
 mod host_paths;
+mod key_rotation;
 mod pauses;
 mod policy;
 mod postgres_recovery;

@@ -1,0 +1,251 @@
+//! Follows the guide "Recover from a breach" with MinIO, rclone, the current restic and PostgreSQL.
+
+use std::fs;
+use std::process::Command;
+
+use shoal_tests::{
+    Agent, BackgroundProcess, Host, Output, Switch, images_missing, serial_guard, skip,
+    test_artifact, until,
+};
+
+use super::key_rotation::volume_repository;
+use super::volume_backups::{assert_fails, ctl};
+
+const GUIDE: &str = include_str!("../../../docs/guides/recover-from-a-breach.md");
+/// The secret key of every user of the server.
+const SECRET: &str = "secret-key";
+const STACK: &str = "services: {db: {image: postgres, user: postgres, stop_signal: SIGINT, \
+    environment: [POSTGRES_PASSWORD=db], volumes: ['data:/var/lib/postgresql'], \
+    healthcheck: {test: pg_isready -h 127.0.0.1, interval: 1s, start_period: 2m}}}\n\
+    volumes: {data: {}}";
+
+/// Returns a `PATH` that starts with MinIO, its client, rclone and the current restic.
+fn path() -> String {
+    format!("{}:{}", test_artifact("minio/bin").display(), std::env::var("PATH").unwrap())
+}
+
+/// A MinIO server, whose admin is the user `admin`.
+struct Minio {
+    _process: BackgroundProcess,
+    host: Host,
+    dir: tempfile::TempDir,
+}
+
+impl Minio {
+    fn start(host: Host) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let line = format!(
+            "MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD={SECRET} MINIO_UPDATE=off {} server {}/data",
+            test_artifact("minio/bin/minio").display(),
+            dir.path().display()
+        );
+        let process = host.start("env", &Vec::from_iter(line.split(' ')));
+        let server = Self { _process: process, host, dir };
+        until("MinIO answers", || server.run("admin", "mc ls s3"), |done| done.code == 0);
+        server
+    }
+
+    fn url(&self) -> String {
+        format!("http://{}:9000", self.host.address())
+    }
+
+    /// Returns a shell in which `mc`, rclone, restic and curl act as `user`.
+    fn shell(&self, user: &str) -> Command {
+        let mut shell = self.host.command("sh");
+        shell.current_dir(self.dir.path()).env("HOME", self.dir.path()).env("PATH", path());
+        shell.env("MC_HOST_s3", format!("http://{user}:{SECRET}@{}:9000", self.host.address()));
+        shell.env("AWS_ACCESS_KEY_ID", user).env("AWS_SECRET_ACCESS_KEY", SECRET);
+        shell.env("RCLONE_CONFIG_S3_TYPE", "s3").env("RCLONE_CONFIG_S3_PROVIDER", "Minio");
+        shell.env("RCLONE_CONFIG_S3_ENDPOINT", self.url()).env("RCLONE_CONFIG_S3_ENV_AUTH", "true");
+        shell.env("no_proxy", "*").env("URL", self.url());
+        shell
+    }
+
+    fn run(&self, user: &str, script: &str) -> Output {
+        Output::of(self.shell(user).args(["-ec", script]))
+    }
+
+    #[track_caller]
+    fn must(&self, user: &str, script: &str) -> String {
+        let done = self.run(user, script);
+        assert_eq!(done.code, 0, "{script}: {done:#?}");
+        done.stdout
+    }
+
+    /// Creates a bucket without a default retention period, and a user with the guide's policy.
+    fn create_bucket(&self, bucket: &str, user: &str) {
+        let (_, rest) = GUIDE.split_once("```json").unwrap();
+        let (policy, _) = rest.split_once("```").unwrap();
+        let policy = policy.replace(":::backups", &format!(":::{bucket}"));
+        fs::write(self.dir.path().join("policy.json"), policy).unwrap();
+
+        let script = format!(
+            "mc mb --with-lock s3/{bucket}
+             mc ilm rule add --noncurrent-expire-days 30 --expire-delete-marker s3/{bucket}
+             mc admin policy create s3 {bucket} policy.json"
+        );
+        self.must("admin", &script);
+        self.create_user(bucket, user);
+    }
+
+    fn create_user(&self, bucket: &str, user: &str) {
+        self.must("admin", &format!("mc admin user add s3 {user} {SECRET}"));
+        self.must("admin", &format!("mc admin policy attach s3 {bucket} --user {user}"));
+    }
+
+    fn lock_new_objects(&self, bucket: &str) {
+        self.must("admin", &format!("mc retention set --default compliance 30d s3/{bucket}"));
+    }
+
+    /// Returns the arguments of `ctl` that name a bucket and the credentials of `user`.
+    fn repository(&self, agent: &Agent, bucket: &str, user: &str) -> String {
+        let credentials = format!("AWS_ACCESS_KEY_ID={user}\nAWS_SECRET_ACCESS_KEY={SECRET}\n");
+        let file = agent.file("s3.env", &credentials);
+        format!("s3:{}/{bucket} --credentials-file {file}", self.url())
+    }
+
+    /// Does all the damage to the bucket `backups` that the credentials of `user` permit.
+    fn attack(&self, user: &str) {
+        let listed = self.must("admin", "mc ls --versions --json s3/backups/_cluster/config");
+        let config: serde_json::Value = serde_json::from_str(&listed).unwrap();
+        let version = config["versionId"].as_str().unwrap();
+        for method in ["DELETE", "PUT"] {
+            let request = format!(
+                "curl -s -X {method} -d junk --aws-sigv4 aws:amz:us-east-1:s3 -u {user}:{SECRET} \
+                 -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
+                 \"$URL/backups/_cluster/config?versionId={version}\""
+            );
+            assert!(self.must(user, &request).contains("AccessDenied"), "{method}");
+        }
+
+        for script in [
+            "mc rm --recursive --force --versions s3/backups",
+            "mc version suspend s3/backups",
+            "mc retention clear --default s3/backups",
+            "mc ilm rule add --noncurrent-expire-days 1 s3/backups",
+        ] {
+            assert_ne!(self.run(user, script).code, 0, "{script}");
+        }
+
+        self.must(user, "for object in $(mc find s3/backups); do mc cp policy.json $object; done");
+        self.must(user, "mc rm --recursive --force s3/backups");
+        assert_eq!(self.must("admin", "mc find s3/backups").trim(), "");
+    }
+}
+
+fn start_agent(host: Host, name: &str) -> Agent {
+    let mut agent = Agent::on(host, &["--name", name, "--api-listen", "0.0.0.0:2378"]);
+    agent.set_environment(&[("PATH", path().as_str())]);
+    agent.format_large_data();
+    agent.restart();
+    agent
+}
+
+fn query(agent: &Agent, sql: &str) -> String {
+    let run = || agent.ctl(&["exec", "shop_db", "psql", "-h", "/tmp", "-Atc", sql]);
+    until("the database responds", run, |done| done.code == 0).stdout.trim().to_owned()
+}
+
+/// Returns the node's key and certificate.
+fn identity(agent: &Agent) -> String {
+    fs::read_to_string(agent.dir().join("data/node/node.pem")).unwrap()
+}
+
+/// Returns whether the cluster port of `agent` accepts a client with the key and certificate `pem`.
+fn accepts(agent: &Agent, pem: &str) -> bool {
+    let url = format!("https://{}:2377/", agent.host.address());
+    let mut curl = agent.host.command("curl");
+    curl.args(["-sk", "--http2", "--noproxy", "*", "--cert", &agent.file("client.pem", pem), &url]);
+    Output::of(&mut curl).code == 0
+}
+
+/// Sets the policy, and backs up 2,000 rows. Returns the recovery key.
+fn back_up_shop(agent: &Agent, storage: &Minio) -> String {
+    agent.import_packed("postgres");
+    agent.must(&["stack", "deploy", "-f", &agent.file("shop.yml", STACK), "shop"]);
+    query(agent, "create table orders as select generate_series(1, 1000) as id");
+
+    // The shortest lock lasts a day, so the first objects get none, as if it had expired.
+    storage.create_bucket("backups", "shoal-0");
+    let repository = storage.repository(agent, "backups", "shoal-0");
+    let set = ctl(agent, 0, &format!("backup policy set {repository} --schedule @yearly"));
+    assert!(set.stderr.contains("Bucket:      versioned"), "{set:?}");
+    ctl(agent, 0, "backup run");
+    storage.lock_new_objects("backups");
+
+    let unknown = storage.repository(agent, "backups", "shoal-1");
+    assert_fails(agent, &format!("backup policy set {unknown}"), "credentials");
+    storage.create_user("backups", "shoal-1");
+    ctl(agent, 0, &format!("backup policy set {unknown}"));
+    storage.must("admin", "mc admin user rm s3 shoal-0");
+    let shown = ctl(agent, 0, "backup policy show").stdout;
+    assert!(shown.contains("locked (compliance mode, 30 days)"), "{shown}");
+    assert!(shown.contains("S3 key ID:   shoal-1"), "{shown}");
+
+    query(agent, "insert into orders select generate_series(1001, 2000)");
+    ctl(agent, 0, "backup run");
+    set.stdout
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn emptied_bucket_is_restored_and_stolen_secrets_give_no_access() {
+    let _turn = serial_guard();
+    if skip() || images_missing(["postgres"]) {
+        return;
+    }
+    let switch = Switch::new();
+    let storage = Minio::start(switch.host(9));
+    let victim = start_agent(switch.host(1), "old");
+    let token = victim.create_token("ann", &["--role", "admin"]);
+    let old_key = back_up_shop(&victim, &storage);
+
+    let join_token = victim.must(&["cluster", "join-token", "-q"]);
+    let certificate = identity(&victim);
+    let (_, old_password) = volume_repository(&victim, "shop_data");
+    let good_time = storage.must("admin", "sleep 1; date -u +%FT%TZ; sleep 1");
+    storage.attack("shoal-1");
+    ctl(&victim, 0, "backup run");
+    until("the alert fires", || victim.ctl(&["alerts"]).stdout, |all| all.contains("backup_lost"));
+    drop(victim);
+
+    storage.must("admin", "mc admin user rm s3 shoal-1");
+    storage.create_bucket("backups-2", "shoal-2");
+    storage.lock_new_objects("backups-2");
+    let source = format!("s3,version_at='{}':backups", good_time.trim());
+    storage.must("admin", &format!("rclone copy \"{source}\" s3:backups-2"));
+
+    let agent = start_agent(switch.host(2), "new");
+    let repository = storage.repository(&agent, "backups-2", "shoal-2");
+    let key = agent.file("old-key", &old_key);
+    ctl(
+        &agent,
+        0,
+        &format!("cluster restore {repository} --revoke-access --recovery-key-file {key}"),
+    );
+    let new_key = ctl(&agent, 0, "backup policy set --rotate-key").stdout;
+    ctl(&agent, 0, "cluster resume");
+    assert_eq!(query(&agent, "select count(distinct id) from orders"), "2000");
+    query(&agent, "insert into orders values (2001)");
+    ctl(&agent, 0, "backup run");
+    ctl(&agent, 0, "backup check");
+
+    assert_ne!(agent.ctl_with_token(&token, &["node", "ls"]).code, 0);
+    let secret_of = |token: &str| token.rsplit('-').next().unwrap().to_owned();
+    assert_ne!(secret_of(&agent.must(&["cluster", "join-token", "-q"])), secret_of(&join_token));
+    // A manager's certificate is as good as any that the old CA's key can sign.
+    assert!(accepts(&agent, &identity(&agent)) && !accepts(&agent, &certificate));
+    let (location, password) = volume_repository(&agent, "shop_data");
+    for (password, opens) in [(old_password, false), (password, true)] {
+        let list = format!("RESTIC_PASSWORD={password} restic -r {location} snapshots --no-lock");
+        assert_eq!(storage.run("shoal-2", &list).code == 0, opens);
+    }
+    drop(agent);
+
+    let successor = start_agent(switch.host(3), "next");
+    let repository = storage.repository(&successor, "backups-2", "shoal-2");
+    let key = successor.file("new-key", &new_key);
+    ctl(&successor, 0, &format!("cluster restore {repository} --recovery-key-file {key}"));
+    ctl(&successor, 0, "cluster resume");
+    assert_eq!(query(&successor, "select count(distinct id) from orders"), "2001");
+}
