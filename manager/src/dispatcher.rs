@@ -26,6 +26,7 @@ use shoal_core::stack::built_images;
 use shoal_core::standalone_container::{self, AttachError, AttachmentRequest};
 use shoal_core::store::{Changes, Store};
 use shoal_core::volume_operation;
+use shoal_core::volume_operation::backup::record;
 use shoal_proto::v1::{
     AgentMessage, CheckImagesRequest, CheckImagesResponse, CreateLocalNetworkRequest,
     CreateLocalNetworkResponse, EndSearchRequest, EndSearchResponse, ErrorReason, FindBlobRequest,
@@ -332,15 +333,31 @@ impl dispatcher_server::Dispatcher for Dispatcher {
     ) -> Result<Response<ReportVolumeStepResponse>, Status> {
         let node = calling_node(&request)?.node;
         let report = request.get_ref();
-        self.shared.calls.admit(node, WRITE_COST + log_write_cost(report.encoded_len())).await?;
+        let written_bytes = match &report.saved {
+            Some(_) => report.encoded_len().min(record::MAX_RECORD_BYTES),
+            None => report.encoded_len(),
+        };
+        self.shared.calls.admit(node, WRITE_COST + log_write_cost(written_bytes)).await?;
         // On an outdated store, the report would be ignored and never repeated.
         crate::linearizable_read::barrier(&self.shared.raft).await?;
+
+        if report.saved.is_some() {
+            let raft = &self.shared.raft;
+            let recorded = transaction::commit(raft, raft.store(), |store, context, changes| {
+                record::record_volume_snapshot(store, node, report, context, changes)
+                    .map_err(|error| Status::invalid_argument(error.to_string()))
+            });
+            let (expiry, _) = recorded.await?;
+            let expired = expiry.expired.into_iter().map(|snapshot| snapshot.id).collect();
+            return Ok(Response::new(ReportVolumeStepResponse { expired }));
+        }
+
         self.change(|store, context, changes| {
             volume_operation::report(store, node, report, context, changes);
             Ok(())
         })
         .await?;
-        Ok(Response::new(ReportVolumeStepResponse {}))
+        Ok(Response::new(ReportVolumeStepResponse::default()))
     }
 }
 

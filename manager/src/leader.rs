@@ -258,13 +258,31 @@ impl Environment for ManagerEnvironment {
     }
 
     async fn save_state(&self, store: &Store, run: &BackupRun) -> Result<SavedState, RunError> {
-        crate::state_backups::save(&self.credentials, store, run).await
+        let mut saved = crate::state_backups::save(&self.credentials, store, run).await?;
+        crate::snapshot_records::record_state(&self.credentials, &self.raft, store, &mut saved)
+            .await
+            .map_err(|status| RunError::Save(status.message().to_owned()))?;
+        Ok(saved)
     }
 
     async fn check_backups(&self, name: &str) -> check::Outcome {
         let source = BackupSource { volume: name.to_owned(), ..BackupSource::default() };
         let read_all = false;
-        crate::backup_checks::run(&self.credentials, &self.raft.store(), &source, read_all).await
+        let store = self.raft.store();
+        crate::backup_checks::run(&self.credentials, &self.raft, &store, &source, read_all).await
+    }
+
+    async fn audit_backups(&self, name: &str) {
+        let source = BackupSource { volume: name.to_owned(), ..BackupSource::default() };
+        let store = self.raft.store();
+        let audit = crate::snapshot_records::audit(&self.credentials, &self.raft, &store, &source);
+        if let Err(status) = audit.await {
+            tracing::info!(
+                repository = name,
+                error = status.message(),
+                "cannot list a backup repository"
+            );
+        }
     }
 
     async fn route_address(&self, call: &WebhookCall) -> Result<(), NotifyError> {

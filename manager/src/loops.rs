@@ -152,6 +152,8 @@ pub trait Environment: Send + Sync {
     async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms>;
     /// Checks the backup repository with this name.
     async fn check_backups(&self, name: &str) -> check::Outcome;
+    /// Compares the backup repository with this name with its record, if it can be read.
+    async fn audit_backups(&self, name: &str);
     /// Checks that the location of the cluster's backup policy responds, if there is one.
     async fn probe_backups(&self, store: &Store) -> Result<(), RunError>;
     /// Writes `store` and the images of `run` to the backup repository.

@@ -45,6 +45,11 @@ pub enum Feature {
     /// The records of operations name their author, their cancellation and the start of a wait, a
     /// volume keeps the results of earlier operations, and a failed operation raises an alert.
     OperationRecords,
+    /// A viewer can be limited to stacks, a deployer to nodes, logins to single sign-on, and the
+    /// dashboard to addresses.
+    NarrowAccess,
+    /// The cluster keeps a record of each backup repository, and nodes report their new snapshots.
+    SnapshotRecords,
     /// The recovery key can be replaced, and nodes also read the repositories of earlier keys.
     KeyRotation,
 }
@@ -61,6 +66,8 @@ impl Feature {
             | Self::AlreadyFailingServices
             | Self::JobLimits
             | Self::PortGate
+            | Self::NarrowAccess
+            | Self::SnapshotRecords
             | Self::KeyRotation
             | Self::ExpiringImages
             | Self::HttpHealthChecks

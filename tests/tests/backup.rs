@@ -13,6 +13,7 @@ mod key_rotation;
 mod pauses;
 mod policy;
 mod postgres_recovery;
+mod record;
 mod recovery;
 mod repositories;
 mod run_scenarios;

@@ -13,6 +13,7 @@ mod copy;
 mod data;
 mod error;
 mod job;
+mod record;
 mod restore;
 mod run;
 mod save;

@@ -3,10 +3,12 @@
 
 use std::fmt::Display;
 use std::path::Path;
+use std::time::SystemTime;
 
 use shoal_core::node::RESET_HINT;
 use shoal_core::operation::{recovery, restore_point};
-use shoal_core::volume_operation::backup::policy;
+use shoal_core::store::Store;
+use shoal_core::volume_operation::backup::{policy, record};
 use shoal_engine::{Node, StateRepository};
 use shoal_manager::keys::UnlockKey;
 use shoal_manager::state_file::{self, Backup, BackupError};
@@ -99,7 +101,10 @@ impl RestoreApi {
         let state_location = key.repository(location, CLUSTER_REPOSITORY);
         let repository = StateRepository::new(&self.node, &state_location, &secrets);
 
-        let snapshots = repository.list().await.map_err(failed)?;
+        // An empty host has no record, so only the dates tell against a backup.
+        let listed = repository.list().await.map_err(failed)?;
+        let snapshots =
+            record::mark_backups(&Store::default(), &state_location, listed, SystemTime::now());
         let (base, mut warnings) =
             restore_point::select(&snapshots, "", request.at, &request.backup, "")
                 .map_err(failed)?;
@@ -131,6 +136,7 @@ impl RestoreApi {
             backup: chosen.id.clone(),
             backup_at: chosen.created_at,
             point_in_time: request.at.is_some() || !request.backup.is_empty(),
+            state_snapshots: candidates.iter().map(|backup| backup.snapshot_id.clone()).collect(),
             ..held_recovery()
         };
         // The repository may have been moved, and its credentials rotated.

@@ -25,6 +25,7 @@ mod reference;
 mod reservations;
 mod restore;
 mod routes;
+mod snapshot_record;
 mod stack_revision;
 pub(crate) mod text;
 mod token;
@@ -57,6 +58,7 @@ pub use object::{
 pub use recovery::PausedError;
 pub use reservations::Reserved;
 pub use restore::Restore;
+pub use snapshot_record::SnapshotRecord;
 pub use stack_revision::{StackRevision, StackRevisionId};
 pub use token::{Token, USER_PREFIX};
 pub use unique_keys::Claim;

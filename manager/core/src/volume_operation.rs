@@ -199,6 +199,8 @@ pub fn report(
             continue;
         }
 
+        backup::record::distrust_old_node(store, node, volume, context, changes);
+
         let mut new = old.clone();
         let results = report.results.iter().filter(|(name, _)| old.jobs.contains_key(*name));
         new.results.extend(results.map(|(name, result)| (name.clone(), bounded(result))));

@@ -1,6 +1,9 @@
 //! The `BackupRuns` service, and access to the repository of the cluster state.
 
+use std::time::SystemTime;
+
 use shoal_core::store::Store;
+use shoal_core::volume_operation::backup::record::mark_backups;
 use shoal_core::volume_operation::backup::run::{self, RunError, contents};
 use shoal_proto::v1::backup_runs_server::BackupRuns;
 use shoal_proto::v1::{self, BackupRun, BackupSecrets, BackupSummary, ClusterRepositoryRequest};
@@ -28,6 +31,7 @@ impl Api {
     pub(super) async fn backups(&self, store: &Store) -> Result<Vec<BackupSummary>, Status> {
         let request = contents::repository(store).ok_or_else(|| run_status(RunError::NoPolicy))?;
         let mut client = state_backups::client(&self.shared.credentials, store)?;
+        let location = request.location.clone();
         let mut backups = match client.read_backups(request).await {
             // The first run creates the repository.
             Err(status) if status.code() == Code::NotFound && run::running(store).is_some() => {
@@ -36,7 +40,7 @@ impl Api {
             listed => listed?.into_inner().backups,
         };
         backups.iter_mut().for_each(|backup| backup.foreign = backup.instance != store.instance());
-        Ok(backups)
+        Ok(mark_backups(store, &location, backups, SystemTime::now()))
     }
 }
 

@@ -109,7 +109,7 @@ impl Control for Api {
         request: Request<v1::ListClusterVolumesRequest>,
     ) -> Result<Response<v1::ListClusterVolumesResponse>, Status> {
         let store = self.store_for(&request).await?;
-        lists::volumes(&store, request.get_ref()).map(Response::new)
+        lists::volumes(&store, self.scope(&store), request.get_ref()).map(Response::new)
     }
 
     async fn back_up_volume(
@@ -155,11 +155,13 @@ impl Control for Api {
         &self,
         request: Request<RestoreVolumeRequest>,
     ) -> Result<Response<VolumeOperationStatus>, Status> {
-        let (request, taken_at) = self.locate_snapshot(request.into_inner()).await?;
-        self.change_operation(|store, context, changes| {
-            start_restore(store, &request, taken_at, context, changes)
-        })
-        .await
+        let located = self.locate_snapshot(request.into_inner()).await?;
+        let started = self.change_operation(|store, context, changes| {
+            start_restore(store, &located.request, located.taken_at, context, changes)
+        });
+        let mut response = started.await?;
+        response.get_mut().warnings.extend(located.warning);
+        Ok(response)
     }
 
     async fn adopt_volume(
@@ -216,7 +218,7 @@ impl Control for Api {
         request: Request<ListStacksRequest>,
     ) -> Result<Response<ListStacksResponse>, Status> {
         let store = self.store_for(&request).await?;
-        lists::stacks(&store, request.get_ref()).map(Response::new)
+        lists::stacks(&store, self.scope(&store), request.get_ref()).map(Response::new)
     }
 
     async fn remove_stack(
@@ -231,7 +233,7 @@ impl Control for Api {
         request: Request<ListServicesRequest>,
     ) -> Result<Response<ListServicesResponse>, Status> {
         let store = self.store_for(&request).await?;
-        lists::services(&store, request.get_ref()).map(Response::new)
+        lists::services(&store, self.scope(&store), request.get_ref()).map(Response::new)
     }
 
     async fn get_service(
@@ -299,8 +301,14 @@ impl Control for Api {
         let store = self.store_for(&request).await?;
         let request = request.into_inner();
         let page = Page::parse(request.page_size, &request.page_token)?;
-        let (payloads, next_page_token) =
-            secrets_configs::list(&store, kind, &request.name_prefix, &request.labels, &page);
+        let (payloads, next_page_token) = secrets_configs::list(
+            &store,
+            self.scope(&store),
+            kind,
+            &request.name_prefix,
+            &request.labels,
+            &page,
+        );
         Ok(Response::new(ListPayloadsResponse { payloads, next_page_token }))
     }
 
@@ -348,7 +356,7 @@ impl Control for Api {
         request: Request<ListTasksRequest>,
     ) -> Result<Response<ListTasksResponse>, Status> {
         let store = self.store_for(&request).await?;
-        lists::tasks(&store, request.get_ref()).map(Response::new)
+        lists::tasks(&store, self.scope(&store), request.get_ref()).map(Response::new)
     }
 
     async fn list_networks(
@@ -356,7 +364,7 @@ impl Control for Api {
         request: Request<ListNetworksRequest>,
     ) -> Result<Response<ListNetworksResponse>, Status> {
         let store = self.store_for(&request).await?;
-        lists::networks(&store, request.get_ref()).map(Response::new)
+        lists::networks(&store, self.scope(&store), request.get_ref()).map(Response::new)
     }
 
     async fn get_network(

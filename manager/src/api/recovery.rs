@@ -1,7 +1,7 @@
 //! The `Recovery` service. It gathers the facts for a plan, which the leader's loop carries out.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, stream};
 use shoal_core::operation::recovery::{self, RecoveryError, SnapshotConflict};
@@ -45,7 +45,7 @@ impl recovery_server::Recovery for Api {
             }));
         };
 
-        self.choose_snapshots(&store, &mut plan, request.force).await?;
+        self.choose_snapshots(&store, &mut plan, &request).await?;
         self.change(|current, context, changes| {
             if current.recovery() != store.recovery() {
                 return Err(Status::aborted(
@@ -75,14 +75,15 @@ impl Api {
         answers.into_iter().flatten().collect()
     }
 
-    /// Chooses a snapshot for each pending volume. Without `force`, an unreadable repository is an
+    /// Chooses a snapshot for each pending volume. Unless forced, an unreadable repository is an
     /// error, so that the operator can repair it before anything changes.
     async fn choose_snapshots(
         &self,
         store: &Store,
         plan: &mut ClusterRecovery,
-        force: bool,
+        request: &StartRecoveryRequest,
     ) -> Result<(), Status> {
+        let force = request.force;
         let draft = &plan.clone();
         let ends_drill = draft.mode() == RecoveryMode::Resume
             && store.recovery().is_some_and(|old| old.mode() == RecoveryMode::Drill);
@@ -98,10 +99,17 @@ impl Api {
             let entry = &mut plan.volumes[index];
             match listed {
                 Ok(snapshots) => {
-                    let conflict = recovery::choose_snapshot(store, draft, entry, &snapshots);
+                    let conflict = recovery::choose_trusted_snapshot(
+                        store,
+                        draft,
+                        entry,
+                        snapshots,
+                        request.snapshots(),
+                    );
                     if !force
                         && let Some(conflict) = conflict
-                        && let Some(message) = conflict_message(conflict, &entry.name, ends_drill)
+                        && let Some(message) =
+                            conflict_message(conflict, entry, draft.mode(), ends_drill)
                     {
                         return Err(Status::failed_precondition(message));
                     }
@@ -132,26 +140,42 @@ impl Api {
         let Some((node, request)) = recovery::snapshot_query(store, plan, entry) else {
             return Ok(Vec::new());
         };
-        match self.read_snapshots(&node, request).await {
+        let location = request.location.clone();
+        let mut snapshots = match self.read_unmarked_snapshots(&node, request).await {
             // The first backup creates the repository.
-            Err(_) if entry.snapshot_id.is_empty() => Ok(Vec::new()),
-            listed => listed,
-        }
+            Err(_) if entry.snapshot_id.is_empty() => Vec::new(),
+            listed => listed?,
+        };
+        recovery::mark_snapshots(store, entry, &location, &mut snapshots, SystemTime::now());
+        Ok(snapshots)
     }
 }
 
-/// Explains why `conflict` stops the recovery of the volume `name`, if it does.
-fn conflict_message(conflict: SnapshotConflict, name: &str, ends_drill: bool) -> Option<String> {
+/// Explains why `conflict` stops the recovery of a volume, if it does.
+fn conflict_message(
+    conflict: SnapshotConflict,
+    entry: &RecoveredVolume,
+    mode: RecoveryMode,
+    ends_drill: bool,
+) -> Option<String> {
+    let name = &entry.name;
+    // A drill loses nothing if it runs on older data.
+    let needs_choice =
+        mode == RecoveryMode::Resume || entry.state() != RecoveredVolumeState::Pending;
     match conflict {
+        SnapshotConflict::Unrecorded if needs_choice => Some(format!(
+            "{name} has a snapshot that is newer than the restored state, which cannot tell whether \
+             it is genuine; use \"--snapshots newest\" if no node was compromised, or \"--snapshots \
+             recorded\" for the older data"
+        )),
         SnapshotConflict::NewerBackup if ends_drill => Some(format!(
             "{name} has a newer backup than this drill; {}, or use --force to resume with the \
              older data",
             recovery::ERASE_DRILL_HINT
         )),
         SnapshotConflict::LaterDeploy => Some(format!(
-            "the newest snapshot of {name} is from after a deploy that the backup lacks; use \
-             --force to start the earlier revision on it, or repeat \"ctl cluster restore\" with \
-             \"--at 0s\" to use older data"
+            "the newest snapshot of {name} is from after a deploy that the backup lacks; add \
+             --force to start the earlier revision on it, or use \"--snapshots recorded\" for older data"
         )),
         _ => None,
     }

@@ -88,7 +88,7 @@ impl Api {
         };
         let request =
             ReadSnapshotsRequest { location: repository.location, secrets: Some(secrets) };
-        self.read_snapshots(node, request).await
+        self.read_snapshots(store, node, request).await
     }
 
     /// Stores the images of `point` on this manager, from which the other nodes pull them.

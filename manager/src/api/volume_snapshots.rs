@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use futures_util::future::join_all;
 use shoal_core::rules::lookup;
 use shoal_core::store::{Node, Store};
-use shoal_core::volume_operation::backup::{check, policy};
+use shoal_core::volume_operation::backup::{check, policy, record};
 use shoal_core::volume_operation::restore::needs_snapshot_time;
 use shoal_proto::Timestamp;
 use shoal_proto::v1::volumes_client::VolumesClient;
@@ -15,12 +16,21 @@ use shoal_proto::v1::{
     ReadSnapshotsRequest, RestoreVolumeRequest, VolumeSnapshot, VolumeSnapshots,
 };
 use shoal_proto::volume::recovery_key::VOLUME_REPOSITORIES;
-use shoal_proto::volume::snapshot::{CLUSTER_REPOSITORY, select};
+use shoal_proto::volume::snapshot::{CLUSTER_REPOSITORY, select, skipped_warning};
 use tonic::Status;
 
 use super::Api;
 use super::volume_operations::operation_status;
 use crate::node_client;
+
+/// A request for a restore, with what a listing has told about its snapshot.
+pub(super) struct LocatedSnapshot {
+    pub(super) request: RestoreVolumeRequest,
+    /// When the snapshot was taken, if the snapshots were listed.
+    pub(super) taken_at: Option<Timestamp>,
+    /// Names a newer snapshot that is not trusted.
+    pub(super) warning: Option<String>,
+}
 
 impl Api {
     /// Returns the node that opens the repository of `source`, and what it needs for that.
@@ -42,8 +52,21 @@ impl Api {
         check::query(store, source, self.shared.node).map_err(operation_status)
     }
 
-    /// Lists the snapshots in one repository, oldest first.
+    /// Lists the snapshots in one repository, oldest first, and marks those that are not trusted.
     pub(super) async fn read_snapshots(
+        &self,
+        store: &Store,
+        node: &Node,
+        request: ReadSnapshotsRequest,
+    ) -> Result<Vec<VolumeSnapshot>, Status> {
+        let location = request.location.clone();
+        let mut snapshots = self.read_unmarked_snapshots(node, request).await?;
+        record::mark_snapshots(store, &location, &mut snapshots, SystemTime::now());
+        Ok(snapshots)
+    }
+
+    /// Lists the snapshots in one repository as a node reports them.
+    pub(super) async fn read_unmarked_snapshots(
         &self,
         node: &Node,
         request: ReadSnapshotsRequest,
@@ -63,7 +86,7 @@ impl Api {
         let shared = policy::keyed_repository(store, VOLUME_REPOSITORIES);
         let is_shared =
             shared.is_some_and(|repository| request.location.starts_with(&repository.location));
-        let mut snapshots = self.read_snapshots(node, request).await?;
+        let mut snapshots = self.read_snapshots(store, node, request).await?;
 
         // A deleted volume of the same name may have belonged to another stack.
         if is_shared && self.is_deployer() && !snapshots.is_empty() {
@@ -131,17 +154,19 @@ impl Api {
     }
 
     /// Adds the repository to a request for a snapshot that a manual backup has put elsewhere.
-    /// Also pins a deployer's request to a snapshot that the deployer may read, and any request that
-    /// needs the snapshot's time. Returns that time if the snapshots were listed.
+    /// Also pins the request to a snapshot if it asks for the latest, which only the record can tell,
+    /// if it is a deployer's, or if it needs the snapshot's time.
     pub(super) async fn locate_snapshot(
         &self,
         mut request: RestoreVolumeRequest,
-    ) -> Result<(RestoreVolumeRequest, Option<Timestamp>), Status> {
+    ) -> Result<LocatedSnapshot, Status> {
         let store = self.store().await?;
         let is_restricted = self.is_deployer() && policy::config(&store).is_some();
-        let must_list = is_restricted || needs_snapshot_time(&store, &request);
+        let is_latest = request.snapshot.is_empty();
+        let must_list = is_latest || is_restricted || needs_snapshot_time(&store, &request);
 
         let mut taken_at = None;
+        let mut warning = None;
         let source = request.source.get_or_insert_default();
         match &check::sources(&store, source)[..] {
             [only] if !must_list => source.clone_from(only),
@@ -158,15 +183,16 @@ impl Api {
                 let volume = lookup::volume(&store, &source.volume);
                 let is_last =
                     volume.is_ok_and(|volume| found.id.starts_with(&volume.backup.snapshot_id));
-                if request.snapshot.is_empty() && !all.warnings.is_empty() && !is_last {
+                if is_latest && !all.warnings.is_empty() && !is_last {
                     return Err(fail("the latest snapshot cannot be found; give an ID".to_owned()));
                 }
                 source.repository = found.repository.clone().or(source.repository.take());
                 request.snapshot.clone_from(&found.id);
                 taken_at = found.created_at;
+                warning = skipped_warning(&all.snapshots, found).filter(|_| is_latest);
             }
         }
-        Ok((request, taken_at))
+        Ok(LocatedSnapshot { request, taken_at, warning })
     }
 
     pub(super) async fn handle_forget_snapshots(
@@ -177,6 +203,12 @@ impl Api {
         let source = request.source.unwrap_or_default();
         store.check_not_paused().map_err(|error| Status::failed_precondition(error.to_string()))?;
         let (node, repository) = self.repository_query(&store, &source)?;
+        self.change(|store, context, changes| {
+            record::release(store, &repository.location, &request.ids, context, changes);
+            Ok(())
+        })
+        .await?;
+
         let path = "/shoal.v1.Volumes/DeleteSnapshots";
         let channel = node_client::connect(&self.shared.credentials, node, path).await?;
         let request = DeleteSnapshotsRequest { repository: Some(repository), ids: request.ids };

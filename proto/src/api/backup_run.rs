@@ -1,6 +1,6 @@
 //! Methods of the messages that describe backups of the cluster and of stacks.
 
-use crate::v1::{BackupRunVolume, BackupSummary, StateChunk};
+use crate::v1::{BackupRunVolume, BackupSummary, SnapshotDoubt, StateChunk};
 
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -25,6 +25,12 @@ impl BackupSummary {
     #[must_use]
     pub fn retention_group(stack: &str) -> String {
         if stack.is_empty() { "cluster".to_owned() } else { format!("stack:{stack}") }
+    }
+
+    /// Returns whether the backup may be chosen without its ID.
+    #[must_use]
+    pub fn is_trusted(&self) -> bool {
+        self.doubt() == SnapshotDoubt::Unspecified
     }
 
     /// Returns whether the backup has `stack`, or the whole cluster if `stack` is empty.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::copy_id::generation;
 pub use super::recovery_key::CLUSTER_REPOSITORY;
 use crate::Timestamp;
-use crate::v1::VolumeSnapshot;
+use crate::v1::{SnapshotDoubt, VolumeSnapshot};
 
 /// Maximum number of histories that an error describes.
 const MAX_CHOICES: usize = 4;
@@ -26,9 +26,32 @@ pub enum SelectError {
          saves it; give a snapshot ID from \"ctl volume snapshots\"; the histories end with {0}"
     )]
     Ambiguous(String),
+    #[error(
+        "every snapshot is dated in the future, or this cluster has no record of it; to restore one \
+         anyway, give its ID from \"ctl volume snapshots\""
+    )]
+    NoneTrusted,
+}
+
+impl SnapshotDoubt {
+    /// Returns the word that marks a snapshot in a listing, or `None` if the snapshot is trusted.
+    #[must_use]
+    pub fn mark(self) -> Option<&'static str> {
+        match self {
+            Self::Unspecified => None,
+            Self::Unrecorded => Some("unrecorded"),
+            Self::Future => Some("future"),
+        }
+    }
 }
 
 impl VolumeSnapshot {
+    /// Returns whether the snapshot may be the default, and counts for the retention rules.
+    #[must_use]
+    pub fn is_trusted(&self) -> bool {
+        self.doubt() == SnapshotDoubt::Unspecified
+    }
+
     /// Returns whether release 0.1 wrote this snapshot, and reported it with the short ID `id`.
     #[must_use]
     pub fn is_untagged(&self, id: &str) -> bool {
@@ -36,7 +59,7 @@ impl VolumeSnapshot {
     }
 }
 
-/// Returns the snapshot whose ID starts with `prefix`, or the latest if `prefix` is empty.
+/// Returns the snapshot whose ID starts with `prefix`, or else the latest that is trusted.
 /// `snapshots` are sorted by age, oldest first, and `instance` is that of the cluster that asks.
 ///
 /// # Errors
@@ -58,7 +81,21 @@ pub fn select<'a>(
         };
     }
 
-    let heads = heads(snapshots);
+    if snapshots.is_empty() {
+        return Err(SelectError::Empty);
+    }
+    let latest = snapshots.iter().rfind(|snapshot| snapshot.is_trusted());
+    let latest = latest.ok_or(SelectError::NoneTrusted)?;
+
+    // Another cluster's snapshots are not recorded, but they can still make the choice ambiguous.
+    let is_of_another_cluster = |snapshot: &VolumeSnapshot| {
+        snapshot.doubt() == SnapshotDoubt::Unrecorded
+            && !["", instance, latest.instance.as_str()].contains(&snapshot.instance.as_str())
+    };
+    let relevant = snapshots
+        .iter()
+        .filter(|snapshot| snapshot.is_trusted() || is_of_another_cluster(snapshot));
+    let heads = heads(relevant);
     let (&newest, others) = heads.split_first().ok_or(SelectError::Empty)?;
     let is_rival = |other: &&VolumeSnapshot| {
         let is_foreign = newest.instance != instance
@@ -67,7 +104,7 @@ pub fn select<'a>(
         let began_earlier = !newest.restored && began_at(other) < began_at(newest);
         is_foreign || began_earlier
     };
-    if !others.iter().any(is_rival) {
+    if newest.is_trusted() && !others.iter().any(is_rival) {
         return Ok(newest);
     }
 
@@ -75,12 +112,22 @@ pub fn select<'a>(
     Err(SelectError::Ambiguous(Vec::from_iter(choices).join(", ")))
 }
 
-/// Returns the last snapshot of each owner, newest first.
+/// Returns a warning if a snapshot after `chosen` was passed over, because it is not trusted.
 #[must_use]
-pub fn heads(snapshots: &[VolumeSnapshot]) -> Vec<&VolumeSnapshot> {
+pub fn skipped_warning(snapshots: &[VolumeSnapshot], chosen: &VolumeSnapshot) -> Option<String> {
+    let mut later = snapshots.iter().rev().take_while(|snapshot| snapshot.id != chosen.id);
+    later.find_map(|snapshot| {
+        let mark = snapshot.doubt().mark()?;
+        Some(format!("skipping the {mark} snapshot {:.8}, which may be forged", snapshot.id))
+    })
+}
+
+/// Returns the last snapshot of each owner, newest first.
+fn heads<'a>(
+    snapshots: impl DoubleEndedIterator<Item = &'a VolumeSnapshot>,
+) -> Vec<&'a VolumeSnapshot> {
     let mut seen = BTreeSet::new();
     snapshots
-        .iter()
         .rev()
         .filter(|&snapshot| seen.insert((&snapshot.instance, &snapshot.history)))
         .collect()
@@ -139,6 +186,26 @@ mod tests {
         assert_eq!(select(&all, "10", "a"), Ok(&all[0]));
         assert!(select(&all, "1", "a").is_err() && select(&all, "2", "a").is_err());
         assert_eq!(select(&[], "", "a"), Err(SelectError::Empty));
+    }
+
+    #[test]
+    fn untrusted_snapshot_is_selected_only_by_its_id() {
+        use SnapshotDoubt::{Future, Unrecorded};
+
+        for (doubt, owner, is_skipped) in [
+            (Future, "a", true),
+            (Future, "other", true),
+            (Unrecorded, "a", true),
+            (Unrecorded, "", true),
+            (Unrecorded, "other", false),
+        ] {
+            let forged = VolumeSnapshot { doubt: doubt.into(), ..restored(20, owner, 15) };
+            let all = [taken(10, "a", 1), forged];
+            assert_eq!(select(&all, "", "a").ok(), is_skipped.then_some(&all[0]), "{owner}");
+            assert_eq!(select(&all, "20", "a"), Ok(&all[1]));
+            assert_eq!(select(&all[1..], "", "a"), Err(SelectError::NoneTrusted));
+            assert!(skipped_warning(&all, &all[0]).is_some_and(|text| text.contains("20")));
+        }
     }
 
     #[test]

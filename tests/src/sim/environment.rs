@@ -179,6 +179,8 @@ impl Environment for SimEnvironment {
         &self.liveness
     }
 
+    async fn audit_backups(&self, _: &str) {}
+
     async fn check_backups(&self, _: &str) -> check::Outcome {
         match self.call_server().await {
             true => check::Outcome::Checked(String::new()),

@@ -69,7 +69,7 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
     assert_eq!(ctl(&spare, 0, "ps -q").stdout, "");
 
     assert!(
-        ctl(&spare, 0, "cluster drill")
+        ctl(&spare, 0, "cluster drill --snapshots newest")
             .stderr
             .contains("app_probe: cap_add, privileged, network_mode")
     );
@@ -167,8 +167,11 @@ fn data_of_a_later_deploy_is_not_restored_under_the_earlier_revision() {
     let spare = Agent::start();
     let restore = format!("cluster restore {dir} --recovery-key-file {key}");
     ctl(&spare, 0, &restore);
-    assert_fails(&spare, "cluster drill", "after a deploy that the backup lacks");
-    ctl(&spare, 0, &format!("{restore} --at 0s"));
+    assert_fails(
+        &spare,
+        "cluster drill --snapshots newest",
+        "after a deploy that the backup lacks",
+    );
     ctl(&spare, 0, "cluster drill");
     assert_eq!(in_volume(&spare, "cat schema"), "1\n");
 }

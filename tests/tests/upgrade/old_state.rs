@@ -122,7 +122,9 @@ fn snapshots_and_cluster_backups_can_be_restored() {
     New.must(&spare, &format!("cluster restore {dir}/cluster.backup"));
     New.must(&spare, &format!("load -i {dir}/images.tar"));
     // The dump has no load command, and the project's directories have no backup.
-    let resumed = New.ctl(&spare, "cluster resume");
+    let undecided = New.ctl(&spare, "cluster resume");
+    assert!(undecided.stderr.contains("--snapshots newest"), "{undecided:?}");
+    let resumed = New.ctl(&spare, "cluster resume --snapshots newest");
     assert!(resumed.code == 1 && resumed.stderr.contains("local_dumped"), "{resumed:?}");
     expect_output(&spare, "volume cat local_data file", "new\n");
 }

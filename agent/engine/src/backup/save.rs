@@ -1,21 +1,21 @@
-//! Creates snapshots and applies the retention rules.
+//! Creates snapshots, and deletes those that the managers have found to be expired.
 //!
-//! Each run of restic spends half a second on its key, so a backup lists the snapshots during the
-//! upload, and creates the repository or removes locks only after a failure.
+//! Each run of restic spends half a second on its key, so a backup creates the repository or removes
+//! locks only after a failure.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use shoal_proto::api::time::{std_duration, timestamp};
+use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{BackupJob, BackupPolicy, BackupResult, BackupSecrets, VolumeSnapshot};
 use shoal_proto::volume::RESTORE_DIR_PREFIX;
-use tokio::sync::{Notify, OnceCell};
+use tokio::sync::Notify;
 
 use super::restic::Restic;
 use super::{
     BackupError, DELIVERED_FILES, DUMP_DIR, FILES_DIR, METADATA_DIR, dump, location, locks,
-    retention, snapshots,
+    snapshots,
 };
 use crate::directory_size::dir_size;
 use crate::helper::MountAccess;
@@ -59,8 +59,9 @@ pub(crate) struct Backup<'a> {
     restic: Restic<'a>,
     job: BackupJob,
     policy: BackupPolicy,
-    /// The snapshots in the repository, once they have been read.
-    listed: OnceCell<Vec<VolumeSnapshot>>,
+    secrets: BackupSecrets,
+    /// The ID of the operation or run, by which the managers recognize an interrupted backup.
+    attempt: String,
 }
 
 impl<'a> Backup<'a> {
@@ -68,44 +69,38 @@ impl<'a> Backup<'a> {
         node: &'a Node,
         job: &BackupJob,
         secrets: &BackupSecrets,
+        attempt: &str,
     ) -> Result<Self, BackupError> {
         let restic = Restic::new(node, location(job), secrets, MountAccess::Write)?;
         let policy = job.policy.clone().unwrap_or_default();
-        Ok(Self { restic, job: job.clone(), policy, listed: OnceCell::new() })
+        Ok(Self {
+            restic,
+            job: job.clone(),
+            policy,
+            secrets: secrets.clone(),
+            attempt: attempt.to_owned(),
+        })
     }
 
     /// Checks that the repository opens, or creates it. Only needed to fail before expensive work.
     pub(crate) async fn prepare(&self) -> Result<(), BackupError> {
-        match self.load_snapshots().await {
-            Err(BackupError::NoRepository { .. }) => self.create().await,
-            listed => listed,
+        match snapshots::list(&self.restic).await {
+            Err(BackupError::NoRepository { .. }) => self.restic.init().await,
+            listed => listed.map(drop),
         }
     }
 
-    /// Prepares the repository, and returns the snapshots that it had before this backup.
-    pub(super) async fn snapshots(&self) -> Result<Vec<VolumeSnapshot>, BackupError> {
-        self.prepare().await?;
-        Ok(self.listed.get().cloned().unwrap_or_default())
+    /// Lists the snapshots in the repository, oldest first.
+    pub(crate) async fn snapshots(&self) -> Result<Vec<VolumeSnapshot>, BackupError> {
+        super::list(self.restic.node, location(&self.job), &self.secrets).await
     }
 
-    /// Reads the repository's snapshots into `listed`, unless that is already done.
-    async fn load_snapshots(&self) -> Result<(), BackupError> {
-        self.listed.get_or_try_init(|| snapshots::list(&self.restic)).await.map(drop)
-    }
-
-    async fn create(&self) -> Result<(), BackupError> {
-        self.restic.init().await?;
-        let _ = self.listed.set(Vec::new());
-        Ok(())
-    }
-
-    /// Creates a snapshot of files, and applies the retention rules.
+    /// Creates a snapshot of files.
     pub(crate) async fn save(&self, source: Source<'_>) -> Result<BackupResult, BackupError> {
-        let (snapshot, result) = self.with_timeout(self.snapshot(source, FILES_DIR)).await?;
-        Ok(self.expire(&snapshot, result).await)
+        self.with_timeout(self.snapshot(source, FILES_DIR)).await
     }
 
-    /// Creates a snapshot of the output of the policy's dump command, and applies the retention rules.
+    /// Creates a snapshot of the output of the policy's dump command.
     /// Signals `dumped` when the command has ended.
     pub(crate) async fn save_dump(
         &self,
@@ -121,27 +116,22 @@ impl<'a> Backup<'a> {
             dumped.notify_one();
             self.snapshot(Source::new(&spool), DUMP_DIR).await
         };
-        let (snapshot, result) = self.with_timeout(save).await?;
-        Ok(self.expire(&snapshot, result).await)
+        self.with_timeout(save).await
     }
 
     /// Uploads `source` as `path`, creating the repository if it is missing.
-    async fn snapshot(
-        &self,
-        source: Source<'_>,
-        path: &str,
-    ) -> Result<(VolumeSnapshot, BackupResult), BackupError> {
+    async fn snapshot(&self, source: Source<'_>, path: &str) -> Result<BackupResult, BackupError> {
         // Before restic 0.17, a snapshot does not record its size.
         let dir = source.dir.to_owned();
         let size_bytes = shoal_spawn::blocking(move || dir_size(&dir, || true)).await.ok();
         let snapshot = VolumeSnapshot {
-            created_at: Some(timestamp(SystemTime::now())),
             node: self.restic.node.name.clone(),
             instance: self.job.instance.clone(),
             history: self.job.history.clone(),
             restored: self.job.restored,
             revisions: self.job.revisions.clone(),
             run_id: self.job.run_id.clone(),
+            attempt: self.attempt.clone(),
             retention_group: self.job.retention_group.clone(),
             size_bytes,
             inconsistent: !source.inconsistency.is_empty(),
@@ -149,25 +139,21 @@ impl<'a> Backup<'a> {
             ..VolumeSnapshot::default()
         };
         let upload = || self.upload(&source, path, &snapshot);
-        // Only the retention rules need the list.
-        let list = async {
-            if self.policy.keep.is_empty() { Ok(()) } else { self.load_snapshots().await }
-        };
-        let (id, warning) = match tokio::try_join!(list, upload()) {
+        let (snapshot_id, warning) = match upload().await {
             Err(BackupError::NoRepository { .. }) => {
-                self.create().await?;
+                self.restic.init().await?;
                 upload().await?
             }
-            done => done?.1,
+            done => done?,
         };
-        let result = BackupResult {
-            snapshot_id: id.clone(),
+
+        Ok(BackupResult {
+            snapshot_id,
             warnings: Vec::from_iter(warning),
             inconsistency: source.inconsistency,
             size_bytes: size_bytes.unwrap_or_default(),
             ..BackupResult::default()
-        };
-        Ok((VolumeSnapshot { id, ..snapshot }, result))
+        })
     }
 
     /// Returns the ID of the new snapshot, which restic may abbreviate, and a warning.
@@ -203,11 +189,19 @@ impl<'a> Backup<'a> {
         }
     }
 
-    /// Deletes the snapshots that `new` makes expire, and adds the outcome to `result`.
-    async fn expire(&self, new: &VolumeSnapshot, mut result: BackupResult) -> BackupResult {
-        let listed = self.listed.get().map(Vec::as_slice).unwrap_or_default();
-        let expired = retention::expired(listed, new, &self.policy, &self.job.keep_runs);
-        match self.with_timeout(snapshots::delete(&self.restic, &expired)).await {
+    /// Deletes the snapshots with the full IDs `expired`, and adds the outcome to `result`.
+    pub(crate) async fn expire(
+        &self,
+        expired: Vec<String>,
+        mut result: BackupResult,
+    ) -> BackupResult {
+        if expired.is_empty() {
+            return result;
+        }
+
+        let delete = super::delete(self.restic.node, location(&self.job), &self.secrets, &expired);
+        let deleted = self.with_timeout(delete).await;
+        match deleted {
             Ok(()) => result.deleted = expired,
             Err(error) => {
                 result.warnings.push(format!("cannot finish deleting expired snapshots: {error}"))

@@ -173,7 +173,7 @@ impl StateRepository {
 
         let scratch = Scratch::new(&self.node.data_dir);
         let dir = scratch.subdir("state").map_err(BackupError::from)?;
-        let mut saved = images::write(&self.node, &job, &dir).await?;
+        let saved = images::write(&self.node, &job, &dir).await?;
         tokio::fs::write(dir.join(STATE_FILE), state).await?;
         let missing =
             job.images.iter().filter(|image| saved.missing_images.contains_key(&image.name));

@@ -2,10 +2,11 @@
 
 use shoal_proto::v1;
 use shoal_proto::v1::volumes_server::Volumes;
-use tonic::{Request, Response, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::volume_transfer::{respond, split_header};
 use super::{Reply, ResponseStream, caller_of, input, reply, reply_stream};
+use crate::backup::{self, BackupError};
 use crate::ops::VolumeOps;
 use crate::standalone::StandaloneContainers;
 use crate::volume_steps::VolumeSteps;
@@ -21,6 +22,15 @@ impl VolumesApi {
     /// Creates the service.
     pub fn new(standalone: StandaloneContainers, steps: VolumeSteps) -> Self {
         Self { ops: VolumeOps::new(standalone), steps }
+    }
+}
+
+/// Converts the error of a listing. Managers recognize a deleted or replaced repository by the code.
+fn listing_status(error: &BackupError) -> Status {
+    match error {
+        BackupError::NoRepository { .. } => Status::not_found(error.to_string()),
+        BackupError::WrongPassword { .. } => Status::data_loss(error.to_string()),
+        _ => Status::failed_precondition(error.to_string()),
     }
 }
 
@@ -56,7 +66,11 @@ impl Volumes for VolumesApi {
         &self,
         request: Request<v1::ReadSnapshotsRequest>,
     ) -> Reply<v1::VolumeSnapshots> {
-        reply(self.ops.read_snapshots(request.into_inner()).await)
+        let request = request.into_inner();
+        let secrets = request.secrets.unwrap_or_default();
+        let listed = backup::list(self.steps.node(), &request.location, &secrets).await;
+        let snapshots = listed.map_err(|error| listing_status(&error))?;
+        Ok(Response::new(v1::VolumeSnapshots { snapshots, ..v1::VolumeSnapshots::default() }))
     }
 
     async fn delete_snapshots(

@@ -116,19 +116,6 @@ impl VolumeOps {
             .await
     }
 
-    pub(crate) async fn read_snapshots(
-        &self,
-        request: v1::ReadSnapshotsRequest,
-    ) -> Result<v1::VolumeSnapshots, OpError> {
-        let secrets = request.secrets.unwrap_or_default();
-        match backup::list(self.standalone.node(), &request.location, &secrets).await {
-            Ok(snapshots) => {
-                Ok(v1::VolumeSnapshots { snapshots, ..v1::VolumeSnapshots::default() })
-            }
-            Err(error) => Err(OpError::Conflict(error.to_string())),
-        }
-    }
-
     pub(crate) async fn delete_snapshots(
         &self,
         request: v1::DeleteSnapshotsRequest,

@@ -16,6 +16,8 @@ pub(crate) enum StepError {
     Backup(#[from] BackupError),
     #[error(transparent)]
     Capture(#[from] super::capture::CaptureError),
+    #[error("the managers have not recorded the new snapshot: {0}")]
+    NotRecorded(String),
     #[error("this node has no such volume operation for the caller")]
     NotAssigned,
     #[error("volume {volume} is in use by container {container}; stop that container first")]

@@ -10,8 +10,8 @@ use crate::node::Node;
 
 /// Interval between checks of whether the users of a volume have stopped.
 const HOLDER_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-const REPORT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REPORT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay before retrying work that cannot be abandoned.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -135,8 +135,14 @@ async fn report(job: &Job, result: Result<String, StepError>) {
     let operation_id = job.operation.id.clone();
     let phase = job.operation.phase;
     let results = std::mem::take(&mut *job.state.results.lock());
-    let request =
-        ReportVolumeStepRequest { operation_id, phase, error, outcome, results, captured: None };
+    let request = ReportVolumeStepRequest {
+        operation_id,
+        phase,
+        error,
+        outcome,
+        results,
+        ..Default::default()
+    };
     send(node, request).await;
 }
 

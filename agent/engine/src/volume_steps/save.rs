@@ -9,7 +9,7 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{BackupPolicy, BackupResult, VolumeOperationKind as Kind, VolumePhase};
 
 use super::capture::{self, CaptureError, Limits, Pair};
-use super::{Job, StepError};
+use super::{Job, StepError, record};
 use crate::backup::{Backup, BackupError, Source};
 use crate::volume::local_copies::LocalCopy;
 
@@ -159,7 +159,7 @@ fn policy<'a>(job: &'a Job, name: &str) -> Result<&'a BackupPolicy, StepError> {
 
 fn open<'a>(job: &'a Job, name: &str) -> Result<Backup<'a>, StepError> {
     let (parameters, secrets) = job.parameters(name)?;
-    Ok(Backup::open(job.node(), parameters, secrets)?)
+    Ok(Backup::open(job.node(), parameters, secrets, &job.operation.id)?)
 }
 
 async fn check_repositories(job: &Job) -> Result<(), StepError> {
@@ -231,6 +231,16 @@ async fn upload(job: &Job, contents: &Contents) -> Result<String, StepError> {
 
 async fn save(job: &Job, name: &str, contents: &Contents) -> Result<BackupResult, StepError> {
     let backup = open(job, name)?;
+    let result = create_snapshot(job, name, &backup, contents).await?;
+    record::record_and_expire(job, name, &backup, result).await
+}
+
+async fn create_snapshot(
+    job: &Job,
+    name: &str,
+    backup: &Backup<'_>,
+    contents: &Contents,
+) -> Result<BackupResult, StepError> {
     let captured = contents.delivered_files.get(name).cloned();
     let volume = name.to_owned();
     let read = move |job: &Job| {

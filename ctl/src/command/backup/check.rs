@@ -18,9 +18,16 @@ pub(crate) struct Check {
     /// Read all data instead of a random sample of 256 MiB per repository
     #[arg(long)]
     read_all: bool,
+    /// Instead of checking, clear the alert about snapshots that have vanished
+    #[arg(long, requires = "volumes", conflicts_with = "read_all")]
+    acknowledge_loss: bool,
 }
 
 pub(super) async fn run(mut client: Client, args: Check) -> anyhow::Result<ExitCode> {
+    if args.acknowledge_loss {
+        return acknowledge_loss(client, args.volumes).await;
+    }
+
     let mut names = args.volumes;
     if names.is_empty() {
         let listed = client.control.list_backup_checks(ListBackupChecksRequest {}).await?;
@@ -30,7 +37,8 @@ pub(super) async fn run(mut client: Client, args: Check) -> anyhow::Result<ExitC
     let mut is_intact = true;
     for name in names {
         let source = Some(BackupSource { volume: name.clone(), ..BackupSource::default() });
-        let request = CheckBackupsRequest { source, read_all: args.read_all };
+        let request =
+            CheckBackupsRequest { source, read_all: args.read_all, acknowledge_loss: false };
         let problem = match client.control.check_backups(request).await {
             Ok(response) if response.get_ref().damage.is_empty() => None,
             Ok(response) => Some(format!("damaged: {}", response.get_ref().damage)),
@@ -40,4 +48,14 @@ pub(super) async fn run(mut client: Client, args: Check) -> anyhow::Result<ExitC
         output::line(format_args!("{name}: {}", problem.as_deref().unwrap_or("no damage found")))?;
     }
     Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn acknowledge_loss(mut client: Client, names: Vec<String>) -> anyhow::Result<ExitCode> {
+    for name in names {
+        let source = Some(BackupSource { volume: name.clone(), ..BackupSource::default() });
+        let request = CheckBackupsRequest { source, read_all: false, acknowledge_loss: true };
+        client.control.check_backups(request).await?;
+        output::line(format_args!("{name}: loss acknowledged"))?;
+    }
+    Ok(ExitCode::SUCCESS)
 }

@@ -44,7 +44,12 @@ pub(super) async fn run(mut client: Client, args: Forget) -> anyhow::Result<Exit
     let named = named.collect::<Result<Vec<_>, _>>()?;
     let chosen = all.snapshots.iter().filter(|snapshot| {
         named.iter().any(|named| match args.history {
-            true => named.instance == snapshot.instance && named.history == snapshot.history,
+            // A forged snapshot can claim any history.
+            true => {
+                named.instance == snapshot.instance
+                    && named.history == snapshot.history
+                    && named.is_trusted() == snapshot.is_trusted()
+            }
             false => named.id == snapshot.id,
         })
     });
@@ -52,7 +57,7 @@ pub(super) async fn run(mut client: Client, args: Forget) -> anyhow::Result<Exit
     let mut requests = BTreeMap::<_, ForgetSnapshotsRequest>::new();
     for snapshot in chosen {
         output::note(describe(snapshot, &all));
-        if !snapshot.run_id.is_empty() {
+        if !snapshot.run_id.is_empty() && snapshot.is_trusted() {
             output::note(format_args!(
                 "  Backup {:.12} cannot be fully restored without it.",
                 snapshot.run_id

@@ -67,6 +67,7 @@ fn row(backup: &BackupSummary) -> Row {
         (true, []) => "incomplete".to_owned(),
         (true, stacks) => format!("incomplete ({})", stacks.join(", ")),
     };
+    let status = backup.doubt().mark().map_or(status, str::to_owned);
     let fields = object! {
         "ID": &id,
         "CreatedAt": time::format_go(backup.created_at.as_ref()),

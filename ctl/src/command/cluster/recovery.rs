@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::recovery_client::RecoveryClient;
 use shoal_proto::v1::{
     ClusterRecovery, GetClusterStatusRequest, GetClusterStatusResponse, RecoveredVolume,
-    RecoveredVolumeState as State, RecoveryMode, StartRecoveryRequest,
+    RecoveredVolumeState as State, RecoveryMode, SnapshotChoice, StartRecoveryRequest,
 };
 use tonic::Status;
 
@@ -32,8 +32,29 @@ pub(crate) struct Options {
     /// Continue even if a repository is unreadable, an old manager answers, or the state is outdated
     #[arg(short, long)]
     force: bool,
+    /// Which snapshots to restore if some are newer than the restored state
+    #[arg(long, value_enum)]
+    snapshots: Option<Snapshots>,
     #[command(flatten)]
     accept: AcceptFlag,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Snapshots {
+    /// Only those that the restored state has recorded
+    Recorded,
+    /// Also the newer ones, which a compromised node could have forged
+    Newest,
+}
+
+impl Options {
+    fn snapshot_choice(&self) -> SnapshotChoice {
+        match self.snapshots {
+            None => SnapshotChoice::Unspecified,
+            Some(Snapshots::Recorded) => SnapshotChoice::Recorded,
+            Some(Snapshots::Newest) => SnapshotChoice::Newest,
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -54,18 +75,19 @@ pub(super) async fn resume(client: &Client, args: Resume) -> anyhow::Result<()> 
         keep_nodes: args.keep_node,
         force: args.options.force,
         keep_drill_data: args.keep_drill_data,
+        snapshots: args.options.snapshot_choice().into(),
     };
     start(client, request, &args.options).await
 }
 
 pub(super) async fn drill(client: &Client, options: &Options) -> anyhow::Result<()> {
-    let mode = RecoveryMode::Drill.into();
-    start(
-        client,
-        StartRecoveryRequest { mode, force: options.force, ..Default::default() },
-        options,
-    )
-    .await
+    let request = StartRecoveryRequest {
+        mode: RecoveryMode::Drill.into(),
+        force: options.force,
+        snapshots: options.snapshot_choice().into(),
+        ..StartRecoveryRequest::default()
+    };
+    start(client, request, options).await
 }
 
 pub(super) async fn status(client: &Client) -> Result<GetClusterStatusResponse, Status> {

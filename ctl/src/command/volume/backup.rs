@@ -13,7 +13,7 @@ use shoal_proto::v1::{
     GetInfoRequest, ListClusterVolumesRequest, RestoreVolumeRequest, VolumeOperationKind,
     VolumeOperationStatus, VolumeSnapshot, VolumeSnapshots,
 };
-use shoal_proto::volume::snapshot::select;
+use shoal_proto::volume::snapshot::{select, skipped_warning};
 use tonic::{Code, Status};
 
 use super::operation::{follow, wait_for_users};
@@ -268,6 +268,9 @@ async fn confirm_replacement(
         let all = client.control.list_volume_snapshots(source).await?.into_inner();
         output::warnings(&all.warnings);
         let snapshot = select(&all.snapshots, &request.snapshot, &all.instance)?;
+        if request.snapshot.is_empty() {
+            output::warnings(&Vec::from_iter(skipped_warning(&all.snapshots, snapshot)));
+        }
         output::note(describe(snapshot, &all));
         // A backup that ends during the prompt must not change what is restored.
         request.snapshot.clone_from(&snapshot.id);
@@ -311,8 +314,15 @@ fn size(snapshot: &VolumeSnapshot) -> String {
 }
 
 /// Describes the origin of a snapshot's data: the volume's current copy, a copy that was replaced,
-/// or another cluster.
+/// or another cluster. The origin that an untrusted snapshot claims is replaced by its mark.
 fn history(snapshot: &VolumeSnapshot, all: &VolumeSnapshots) -> String {
+    let is_foreign = !["", all.instance.as_str()].contains(&snapshot.instance.as_str());
+    match snapshot.doubt().mark() {
+        Some(mark) if is_foreign => return format!("{mark} (cluster {:.8})", snapshot.instance),
+        Some(mark) => return mark.to_owned(),
+        None => {}
+    }
+
     let copy = snapshot.history.rsplit_once('.').map_or("", |(_, random)| random);
     match snapshot.instance.as_str() {
         "" => "unknown".to_owned(),

@@ -19,11 +19,11 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::AlertCondition::{
-    self, AddressDown, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull,
-    EdgeDown, HostError, HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable,
-    MirrorDegraded, MirrorDifferent, MirrorFilesystem, MirrorWaiting, NetworkPathBroken, NodeDown,
-    QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy, ServiceUnschedulable,
-    VolumeOperationSlow,
+    self, AddressDown, BackupDamaged, BackupLost, CertificateFailed, CrashLoop, DiskFull,
+    DiskNearlyFull, EdgeDown, HostError, HostWarning, IngressFailed, LogShippingFailed,
+    ManagerUnreachable, MirrorDegraded, MirrorDifferent, MirrorFilesystem, MirrorWaiting,
+    NetworkPathBroken, NodeDown, QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy,
+    ServiceUnschedulable, VolumeOperationSlow,
 };
 use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState};
 use shoal_proto::{AlertId, Feature, Timestamp};
@@ -52,8 +52,8 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
     match condition {
         QuorumLost | NodeDown | CrashLoop | ServiceUnhealthy | ServiceUnschedulable
         | IngressFailed | NetworkPathBroken | RouteFailing | ServiceDown | DiskFull
-        | BackupDamaged | EdgeDown | AddressDown | HostError | MirrorWaiting | MirrorDifferent
-        | MirrorFilesystem | VolumeOperationSlow => AlertSeverity::Critical,
+        | BackupDamaged | BackupLost | EdgeDown | AddressDown | HostError | MirrorWaiting
+        | MirrorDifferent | MirrorFilesystem | VolumeOperationSlow => AlertSeverity::Critical,
         _ => AlertSeverity::Warning,
     }
 }
@@ -123,6 +123,7 @@ pub(super) fn scan(
     store.git_sources().for_each(|source| scan.git_source(source));
     store.volumes().for_each(|volume| scan.volume(volume));
     scan.cluster_backups();
+    store.snapshot_records().for_each(|record| scan.snapshot_record(record));
     store.certificates().for_each(|certificate| scan.certificate(certificate));
     scan.finish()
 }
@@ -220,6 +221,9 @@ impl Scan<'_> {
                 Feature::MirrorChecks.is_in(protocol)
             }
             AlertCondition::JobSkipped => Feature::JobLimits.is_in(protocol),
+            AlertCondition::BackupLost | AlertCondition::BackupUnrecorded => {
+                Feature::SnapshotRecords.is_in(protocol)
+            }
             // No wildcard: a new condition must state which protocol version it needs.
             AlertCondition::Unspecified
             | AlertCondition::QuorumLost

@@ -7,6 +7,7 @@
 mod plan;
 mod sources;
 mod steps;
+mod trust;
 mod volumes;
 
 use shoal_proto::NodeId;
@@ -18,6 +19,7 @@ use shoal_proto::v1::{
 pub use plan::{RecoveryError, plan};
 pub use sources::{Sources, candidates};
 pub use steps::advance;
+pub use trust::{choose_trusted_snapshot, mark_snapshots};
 pub use volumes::{SnapshotConflict, choose_snapshot, snapshot_query};
 
 use crate::clock_random::Context;

@@ -6,7 +6,9 @@ mod select;
 use std::collections::BTreeSet;
 
 use shoal_proto::Timestamp;
-use shoal_proto::v1::{BackupJob, BackupPolicy, BackupRunVolume, BackupSummary, VolumeSnapshot};
+use shoal_proto::v1::{
+    BackupJob, BackupPolicy, BackupRunVolume, BackupSummary, SnapshotDoubt, VolumeSnapshot,
+};
 use shoal_proto::volume::snapshot::{self, SelectError};
 
 pub use select::select;
@@ -33,6 +35,11 @@ pub enum PointError {
     TooEarly { at: String, oldest: String },
     #[error("{count} backups of {subject} have the ID {id:?}; the newest are {newest}")]
     NoUniqueMatch { subject: String, id: String, count: usize, newest: String },
+    #[error(
+        "every backup of {subject} is dated in the future or was not recorded by this cluster; check \
+         the clock, or select one by its ID, such as {newest}"
+    )]
+    NoneTrusted { subject: String, newest: String },
     #[error("select a backup either by its ID or by a time, not both")]
     IdAndTime,
     #[error("several clusters have written backups to this repository; select one by its ID: {0}")]
@@ -232,12 +239,14 @@ impl RestorePoint {
         let Some(point) = self.volumes.get_mut(index) else { return Ok(()) };
         let run_id = self.backup.as_ref().map_or(id, |backup| backup.id.as_str());
         add_missing_tags(&self.store, &point.volume, &mut snapshots);
+        trust_last_snapshot(&point.volume, &mut snapshots);
 
         let is_of_run =
             |snapshot: &VolumeSnapshot| !run_id.is_empty() && snapshot.run_id.starts_with(run_id);
         let is_selected_by_id = self.backup.is_none() && !id.is_empty();
         // Either only the snapshots of the selected run qualify, or else all those up to `limit`.
-        let is_exact = is_selected_by_id || snapshots.iter().any(is_of_run);
+        let is_exact = is_selected_by_id
+            || snapshots.iter().any(|snapshot| snapshot.is_trusted() && is_of_run(snapshot));
         let selected = self.backup.as_ref().filter(|_| !id.is_empty());
         let limit = at.or(selected.and_then(|backup| backup.created_at));
         let mut fitting = snapshots.clone();
@@ -261,6 +270,7 @@ impl RestorePoint {
         let chosen = snapshot::select(&fitting, "", &point.job.instance)
             .map_err(|error| PointError::Snapshot(volume.name.clone(), error))?;
 
+        self.warnings.extend(snapshot::skipped_warning(&fitting, chosen));
         if !is_exact {
             let time = describe_time(chosen.created_at);
             self.warnings.push(format!("{volume} has its own snapshot, taken at {time}"));
@@ -301,6 +311,17 @@ fn drop_later_deploys(
     warning
 }
 
+/// Trusts the last snapshot that the backup's record `volume` names. The present cluster has no
+/// record of it if the backup is that of another cluster, or is newer than its own restored state.
+fn trust_last_snapshot(volume: &Volume, snapshots: &mut [VolumeSnapshot]) {
+    for snapshot in snapshots {
+        if snapshot.id == volume.backup.snapshot_id && snapshot.doubt() == SnapshotDoubt::Unrecorded
+        {
+            snapshot.set_doubt(SnapshotDoubt::Unspecified);
+        }
+    }
+}
+
 /// Completes the snapshots of release 0.1, which have no tags, from the results of the stored runs.
 fn add_missing_tags(store: &Store, volume: &Volume, snapshots: &mut [VolumeSnapshot]) {
     let id = volume.id.to_string();
@@ -324,7 +345,9 @@ fn inconsistency_warning(
 ) -> String {
     let earlier = all.iter().take_while(|snapshot| snapshot.id != chosen.id);
     let last = earlier
-        .filter(|snapshot| !snapshot.inconsistent && snapshot.instance == chosen.instance)
+        .filter(|snapshot| {
+            snapshot.is_trusted() && !snapshot.inconsistent && snapshot.instance == chosen.instance
+        })
         .last();
     let alternative = last.map_or("no earlier snapshot is consistent".to_owned(), |snapshot| {
         format!(

@@ -24,6 +24,7 @@ use super::object::{
     Cluster, Container, Meta, Network, Node, Payload, Revision, RevisionId, Service, Stack, Task,
 };
 use super::restore::Restore;
+use super::snapshot_record::SnapshotRecord;
 use super::stack_revision::{StackRevision, StackRevisionId};
 use super::token::Token;
 use super::volume::Volume;
@@ -210,6 +211,8 @@ kinds! {
     Volume(record: VolumeId = record.id) volumes "volume ";
     /// A backup of the cluster or a stack.
     BackupRun(record: BackupId = record.id) backup_runs "backup run ";
+    /// The record of a backup repository.
+    SnapshotRecord(record: BackupId = record.id) snapshot_records "snapshot record ";
     /// A restore of a stack.
     Restore(record: StackId = record.id) restores "restore ";
     /// The Git source of a stack.

@@ -15,6 +15,7 @@ pub(crate) fn for_object(object: &Object) -> Vec<Key> {
         | Object::GitSource(_)
         | Object::Node(_)
         | Object::Restore(_)
+        | Object::SnapshotRecord(_)
         | Object::Stack(_)
         | Object::Volume(_) => Vec::new(),
         Object::Network(network) => {

@@ -86,7 +86,7 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
         Object::Stack(stack) => vec![name(ObjectKind::Stack, &stack.spec.name)],
         Object::Notifier(notifier) => vec![name(ObjectKind::Notifier, &notifier.name)],
         Object::GitSource(source) => vec![name(ObjectKind::GitSource, &source.status.stack)],
-        Object::Restore(_) => Vec::new(),
+        Object::Restore(_) | Object::SnapshotRecord(_) => Vec::new(),
         Object::Alert(_) | Object::PastAlert(_) | Object::JobRun(_) | Object::BackupRun(_) => {
             Vec::new()
         }

@@ -7,6 +7,8 @@ pub(super) mod begin;
 pub mod check;
 pub(crate) mod history;
 pub mod policy;
+pub mod record;
+mod retention;
 pub mod run;
 mod schedule;
 

@@ -5,7 +5,7 @@ use shoal_proto::v1::{
     BackupJob, BackupRepository, BackupSecrets, PullPolicy, VolumeStep, VolumeSteps,
 };
 
-use super::backup::policy;
+use super::backup::{policy, record};
 use super::{by_operation, group, ready_node};
 use crate::rules::version::records_operations;
 use crate::store::Store;
@@ -48,6 +48,7 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
                 &node.to_string(),
             ),
             report_capture: records_operations(store),
+            report_snapshots: record::is_active(store),
             images: pulled.map(|service| service.image_to_prefetch()).collect(),
         }
     });

@@ -1,6 +1,6 @@
 //! Converts between the description of a backup and the tags of its snapshot.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use shoal_proto::v1::{BackupSummary, VolumeSnapshot};
 
@@ -26,15 +26,9 @@ pub(super) fn of(backup: &BackupSummary) -> BTreeMap<String, String> {
     fields.map(|(key, value)| (key.to_owned(), value)).chain(stacks).collect()
 }
 
-/// Describes the backups in `snapshots`. If a new leader has saved a run again, its snapshot counts.
+/// Describes the backups in `snapshots`, without the snapshots that belong to no run.
 pub(super) fn backups(snapshots: Vec<VolumeSnapshot>) -> Vec<BackupSummary> {
-    // Starting with the empty ID skips the snapshots that belong to no run.
-    let mut seen = BTreeSet::from([String::new()]);
-    let latest =
-        snapshots.into_iter().rev().filter(|snapshot| seen.insert(snapshot.run_id.clone()));
-    let mut backups: Vec<_> = latest.map(summary).collect();
-    backups.reverse();
-    backups
+    snapshots.into_iter().filter(|snapshot| !snapshot.run_id.is_empty()).map(summary).collect()
 }
 
 fn summary(snapshot: VolumeSnapshot) -> BackupSummary {
@@ -52,10 +46,10 @@ fn summary(snapshot: VolumeSnapshot) -> BackupSummary {
         incomplete: snapshot.inconsistent,
         size_bytes: snapshot.size_bytes().saturating_add(label(VOLUME_BYTES).parse().unwrap_or(0)),
         volumes: label(VOLUMES).parse().unwrap_or(0),
-        foreign: false,
         created_at: snapshot.created_at,
         id: snapshot.run_id,
         snapshot_id: snapshot.id,
         instance: snapshot.instance,
+        ..BackupSummary::default()
     }
 }

@@ -1,4 +1,4 @@
-//! The alert conditions of backups: failed, overdue, inconsistent and damaged.
+//! The alert conditions of backups: failed, overdue, inconsistent, damaged, lost and forged.
 //!
 //! A backup that is due either starts or is recorded as failed, so it can only become overdue while
 //! an operation or a run does not end.
@@ -8,7 +8,8 @@ use std::time::Duration;
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::AlertCondition::{
-    BackupCheckFailed, BackupDamaged, BackupFailed, BackupInconsistent, BackupOverdue,
+    BackupCheckFailed, BackupDamaged, BackupFailed, BackupInconsistent, BackupLost, BackupOverdue,
+    BackupUnrecorded,
 };
 use shoal_proto::v1::{
     AlertSubject, BackupCheck, BackupPolicy, BackupStatus, VolumeOperation,
@@ -20,8 +21,9 @@ use super::{Scan, subject};
 use crate::alert::cause::Cause;
 use crate::alert::next_step;
 use crate::alert::sender::Sender;
-use crate::store::Volume;
-use crate::volume_operation::backup::{check, policy, run};
+use crate::rules::lookup;
+use crate::store::{SnapshotRecord, Volume};
+use crate::volume_operation::backup::{check, policy, record, run};
 
 /// Time by which a backup may exceed its limit.
 const OVERDUE_MARGIN: Duration = Duration::from_secs(30);
@@ -156,6 +158,45 @@ impl Scan<'_> {
                 &cause,
                 step,
             );
+        }
+    }
+
+    /// Reports where a repository differs from its record, even if its volume or policy is gone.
+    pub(super) fn snapshot_record(&mut self, stored: &SnapshotRecord) {
+        let name = &stored.state.name;
+        if let Some(loss) = record::describe_loss(stored) {
+            let step = format!(
+                "Find out who deleted them, and recover the bucket's earlier versions before they \
+                 expire. Then run `ctl backup check --acknowledge-loss {name}`."
+            );
+            let subject = self.repository_subject(stored);
+            self.report(BackupLost, subject, &format!("has lost backups: {loss}"), &step);
+        }
+
+        let Some(id) = stored.state.unrecorded.first() else { return };
+        // Only the next listing ends this alert, and a former location gets none.
+        if record::is_in_use(self.store, stored) {
+            let text = format!(
+                "has snapshots that this cluster has not recorded, such as {id:.8}; they may be forged"
+            );
+            let step = format!(
+                "List them with `ctl volume snapshots {name}`, find out who created them, and delete \
+                 them with `ctl backup forget`."
+            );
+            let subject = self.repository_subject(stored);
+            self.report(BackupUnrecorded, subject, &text, &step);
+        }
+    }
+
+    fn repository_subject(&self, stored: &SnapshotRecord) -> AlertSubject {
+        let name = &stored.state.name;
+        if name == CLUSTER_REPOSITORY {
+            let sender = Sender::from_store(self.store);
+            return subject("cluster", &sender.id, &sender.name);
+        }
+        match lookup::volume(self.store, name) {
+            Ok(volume) => self.volume_subject(volume),
+            Err(_) => subject("volume", stored.id, name),
         }
     }
 

@@ -54,3 +54,21 @@ fn damage_lasts_until_a_check_passes() {
         assert_eq!(fixture.during(5).join(" "), expected);
     }
 }
+
+#[test]
+fn loss_outlives_its_volume_until_it_is_acknowledged() {
+    use crate::volume_operation::backup::record::acknowledge_loss;
+
+    let mut fixture = Fixture::upgraded();
+    let mut record = crate::store::SnapshotRecord::new("/backups/gone");
+    record.state.name = "gone".into();
+    record.state.lost = 3;
+    fixture.cluster.put(record);
+    assert_eq!(fixture.after(1), ["backup_lost"]);
+    fixture.assert_says("--acknowledge-loss gone");
+
+    fixture
+        .cluster
+        .commit(|store, context, changes| acknowledge_loss(store, "gone", context, changes));
+    assert_eq!(fixture.during(5).join(" "), "");
+}

@@ -21,6 +21,7 @@ pub fn candidates<'a>(
         backup.instance == base.instance
             && !backup.stack.is_empty()
             && !backup.incomplete
+            && backup.is_trusted()
             && (at.is_none()
                 || backup.created_at.as_ref().map(system_time) <= at.as_ref().map(system_time))
             && seen.insert(backup.stack.clone())

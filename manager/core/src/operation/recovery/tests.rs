@@ -244,6 +244,34 @@ fn only_snapshots_of_the_original_are_chosen() {
 }
 
 #[test]
+fn snapshots_after_the_restored_state_need_an_explicit_choice() {
+    use shoal_proto::v1::SnapshotChoice::{Newest, Recorded, Unspecified};
+
+    let cluster = World::restored().cluster;
+    let store = &cluster.store;
+    let recovery = store.recovery().unwrap();
+    let mut known = recovery.volumes[0].clone();
+    known.snapshot_id = "aa".into();
+    let mut all = vec![
+        snapshot("aa", "original", 1),
+        snapshot("bb", "original", 3),
+        snapshot("future", "original", 4_000_000_000),
+    ];
+    super::mark_snapshots(store, &known, "/backups/data", &mut all, cluster.now);
+
+    for (choice, expected, conflict) in [
+        (Unspecified, "aa", Some(super::SnapshotConflict::Unrecorded)),
+        (Recorded, "aa", None),
+        (Newest, "bb", None),
+    ] {
+        let mut entry = known.clone();
+        let found =
+            super::choose_trusted_snapshot(store, recovery, &mut entry, all.clone(), choice);
+        assert_eq!((entry.snapshot_id.as_str(), found), (expected, conflict));
+    }
+}
+
+#[test]
 fn later_stack_backup_is_used_unless_its_state_has_a_deploy_without_a_backup() {
     let mut cluster = Cluster::default();
     let mut deploy = |number, name: &str, spec_version| {

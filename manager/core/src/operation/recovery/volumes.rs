@@ -94,6 +94,8 @@ pub enum SnapshotConflict {
     NewerBackup,
     /// The snapshot was taken after a deploy that the restored state lacks.
     LaterDeploy,
+    /// There is a newer snapshot, which the restored state cannot tell from a forgery.
+    Unrecorded,
 }
 
 /// Chooses the newest snapshot of the original cluster for a pending volume, or the snapshot of the
@@ -150,7 +152,7 @@ pub fn choose_snapshot(
 }
 
 /// Returns whether the restored state names the snapshot.
-fn is_known(entry: &RecoveredVolume, snapshot: &VolumeSnapshot) -> bool {
+pub(super) fn is_known(entry: &RecoveredVolume, snapshot: &VolumeSnapshot) -> bool {
     !entry.snapshot_id.is_empty() && snapshot.id.starts_with(&entry.snapshot_id)
 }
 

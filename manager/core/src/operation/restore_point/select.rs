@@ -6,7 +6,7 @@ use shoal_proto::v1::BackupSummary;
 
 use super::PointError;
 
-/// Selects the backup whose ID starts with `id`, or else the latest by `at`. `backups` are ordered
+/// Selects the backup whose ID starts with `id`, or else the latest trusted by `at`. `backups` are ordered
 /// oldest first. An empty `stack` selects among the backups of the whole cluster, and `instance` is
 /// that of the asking cluster, if any. Also returns warnings for the user.
 ///
@@ -48,7 +48,11 @@ pub fn select<'a>(
 
     let too_early =
         || PointError::TooEarly { at: describe_time(at), oldest: describe_time(oldest) };
-    let latest = *all.last().ok_or_else(too_early)?;
+    let newest = *all.last().ok_or_else(too_early)?;
+    all.retain(|backup| backup.is_trusted() || !id.is_empty());
+    let none_trusted =
+        || PointError::NoneTrusted { subject: subject.clone(), newest: describe(newest) };
+    let latest = *all.last().ok_or_else(none_trusted)?;
     if let Some(rival) = rival(&all, latest, instance) {
         return Err(PointError::Histories(format!("{} or {}", describe(latest), describe(rival))));
     }
@@ -57,7 +61,17 @@ pub fn select<'a>(
         backup.instance == latest.instance && !backup.lacks_part_of(stack)
     };
     let chosen = all.into_iter().rfind(is_usable).unwrap_or(latest);
-    Ok((chosen, warnings(chosen, latest, stack, &subject, instance)))
+
+    let mut warnings = warnings(chosen, latest, stack, &subject, instance);
+    warnings.extend(doubt_warning(newest, chosen));
+    Ok((chosen, warnings))
+}
+
+/// Returns a warning if `newest`, the last backup that fits the selection, is not trusted.
+fn doubt_warning(newest: &BackupSummary, chosen: &BackupSummary) -> Option<String> {
+    let mark = newest.doubt().mark()?;
+    let action = if newest.id == chosen.id { "using" } else { "skipping" };
+    Some(format!("{action} the {mark} backup {}, which may be forged", describe(newest)))
 }
 
 /// Returns the warnings about choosing `chosen`, where `latest` is the newest backup that fits.
@@ -159,6 +173,18 @@ mod tests {
             let found = found.map(|(backup, warnings)| (backup.id.as_str(), warnings.len()));
             assert_eq!(found, expected, "{names} at {at:?} with ID {id:?}");
         }
+    }
+
+    #[test]
+    fn untrusted_backup_is_selected_only_by_its_id() {
+        let mut all = backups("a1 a2");
+        all[1].set_doubt(shoal_proto::v1::SnapshotDoubt::Unrecorded);
+        for (id, expected, warning) in [("", "a1", "skipping"), ("a2", "a2", "using")] {
+            let (chosen, warnings) = select(&all, "app", None, id, "a").unwrap();
+            assert!(chosen.id == expected && warnings[0].starts_with(warning), "{warnings:?}");
+        }
+        let error = select(&all[1..], "app", None, "", "a").unwrap_err();
+        assert!(matches!(error, PointError::NoneTrusted { .. }));
     }
 
     #[test]

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::BackupId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{self, BackupJob, BackupRunPhase as Phase, BackupStatus, SavedState};
+use shoal_proto::{BackupId, Timestamp};
 
 pub(crate) use slots::slot_blocker;
 pub(crate) use volumes::{covered, is_in_scope, uncovered};
@@ -151,6 +151,13 @@ pub fn status(store: &Store) -> BackupStatus {
         result,
         ..BackupStatus::default()
     }
+}
+
+/// Returns the start of the last complete backup of the cluster, unless its snapshot has vanished.
+pub(crate) fn last_intact_backup(store: &Store) -> Option<Timestamp> {
+    let status = status(store);
+    let location = policy::cluster_repository(store)?.location;
+    status.succeeded_at.filter(|_| !super::record::is_lost(store, &location, &status.snapshot_id))
 }
 
 /// Puts a volume's backup in the retention group of its run, if any. Unless the volume has its own

@@ -17,6 +17,7 @@ import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 import { BackupGaps } from "@/views/volumes/BackupCoverage";
 import { BucketProtectionText } from "./bucket";
+import { DoubtBadge } from "./DoubtBadge";
 import { formatRetention, PolicyDialog, RemovePolicyDialog, ShowKeyDialog } from "./policy";
 import { BackUpNowDialog, RestoreStackDialog } from "./runs";
 
@@ -101,12 +102,11 @@ function columnsOf(selected: string): Column<BackupSummary>[] {
     },
     {
       title: "Status",
-      cell: (backup) =>
-        isIncomplete(backup) ? (
-          <Badge tone="warning" label="Incomplete" />
-        ) : (
-          <Badge tone="good" label="Complete" />
-        ),
+      cell: (backup) => {
+        if (backup.doubt) return <DoubtBadge doubt={backup.doubt} />;
+        if (isIncomplete(backup)) return <Badge tone="warning" label="Incomplete" />;
+        return <Badge tone="good" label="Complete" />;
+      },
     },
     {
       title: "Size",

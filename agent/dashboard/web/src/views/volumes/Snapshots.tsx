@@ -8,6 +8,7 @@ import { DialogButton } from "@/ui/Dialog";
 import { Empty, Loaded, Notices } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
+import { DoubtBadge } from "@/views/backups/DoubtBadge";
 import { RestoreDialog, sourceOf } from "./RestoreDialog";
 
 type Listing = Pick<VolumeSnapshots, "snapshots" | "instance" | "history" | "warnings">;
@@ -36,7 +37,11 @@ function columnsOf(volume: ClusterVolume, listing: Listing): Column<VolumeSnapsh
       sortKey: ({ sizeBytes }) => Number(sizeBytes ?? -1),
       cell: ({ sizeBytes }) => (sizeBytes === undefined ? "Unknown" : formatBytes(sizeBytes)),
     },
-    { title: "History", cell: (snapshot) => historyOf(snapshot, listing) },
+    {
+      title: "History",
+      cell: (snapshot) =>
+        snapshot.doubt ? <DoubtBadge doubt={snapshot.doubt} /> : historyOf(snapshot, listing),
+    },
   ];
   if (listing.snapshots.some(({ repository }) => repository)) {
     columns.push({ title: "Repository", cell: ({ repository }) => repository?.location });

@@ -45,7 +45,7 @@ pub fn coverage(store: &Store) -> BackupCoverage {
         gaps.by_ref().take(MAX_GAPS).map(|(subject, reason)| BackupGap { subject, reason });
     BackupCoverage {
         policy: cluster_policy(store).cloned(),
-        backed_up_at: run::status(store).succeeded_at.or_else(|| {
+        backed_up_at: run::last_intact_backup(store).or_else(|| {
             // A restored cluster has the backup that it came from, until its policy changes.
             let changed = config(store)?.updated_at.unwrap_or_default();
             store.recovery()?.backup_at.filter(|at| at.seconds >= changed.seconds)

@@ -7,7 +7,7 @@ use jiff::tz::TimeZone;
 use shoal_proto::v1::{BackupPolicy, VolumeSnapshot};
 
 /// Returns the IDs of the snapshots to delete now that `new` exists. `listed` is sorted by age,
-/// oldest first, and may include `new`.
+/// oldest first, has only trusted snapshots, and may include `new`.
 ///
 /// Only snapshots with the instance and the retention group of `new` expire. The last snapshot of
 /// each history stays, and an inconsistent snapshot never takes the place of a consistent snapshot.
