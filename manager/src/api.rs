@@ -53,7 +53,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_core::access::Policy;
+use shoal_core::access::oidc::required;
+use shoal_core::access::{Policy, StackScope, placement, upgrade};
 use shoal_core::clock_random::Context;
 use shoal_core::consequence::ImageVolumes;
 use shoal_core::dispatch::rate_limit::Limiter;
@@ -61,7 +62,7 @@ use shoal_core::operation::admission::Replacement;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::Author;
-use shoal_rpc::auth::User;
+use shoal_rpc::auth::{LOCAL_ADDRESS, User};
 use shoal_spawn::OpaqueArc;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
@@ -179,6 +180,20 @@ impl Api {
         }
     }
 
+    /// Returns the stacks that the user may see.
+    fn scope<'a>(&'a self, store: &'a Store) -> StackScope<'a> {
+        StackScope::new(store, self.user.as_ref().map(|user| &user.access))
+    }
+
+    /// Checks the rules about access that also bind admins.
+    fn check_access_settings(&self, store: &Store, changes: &Changes) -> Result<(), Status> {
+        let is_local = self.author().is_some_and(|author| author.address == LOCAL_ADDRESS);
+        required::check_changes(store, is_local, changes)
+            .map_err(|error| Status::permission_denied(error.to_string()))?;
+        upgrade::check_changes(store, changes)
+            .map_err(|error| Status::failed_precondition(error.to_string()))
+    }
+
     /// Returns a linearizable snapshot that includes everything committed before the call.
     async fn store(&self) -> Result<Store, Status> {
         linearizable_read::barrier(&self.shared.raft).await
@@ -261,6 +276,7 @@ impl Api {
                     let store = &replacement.store().clone();
                     let decided = decide(store, context, changes)?;
                     self.authorize_changes(store, changes)?;
+                    self.check_access_settings(store, changes)?;
                     let verdict = self.review(store, changes, images)?;
                     let warnings = verdict.accept().map_err(|required| self.refusal(&required))?;
 
@@ -271,6 +287,7 @@ impl Api {
                         }
                         turns::Admission::Granted => {
                             self.add_records(store, context, changes);
+                            self.follow_grants(store, context, changes)?;
                             replacement.include_in(changes);
                             return Ok(ControlFlow::Break((decided, warnings)));
                         }
@@ -298,6 +315,22 @@ impl Api {
         if let Some(author) = author {
             shoal_core::volume_operation::record_author(store, &author.user, changes);
         }
+    }
+
+    /// Applies an admin's change of placement constraints to the affected services.
+    fn follow_grants(
+        &self,
+        store: &Store,
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<(), Status> {
+        if !self.user.as_ref().is_some_and(User::is_admin) {
+            return Ok(());
+        }
+        placement::follow_grants(store, context, changes).map_err(|denied| {
+            let message = denied.to_string();
+            Status::failed_precondition(message.trim_start_matches("permission denied: "))
+        })
     }
 
     /// Runs `decide` on the latest state and commits its changes, retrying on conflicts.

@@ -5,6 +5,7 @@
 
 mod audit;
 mod body;
+mod build_node;
 mod login;
 mod session;
 mod subject;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response};
-use shoal_core::access::{Policy, Redaction, RequestError, Visibility};
+use shoal_core::access::{Policy, Redaction, RequestError, StackScope, Visibility};
 use shoal_core::store::Store;
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1::{Access, ErrorReason, UserRole};
@@ -113,7 +114,9 @@ impl Gate {
         }
 
         let mut visibility = if user.is_admin() { Visibility::Full } else { Visibility::Redacted };
-        let needs_authorization = is_deployer && !head.uri.path().starts_with("/grpc.");
+        let is_generic = head.uri.path().starts_with("/grpc.");
+        let is_scoped = user.access.is_limited_viewer() && !is_generic && !method.is_self_service;
+        let needs_authorization = is_scoped || (is_deployer && !is_generic);
         if is_audited || needs_authorization {
             let (mut message, rest) = framing::split_first_message(body, MAX_REQUEST).await?;
             *subject = Subject::of_call(method, &head.headers, &message);
@@ -122,6 +125,12 @@ impl Gate {
                 let policy = Policy::new(&store, &user.access).for_user(&user.author.user);
                 let checked = policy.authorize_request(method.name, is_read, &mut message);
                 visibility = checked.map_err(|error| request_status(error, user))?;
+                self.confine_builds(&store, user, method, &mut head)?;
+            } else if is_scoped {
+                let store = self.raft.store();
+                let scope = StackScope::new(&store, Some(&user.access));
+                let checked = scope.authorize_request(method.name, &mut message);
+                checked.map_err(|error| request_status(error, user))?;
             }
             head.headers.remove(CONTENT_LENGTH);
             body = framing::prepend_message(&message, rest);
@@ -141,11 +150,28 @@ impl Gate {
 
         let response = next.send(Request::from_parts(head, body)).await;
         let has_messages = !response.headers().contains_key(Status::GRPC_STATUS);
-        Ok(if has_messages {
-            self.guard_response(user, method, redaction, response)
-        } else {
-            response
-        })
+        if !has_messages {
+            return Ok(response);
+        }
+        let response =
+            if is_scoped { self.filter_response(user, method, response) } else { response };
+        Ok(self.guard_response(user, method, redaction, response))
+    }
+
+    /// Removes what concerns other stacks from the response to a viewer who is limited to stacks.
+    fn filter_response(
+        &self,
+        user: &User,
+        method: &Method,
+        response: Response<Body>,
+    ) -> Response<Body> {
+        let (raft, access, name) = (self.raft.clone(), user.access.clone(), method.name);
+        let filter = move |message: &[u8]| {
+            let store = raft.store();
+            let filtered = StackScope::new(&store, Some(&access)).filter_response(name, message);
+            filtered.map_err(invalid_response)
+        };
+        response.map(|body| body::map_messages(body, filter))
     }
 
     /// Redacts the response of the RPC at `path` on a node that has no manager. A viewer owns no
@@ -176,17 +202,23 @@ impl Gate {
         let raft = self.raft.clone();
         let access = user.access.clone();
         let redact = move |message: &[u8]| match redaction {
-            None => Ok(message.to_vec()),
+            None => Ok(Some(message.to_vec())),
             Some(rules) => redacted(&Policy::new(&raft.store(), &access), rules, message),
         };
         response.map(|body| body::map_messages(body::fail_on(body, self.token_end(user)), redact))
     }
 }
 
-fn redacted(policy: &Policy<'_>, rules: &Redaction, message: &[u8]) -> Result<Vec<u8>, Status> {
-    policy
-        .redact(rules, message)
-        .map_err(|error| Status::internal(format!("invalid response: {error}")))
+fn redacted(
+    policy: &Policy<'_>,
+    rules: &Redaction,
+    message: &[u8],
+) -> Result<Option<Vec<u8>>, Status> {
+    policy.redact(rules, message).map(Some).map_err(invalid_response)
+}
+
+fn invalid_response(error: prost::DecodeError) -> Status {
+    Status::internal(format!("invalid response: {error}"))
 }
 
 fn request_status(error: RequestError, user: &User) -> Status {

@@ -6,6 +6,7 @@ mod grants;
 mod hostile_worker;
 mod laptop;
 mod list_limits;
+mod narrowing;
 mod node_port;
 mod roles;
 mod untrusted_projects;

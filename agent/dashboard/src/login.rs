@@ -74,7 +74,9 @@ impl Dashboard {
             }
         };
         Ok(json_response(&match response {
-            LoginResponse::Provider(name) => json!({ "method": "token", "provider": name }),
+            LoginResponse::Provider { name, is_required } => {
+                json!({ "method": if is_required { "provider" } else { "token" }, "provider": name })
+            }
             LoginResponse::LinkUser(name, access) => json!({ "name": name, "role": access.role }),
             LoginResponse::Redirect { url, secret } => json!({ "url": url, "secret": secret }),
             LoginResponse::Session(token, lifetime) => {

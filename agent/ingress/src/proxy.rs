@@ -11,7 +11,6 @@ mod balancer;
 mod basic_auth;
 mod body;
 mod budget;
-mod cluster_addresses;
 mod compression;
 mod config;
 mod endpoint;
@@ -44,6 +43,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+pub use shoal_proto::spec::route::ClusterAddresses;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -51,7 +51,6 @@ use tokio_util::task::TaskTracker;
 
 use self::balancer::Balancer;
 use self::budget::Budget;
-pub use self::cluster_addresses::ClusterAddresses;
 pub use self::config::{CertificatePem, Change, ConfigError, Redirect, Route, Scheme, Settings};
 pub use self::forward_auth::ForwardAuth;
 use self::health_check::HealthCheck;

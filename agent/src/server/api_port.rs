@@ -5,6 +5,7 @@
 //! Raft and heartbeats. Only calls with a valid token move to those threads.
 
 mod admission;
+mod allow_list;
 mod dispatch;
 mod domain;
 mod token_limits;
@@ -15,6 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use http::HeaderValue;
+use http::header::STRICT_TRANSPORT_SECURITY;
 use rustix::net::sockopt;
 use shoal_rpc::client::Transport;
 use shoal_rpc::listener::{
@@ -28,7 +31,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::admission::Admission;
 use self::dispatch::Dispatcher;
 use super::MAX_STREAMS;
-use super::external_tls::ListenerConfig;
+use super::external_tls::{ListenerConfig, PortKind};
 use crate::api::UserApi;
 use crate::cluster::role::RoleHandle;
 
@@ -40,6 +43,8 @@ const PREAUTH_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Time after which a client that neither responds nor reads from its socket is disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Makes browsers use only HTTPS for the domain, but not its subdomains, for a year (RFC 6797).
+const HSTS: &str = "max-age=31536000";
 const LIMITS: Limits = Limits {
     drain_timeout: Some(PREAUTH_TIMEOUT),
     ping: Some((PING_INTERVAL, STALL_TIMEOUT)),
@@ -66,7 +71,9 @@ impl ApiPort {
         let (listener, tls) = config.open(self.role.clone()).await?;
         tracing::info!(address = %listener.local_addr()?, "the API port is listening");
         let listener = listener.into_std()?;
-        Ok(self.serve(|| Ok(incoming(TcpListener::from_std(listener)?, tls, HANDSHAKE_TIMEOUT)))?)
+        Ok(self.serve(PortKind::Api, || {
+            Ok(incoming(TcpListener::from_std(listener)?, tls, HANDSHAKE_TIMEOUT))
+        })?)
     }
 
     /// Also serves the dashboard's domain. Returns the queue for its connections, and a handle that
@@ -83,7 +90,11 @@ impl ApiPort {
     }
 
     /// Serves the connections of `open`, which is called in the context of the API's thread.
-    fn serve(&mut self, open: impl FnOnce() -> io::Result<Established>) -> io::Result<()> {
+    fn serve(
+        &mut self,
+        kind: PortKind,
+        open: impl FnOnce() -> io::Result<Established>,
+    ) -> io::Result<()> {
         let running = match self.running.take() {
             Some(running) => running,
             None => {
@@ -94,7 +105,7 @@ impl ApiPort {
         };
         let (runtime, dispatcher) = self.running.insert(running);
         let _context = runtime.enter();
-        runtime.spawn(accept(open()?, self.role.clone(), dispatcher.clone()));
+        runtime.spawn(accept(open()?, kind, self.role.clone(), dispatcher.clone()));
         Ok(())
     }
 }
@@ -107,7 +118,12 @@ impl Drop for ApiPort {
     }
 }
 
-async fn accept(mut established: Established, role: RoleHandle, dispatcher: Dispatcher) {
+async fn accept(
+    mut established: Established,
+    kind: PortKind,
+    role: RoleHandle,
+    dispatcher: Dispatcher,
+) {
     let mut admission = Admission::new();
     while let Some((stream, peer)) = established.recv().await {
         if let Err(error) = detect_stalls(stream.get_ref().0) {
@@ -123,6 +139,7 @@ async fn accept(mut established: Established, role: RoleHandle, dispatcher: Disp
                 () = held.evicted() => {}
                 // Clients then fail over to another manager.
                 () = watched.wait_until_not_manager() => {}
+                () = allow_list::removal(&watched, peer.ip()) => {}
             }
         });
 
@@ -133,11 +150,17 @@ async fn accept(mut established: Established, role: RoleHandle, dispatcher: Disp
             // If the ticket allows no further request, the dispatcher rejects this one.
             let known =
                 domain::well_known(&role, &request).filter(|_| held.begin_request().is_some());
-            let response = match known {
+            let response = match known.or_else(|| allow_list::refusal(&role, &request, &held)) {
                 Some(response) => std::future::ready(response).boxed(),
                 None => dispatcher.clone().serve(request, Arc::clone(&held)),
             };
-            response.map(Ok)
+            response.map(move |mut response| {
+                if kind == PortKind::Domain {
+                    let policy = HeaderValue::from_static(HSTS);
+                    response.headers_mut().insert(STRICT_TRANSPORT_SECURITY, policy);
+                }
+                Ok(response)
+            })
         });
 
         let stays_unauthenticated = Box::pin(async move {

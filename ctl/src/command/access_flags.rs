@@ -2,7 +2,23 @@
 
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
-use shoal_proto::v1::{Access, UserRole};
+use shoal_proto::Feature;
+use shoal_proto::v1::alerts_client::AlertsClient;
+use shoal_proto::v1::{Access, GetClusterStatusRequest, UserRole};
+use shoal_rpc::client::Transport;
+
+/// Checks that all managers enforce the limits of [`Feature::NarrowAccess`]. An older leader would
+/// call them invalid, or drop them.
+pub(super) async fn require_narrow_access(transport: Transport) -> anyhow::Result<()> {
+    let status =
+        AlertsClient::new(transport).get_cluster_status(GetClusterStatusRequest {}).await?;
+    let protocol = status.into_inner().versions.map_or(0, |versions| versions.protocol);
+    ensure!(
+        Feature::NarrowAccess.is_in(protocol),
+        "not all managers support that limit yet; run \"ctl cluster upgrade\""
+    );
+    Ok(())
+}
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(super) enum Role {
@@ -29,7 +45,7 @@ pub(crate) struct NewAccess {
     /// Role to give
     #[arg(long, value_enum)]
     role: Role,
-    /// Limit a deployer to matching stacks, such as shop or 'pr-*' (default: all stacks)
+    /// Limit a deployer or viewer to matching stacks, such as shop or 'pr-*' (default: all stacks)
     #[arg(long, value_name = "PATTERN")]
     stack: Vec<String>,
     /// Make an exception to a deployer's limits
@@ -53,10 +69,10 @@ pub(crate) struct AccessChange {
     /// Change the role
     #[arg(long, value_enum)]
     role: Option<Role>,
-    /// Add a stack pattern to a deployer
+    /// Add a stack pattern to a deployer or viewer
     #[arg(long, value_name = "PATTERN")]
     stack_add: Vec<String>,
-    /// Remove a stack pattern from a deployer
+    /// Remove a stack pattern from a deployer or viewer
     #[arg(long, value_name = "PATTERN")]
     stack_rm: Vec<String>,
     /// Add a grant
@@ -75,12 +91,12 @@ impl AccessChange {
     /// Returns the permissions that result from `old`.
     pub(super) fn apply(&self, old: &Access) -> anyhow::Result<Access> {
         let role = self.role.map_or(old.role(), UserRole::from);
+        let keeps_lists = role == UserRole::Deployer || role == old.role();
         let edit = |old: &[String], add: &[String], remove: &[String]| {
             for item in remove {
                 ensure!(old.contains(item), "cannot remove {item}: it is not in {old:?}");
             }
-            let kept =
-                old.iter().filter(|entry| role == UserRole::Deployer && !remove.contains(entry));
+            let kept = old.iter().filter(|entry| keeps_lists && !remove.contains(entry));
             Ok(Vec::from_iter(kept.chain(add).cloned()))
         };
         let stacks = edit(&old.stacks, &self.stack_add, &self.stack_rm)?;
@@ -88,6 +104,10 @@ impl AccessChange {
         ensure!(
             role != UserRole::Deployer || !stacks.is_empty(),
             "a deployer needs at least one stack; add --stack-add PATTERN"
+        );
+        ensure!(
+            !old.is_limited_viewer() || !stacks.is_empty() || self.role.is_some(),
+            "a viewer without stacks sees the whole cluster; to confirm that, add --role viewer"
         );
         Ok(Access { role: role.into(), stacks, grants })
     }

@@ -12,7 +12,7 @@ use shoal_proto::v1::users_client::UsersClient;
 use shoal_proto::v1::{self, OidcProvider, OidcRule, SetOidcProviderRequest};
 use shoal_rpc::client::Transport;
 
-use super::access_flags::NewAccess;
+use super::access_flags::{NewAccess, require_narrow_access};
 use super::token::GRANTS_HELP;
 use crate::client::Client;
 use crate::ui::{confirm, output};
@@ -38,7 +38,23 @@ pub(crate) enum Command {
     Show,
     /// Change the provider's settings
     #[command(arg_required_else_help = true)]
-    Update(Settings),
+    Update {
+        #[command(flatten)]
+        settings: Settings,
+        /// Let people log in only through the provider. API tokens still work for calls, and the
+        /// agent's socket and SSH always work
+        #[arg(
+            long,
+            num_args = 0..=1,
+            default_missing_value = "true",
+            require_equals = true,
+            value_name = "true|false"
+        )]
+        required: Option<bool>,
+        /// Do not prompt for confirmation
+        #[arg(short, long)]
+        force: bool,
+    },
     /// Add a rule that gives a role to the users with certain claims
     #[command(after_help = GRANTS_HELP)]
     AddRule(Rule),
@@ -135,8 +151,16 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let provider = OidcProvider { issuer, client_id, rules, ..OidcProvider::default() };
             request.client_secret = settings.apply(request.provider.insert(provider))?;
         }
-        Command::Update(settings) => {
-            request.client_secret = settings.apply(request.provider.insert(connected()?))?;
+        Command::Update { settings, required, force } => {
+            let provider = request.provider.insert(connected()?);
+            provider.required = required.unwrap_or(provider.required);
+            request.client_secret = settings.apply(provider)?;
+            if required == Some(true) {
+                require_narrow_access(client.transport()).await?;
+                if print_affected_users(&mut users, &request).await? {
+                    confirm::accept("require single sign-on", force)?;
+                }
+            }
         }
         Command::AddRule(rule) => request.provider.insert(connected()?).rules.push(rule.into()),
         Command::RmRule { number, force } => {
@@ -189,6 +213,7 @@ fn show(state: &v1::GetOidcProviderResponse) -> anyhow::Result<()> {
         ("Client ID:", provider.client_id),
         ("Scopes:", provider.scopes.join(", ")),
         ("Sessions:", lifetime.unwrap_or_default()),
+        ("Required:", if provider.required { "yes".to_owned() } else { String::new() }),
         ("Redirect URI:", format!("{placeholder}{}", state.redirect_uri)),
     ];
     for (label, value) in lines.iter().filter(|(_, value)| !value.is_empty()) {

@@ -14,7 +14,7 @@ use shoal_proto::v1;
 use shoal_proto::v1::tokens_client::TokensClient;
 use shoal_rpc::client::Transport;
 
-use super::access_flags::{AccessChange, NewAccess};
+use super::access_flags::{AccessChange, NewAccess, require_narrow_access};
 use crate::client::Client;
 use crate::command::ListArgs;
 use crate::ui::batch_errors::Batch;
@@ -42,7 +42,10 @@ Quotas, which are set like grants and apply to all of the deployer's stacks toge
   quota-size=SIZE    Data in the cluster state (default: 50MiB)
   quota-objects=N    Stacks, services, networks, volumes, secrets and so on (default: 10000)
   quota-tasks=N      Replicas (default: 5000)
-  quota-mirror=SIZE  Mirrored volumes (default: 0)";
+  quota-mirror=SIZE  Mirrored volumes (default: 0)
+
+Placement, which is set like a grant and which the deployer cannot override:
+  constraint=RULE  Run tasks and builds only on matching nodes, as in constraint=node.role==worker";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -102,7 +105,7 @@ const TABLE: Table<'_> = Table {
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
     let mut tokens = TokensClient::new(client.transport());
     match command {
-        Command::Create(args) => create(tokens, args).await?,
+        Command::Create(args) => create(client.transport(), args).await?,
         Command::Ls(args) => {
             let listed = tokens.list_tokens(v1::ListTokensRequest {}).await?.into_inner().tokens;
             args.print(TABLE, &listed.iter().map(row).collect::<Vec<_>>(), &listed)?;
@@ -127,16 +130,20 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     Ok(ExitCode::SUCCESS)
 }
 
-async fn create(mut tokens: TokensClient<Transport>, args: Create) -> anyhow::Result<()> {
+async fn create(transport: Transport, args: Create) -> anyhow::Result<()> {
     let Create { name, access, expires, quiet } = args;
     let access = v1::Access::from(access);
+    if access.is_narrowed() {
+        require_narrow_access(transport.clone()).await?;
+    }
+
     let role = access.role();
     let request = v1::CreateTokenRequest {
         name: name.clone(),
         access: Some(access),
         expires_in: expires.map(proto_duration),
     };
-    let created = tokens.create_token(request).await?.into_inner();
+    let created = TokensClient::new(transport).create_token(request).await?.into_inner();
     if !quiet {
         output::note(format!("Created the {role} token {name}. It is shown only once:"));
     }

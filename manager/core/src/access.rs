@@ -8,6 +8,8 @@
 //!   allowlisted fields.
 //! - [`Policy::redact`]: responses lose their sensitive fields.
 //!
+//! A viewer who is limited to stacks has a [`StackScope`] as well.
+//!
 //! Methods, object kinds and spec fields that this module does not know are denied. A Git source
 //! must also pass the first two checks as the deployer who created it.
 
@@ -20,15 +22,18 @@ mod image;
 mod image_reader;
 pub mod oidc;
 mod operations;
+pub mod placement;
 mod quota;
 mod redact;
 mod request;
+mod scope;
 pub mod session;
 pub mod source_access;
 mod spec;
 pub mod target;
 pub mod token;
 mod ulimit;
+pub mod upgrade;
 pub mod user;
 mod volume;
 
@@ -36,13 +41,14 @@ use std::collections::BTreeMap;
 
 use shoal_proto::StackId;
 use shoal_proto::api::git_source;
-use shoal_proto::api::grant::missing_grant_message;
+use shoal_proto::api::grant::{CONSTRAINT_PREFIX, missing_grant_message};
 use shoal_proto::v1::{Access, UserRole};
 
 pub use grant::{Grant, GrantError, GrantKind};
 pub(crate) use image_reader::{limit_loader_images, service_image_limits, task_image_limits};
 pub use redact::Redaction;
 pub use request::{RequestError, Visibility};
+pub use scope::StackScope;
 
 use crate::store::{Conflict, Key, Object, Payload, Store};
 
@@ -70,6 +76,16 @@ pub enum Denied {
         "permission denied: {subject} belongs to {owner}, and no grant overrides that; {remedy}"
     )]
     Owned { subject: String, owner: String, remedy: String },
+    #[error(
+        "permission denied: {subject} would violate the imposed constraint \
+         {constraint}; {remedy}"
+    )]
+    Placement { subject: String, constraint: String, remedy: String },
+    #[error(
+        "permission denied: {subject} is not open to a viewer of certain stacks; \
+         your stacks: {own}"
+    )]
+    OutOfScope { subject: String, own: String },
     #[error("the field {field} has a value that this version of Shoal does not define")]
     UnknownValue { field: String },
     /// The change set cannot be applied, so its result cannot be checked.
@@ -129,6 +145,8 @@ impl<'a> Policy<'a> {
 
         let mut creator_access = source.and_then(|source| source.owner.clone());
         if let Some(access) = &mut creator_access {
+            // The source has its own copy of the creator's constraints, which an admin can change.
+            access.grants.retain(|grant| !grant.starts_with(CONSTRAINT_PREFIX));
             access.grants.extend_from_slice(&self.access.grants);
         }
         Self { user, creator_access, ..self }
@@ -217,7 +235,8 @@ impl<'a> Policy<'a> {
 
     /// Checks that the user's grants allow everything that `grants` allow.
     pub(crate) fn require_all(&self, grants: &[String], subject: &str) -> Result<(), Denied> {
-        let mut needed = grants.iter().filter_map(|text| text.parse::<Grant>().ok());
+        let parsed = grants.iter().filter_map(|text| text.parse::<Grant>().ok());
+        let mut needed = parsed.filter(|grant| grant.kind != GrantKind::Constraint);
         match needed.find(|grant| !self.grants().any(|own| own.includes(grant))) {
             Some(grant) => Err(Denied::Grant { subject: subject.to_owned(), grant }),
             None => Ok(()),

@@ -255,6 +255,7 @@ pub(crate) fn service(number: u128, name: &str, replicas: u64) -> Service {
         image_limits: Vec::new(),
         image_platforms: Vec::new(),
         image_update: Box::default(),
+        imposed_constraints: Vec::new(),
     }
 }
 

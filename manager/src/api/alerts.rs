@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use reqwest::Url;
+use shoal_core::access::StackScope;
 use shoal_core::alert::notifier::{self, NotifierError};
 use shoal_core::alert::outbox::Batch;
 use shoal_core::alert::{archive, silence};
@@ -45,7 +46,7 @@ impl Alerts for Api {
         let Some(leader) = leader else {
             let lost = quorum::alert(raft, SystemTime::now());
             let lost = lost.ok_or_else(|| crate::linearizable_read::no_leader(raft))?;
-            let mut status = status(&store, &unreachable_managers(raft));
+            let mut status = status(&store, self.scope(&store), &unreachable_managers(raft));
             // This request does not know when the outage began.
             status.alerts.insert(0, v1::Alert { meta: None, ..(&lost).into() });
             return Ok(Response::new(status));
@@ -57,7 +58,8 @@ impl Alerts for Api {
         let raft_id = |alert: &Arc<Alert>| store.node(alert.subject.id.parse().ok()?)?.raft_id;
         let unreachable = unreachable.filter_map(raft_id).map(u64::from).collect();
         let leader = leader.spec.name.clone();
-        Ok(Response::new(GetClusterStatusResponse { leader, ..status(&store, &unreachable) }))
+        let status = status(&store, self.scope(&store), &unreachable);
+        Ok(Response::new(GetClusterStatusResponse { leader, ..status }))
     }
 
     async fn create_notifier(
@@ -162,7 +164,9 @@ impl Alerts for Api {
         request: Request<v1::ListAlertsRequest>,
     ) -> Result<Response<v1::ListAlertsResponse>, Status> {
         let store = self.store_for(&request).await?;
-        Ok(Response::new(archive::alerts(&store, &request.into_inner().filter.unwrap_or_default())))
+        let filter = request.into_inner().filter.unwrap_or_default();
+        let visible = self.scope(&store);
+        Ok(Response::new(archive::alerts(&store, &filter, &|stack| visible.has_stack(stack))))
     }
 
     async fn list_job_runs(
@@ -179,7 +183,10 @@ impl Alerts for Api {
         if !filter.name.is_empty() && !has_runs {
             filter.name = lookup::service(&store, &filter.name).map_err(not_found)?.id.to_string();
         }
-        Ok(Response::new(archive::job_runs(&store, &filter, request.failed)))
+
+        let visible = self.scope(&store);
+        let is_visible = |stack: &str| visible.has_stack(stack);
+        Ok(Response::new(archive::job_runs(&store, &filter, request.failed, &is_visible)))
     }
 }
 
@@ -202,37 +209,49 @@ pub(super) fn dashboard_url(text: &str) -> Result<String, Status> {
 }
 
 /// Summarizes the store, given the Raft IDs of the unreachable managers.
-fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusResponse {
+fn status(
+    store: &Store,
+    visible: StackScope<'_>,
+    unreachable: &BTreeSet<u64>,
+) -> GetClusterStatusResponse {
     let mut alerts: Vec<&Alert> = store.alerts().map(Arc::as_ref).collect();
+    alerts.retain(|alert| visible.has_stack(&alert.subject.stack));
     alerts.sort_by_key(|alert| (Reverse(alert.severity), alert.meta.created_version));
 
     let is_ready = |node: &Arc<Node>| node.is_connected();
     // `None` for a worker.
     let is_reachable =
         |node: &Arc<Node>| Some(!unreachable.contains(&node.raft_id?.get()) && is_ready(node));
+    let services = || store.services().filter(|service| visible.has_stack_id(service.stack));
     let started =
-        store.services().map(Arc::as_ref).filter(|service| !is_stopped_by_operator(store, service));
+        services().map(Arc::as_ref).filter(|service| !is_stopped_by_operator(store, service));
     let is_healthy = shoal_core::view::service_health(store);
 
+    let summary = GetClusterStatusResponse {
+        versions: Some(shoal_core::rules::version::versions(store)),
+        nodes: Some(count(store.nodes().map(is_ready))),
+        managers: Some(count(store.nodes().filter_map(is_reachable))),
+        services: Some(count(started.map(is_healthy))),
+        stopped_services: services()
+            .map(|service| u32::from(is_stopped_by_operator(store, service)))
+            .sum(),
+        alerts: alerts.into_iter().map(v1::Alert::from).collect(),
+        ..GetClusterStatusResponse::default()
+    };
+    if !visible.is_unlimited() {
+        return summary;
+    }
+
     GetClusterStatusResponse {
-        leader: String::new(),
         floating_addresses: shoal_core::rules::floating_address::statuses(store),
         mirrors: shoal_core::view::mirrors(store),
         edge_nodes: shoal_core::rules::edge::summary(store),
         recovery: store.recovery().cloned(),
         silences: silence::active(store, SystemTime::now()).cloned().collect(),
-        versions: Some(shoal_core::rules::version::versions(store)),
         backup_coverage: Some(shoal_core::volume_operation::backup::policy::coverage(store)),
-        nodes: Some(count(store.nodes().map(is_ready))),
-        managers: Some(count(store.nodes().filter_map(is_reachable))),
-        services: Some(count(started.map(is_healthy))),
-        stopped_services: store
-            .services()
-            .map(|service| u32::from(is_stopped_by_operator(store, service)))
-            .sum(),
         notes: status_notes(store),
         notifiers: Some(count(store.notifiers().map(|notifier| notifier.outbox.error.is_empty()))),
-        alerts: alerts.into_iter().map(v1::Alert::from).collect(),
+        ..summary
     }
 }
 

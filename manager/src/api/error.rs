@@ -28,6 +28,8 @@ pub(crate) fn denied_status(denied: Denied, user: &User) -> Status {
         }
         Denied::Conflict(conflict) => return ProposeError::Conflict(conflict).into(),
         Denied::UnknownValue { .. } => return Status::invalid_argument(status.message()),
+        Denied::Placement { constraint, .. } => ("constraint", constraint),
+        Denied::OutOfScope { .. } => ("role", "viewer".to_owned()),
         Denied::Stack { stack, .. } => ("stack", stack),
         Denied::Grant { grant, .. } => ("grant", grant.to_string()),
     };

@@ -66,6 +66,7 @@ impl Ingress for Api {
             dashboard: dashboard::status(&store),
             next_dashboard: dashboard::next_status(&store),
             public_url: dashboard::public_url(&store).unwrap_or_default(),
+            dashboard_allow: state.dashboard_allow,
             shared_hosts: state.shared_hosts,
             internal_ca_pem: state.internal_ca.unwrap_or_default().chain,
         }))
@@ -108,6 +109,11 @@ impl Ingress for Api {
         let changed = self.change(|store, context, changes| {
             let covers = |pem: &KeyPairPem| is_valid_for(pem, &request.host);
             dashboard::set(store, request, &covers, context, changes).map_err(to_status)?;
+            // A client of the Unix socket has no IP address.
+            if let Some(client) = self.author().and_then(|author| author.address.parse().ok()) {
+                dashboard::allow::check_sender(store, request, client)
+                    .map_err(|error| to_status(error.into()))?;
+            }
             Ok(store.dashboard_domain().is_none())
         });
         let (had_no_domain, store) = changed.await?;

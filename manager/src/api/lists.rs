@@ -1,5 +1,6 @@
 //! Filters, sorts and pages the listings of the control API.
 
+use shoal_core::access::StackScope;
 use shoal_core::rules::placement::PlacementRules;
 use shoal_core::store::{Object, Service, Store, Task};
 use shoal_core::view::{self, RaftGroup, Scope};
@@ -38,10 +39,12 @@ pub(super) fn nodes(
 
 pub(super) fn stacks(
     store: &Store,
+    visible: StackScope<'_>,
     request: &v1::ListStacksRequest,
 ) -> Result<v1::ListStacksResponse, Status> {
     let page = Page::parse(request.page_size, &request.page_token)?;
     let stacks = store.stacks().filter(|stack| stack.spec.name.starts_with(&request.name_prefix));
+    let stacks = stacks.filter(|stack| visible.has_stack(&stack.spec.name));
     let stacks = sorted(stacks.map(|stack| (stack.spec.name.clone(), stack)));
     let (stacks, next_page_token) = page.fill(stacks, |stack| view::stack_summary(store, stack));
     Ok(v1::ListStacksResponse { stacks, next_page_token })
@@ -49,12 +52,14 @@ pub(super) fn stacks(
 
 pub(super) fn services(
     store: &Store,
+    visible: StackScope<'_>,
     request: &v1::ListServicesRequest,
 ) -> Result<v1::ListServicesResponse, Status> {
     let page = Page::parse(request.page_size, &request.page_token)?;
     let scope = Scope::parse(store, &request.stack, "", "").map_err(not_found)?;
     let services = store.services().filter(|&service| {
         service.spec.name.starts_with(&request.name_prefix)
+            && visible.has_stack_id(service.stack)
             && matches_labels(&service.spec.labels, &request.labels, &[])
             && scope.contains(store, &Object::Service(service.clone()))
     });
@@ -66,11 +71,13 @@ pub(super) fn services(
 
 pub(super) fn networks(
     store: &Store,
+    visible: StackScope<'_>,
     request: &v1::ListNetworksRequest,
 ) -> Result<v1::ListNetworksResponse, Status> {
     let page = Page::parse(request.page_size, &request.page_token)?;
     let networks = store.cluster_networks().filter(|network| {
         network.spec.name.starts_with(&request.name_prefix)
+            && visible.has_stack_id(network.stack)
             && matches_labels(&network.spec.labels, &request.labels, &[])
     });
     let networks = sorted(networks.map(|network| (network.spec.name.clone(), network)));
@@ -80,10 +87,12 @@ pub(super) fn networks(
 
 pub(super) fn volumes(
     store: &Store,
+    visible: StackScope<'_>,
     request: &v1::ListClusterVolumesRequest,
 ) -> Result<v1::ListClusterVolumesResponse, Status> {
     let page = Page::parse(request.page_size, &request.page_token)?;
     let volumes = store.volumes().filter(|volume| volume.name.starts_with(&request.name_prefix));
+    let volumes = volumes.filter(|volume| visible.has_volume(volume));
     let volumes = sorted(volumes.map(|volume| {
         let (name, node, id) = (&volume.name, &volume.node_name, volume.id);
         (format!("{name}{SEPARATOR}{node}{SEPARATOR}{id}"), volume)
@@ -95,6 +104,7 @@ pub(super) fn volumes(
 
 pub(super) fn tasks(
     store: &Store,
+    visible: StackScope<'_>,
     request: &v1::ListTasksRequest,
 ) -> Result<v1::ListTasksResponse, Status> {
     let page = Page::parse(request.page_size, &request.page_token)?;
@@ -108,6 +118,7 @@ pub(super) fn tasks(
     let first_service = page.after.split(SEPARATOR).next().unwrap_or_default();
     let services = store.services().filter(|service| {
         service.spec.name.as_str() >= first_service
+            && visible.has_stack_id(service.stack)
             && owner.is_none_or(|owner| owner == service.id)
             && service.spec.name.starts_with(&request.name_prefix)
     });

@@ -97,6 +97,12 @@ impl Api {
     }
 
     pub(super) fn may_see(&self, store: &Store, operation: &Operation) -> bool {
+        let visible = self.scope(store);
+        if !visible.is_unlimited() {
+            let stacks = &operation.stacks;
+            return !stacks.is_empty() && stacks.iter().all(|stack| visible.has_stack(stack));
+        }
+
         let deployer = self.deployer();
         deployer.is_none_or(|user| Policy::new(store, &user.access).owns_operation(operation))
     }

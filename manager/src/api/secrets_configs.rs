@@ -6,6 +6,7 @@ mod secrets;
 
 use std::collections::BTreeSet;
 
+use shoal_core::access::StackScope;
 use shoal_core::secrets_configs::{self, PayloadError, PayloadUpdate};
 use shoal_core::store::Store;
 use shoal_core::view;
@@ -64,6 +65,7 @@ fn names(store: &Store, kind: PayloadKind, stack: Option<StackId>) -> BTreeSet<&
 /// Returns a page of the latest versions, and the next page token.
 pub(super) fn list(
     store: &Store,
+    visible: StackScope<'_>,
     kind: PayloadKind,
     name_prefix: &str,
     labels: &[String],
@@ -73,6 +75,7 @@ pub(super) fn list(
     let newest =
         names.filter_map(|name| Some((name.to_owned(), store.newest_payload(kind, name)?)));
     let wanted = newest.filter(|(_, newest)| matches_labels(&newest.spec.labels, labels, &[]));
+    let wanted = wanted.filter(|(_, newest)| visible.has_payload(newest));
     page.fill(wanted, |newest| view::payload_summary(store, newest))
 }
 

@@ -49,8 +49,9 @@ impl Stacks for Api {
     ) -> Reply<ListStackRevisionsResponse> {
         let store = self.store_for(&request).await?;
         let ListStackRevisionsRequest { stack, limit } = request.into_inner();
+        let visible = self.scope(&store);
         let stacks = match stack.as_str() {
-            "" => store.stacks().collect(),
+            "" => store.stacks().filter(|stack| visible.has_stack(&stack.spec.name)).collect(),
             name => vec![lookup::stack(&store, name).map_err(not_found)?],
         };
         let mut all: Vec<_> =

@@ -28,11 +28,11 @@ pub(super) fn fail_on(mut body: Body, end: impl Future<Output = Status> + Send +
     }))
 }
 
-/// Applies `map` to each message of a response. An error ends the response between two messages,
-/// with its status in the trailers.
+/// Applies `map` to each message of a response. `None` omits the message. An error ends the response
+/// between two messages, with its status in the trailers.
 pub(super) fn map_messages(
     mut body: Body,
-    mut map: impl FnMut(&[u8]) -> Result<Vec<u8>, Status> + Send + 'static,
+    mut map: impl FnMut(&[u8]) -> Result<Option<Vec<u8>>, Status> + Send + 'static,
 ) -> Body {
     Body::new(StreamBody::new(async_stream::stream! {
         let mut buffer = BytesMut::new();
@@ -57,12 +57,14 @@ pub(super) fn map_messages(
 /// Removes the complete messages from `buffer` and returns their replacements.
 fn map_complete(
     buffer: &mut BytesMut,
-    map: &mut impl FnMut(&[u8]) -> Result<Vec<u8>, Status>,
+    map: &mut impl FnMut(&[u8]) -> Result<Option<Vec<u8>>, Status>,
 ) -> Result<Bytes, Status> {
     let mut output = BytesMut::new();
     while let Some(message) = first_message(buffer) {
         let length = PREFIX_LEN + message.len();
-        output.extend_from_slice(&prefixed(&map(message)?));
+        if let Some(replacement) = map(message)? {
+            output.extend_from_slice(&prefixed(&replacement));
+        }
         buffer.advance(length);
     }
     if buffer.is_empty() {

@@ -142,7 +142,9 @@ impl Gate {
     ) -> Result<LoginResponse, Status> {
         let response = match request {
             LoginRequest::Describe => {
-                Ok(LoginResponse::Provider(oidc::provider(&self.raft.store()).map(display_name)))
+                let store = self.raft.store();
+                let name = oidc::provider(&store).map(display_name);
+                Ok(LoginResponse::Provider { name, is_required: oidc::required::is_on(&store) })
             }
             LoginRequest::PreviewLink(code) => {
                 let user = self.link_user(&code).await;

@@ -126,6 +126,7 @@ impl Gate {
             let store = self.raft.store();
             let bearer = parent.new_session([random::bits(), random::bits()]);
             let token = super::token::valid(store.token(parent.id()))?;
+            super::token::check_login_method(&store, token)?;
             let TokenSession { hash, device, address, .. } = client.session(&bearer, device);
             let new = session::new(token, hash, SystemTime::now());
             Ok::<_, Status>((TokenSession { device, address, ..new }, bearer))

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use shoal_core::access::oidc::required;
 use shoal_core::access::session;
 use shoal_core::store::{Store, Token};
 use shoal_proto::Timestamp;
@@ -142,7 +143,7 @@ impl Gate {
     pub(super) fn check_current(&self, store: &Store, user: &User) -> Result<(), Status> {
         let Some(id) = user.token else { return Ok(()) };
         if let Some(session) = &user.session {
-            self.valid_session(store.token(id).ok_or_else(session_ended)?, &session.hash)?;
+            self.valid_session(store, store.token(id).ok_or_else(session_ended)?, &session.hash)?;
         }
         let token = valid(store.token(id))?;
         if token.access != user.access {
@@ -162,15 +163,27 @@ impl Gate {
         if !bearer.is_session() {
             return Ok((valid(token.filter(|token| token.hash == hash))?, None));
         }
-        let session = self.valid_session(token.ok_or_else(session_ended)?, &hash)?;
+        let session = self.valid_session(store, token.ok_or_else(session_ended)?, &hash)?;
         Ok((valid(token)?, Some(session)))
     }
 
-    fn valid_session(&self, token: &Token, hash: &[u8]) -> Result<TokenSession, Status> {
+    fn valid_session(
+        &self,
+        store: &Store,
+        token: &Token,
+        hash: &[u8],
+    ) -> Result<TokenSession, Status> {
+        check_login_method(store, token)?;
         let found = self.sessions.find(token, hash);
         let found = found.filter(|found| !session::time_left(found, SystemTime::now()).is_zero());
         found.ok_or_else(session_ended)
     }
+}
+
+/// Checks that `token` may have sessions, including those that only this manager's memory holds.
+pub(super) fn check_login_method(store: &Store, token: &Token) -> Result<(), Status> {
+    let checked = required::check_session(store, token);
+    checked.map_err(|error| Status::unauthenticated(error.to_string()))
 }
 
 fn session_ended() -> Status {

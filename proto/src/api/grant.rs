@@ -1,7 +1,34 @@
-//! The message for a missing grant, and the grants of tokens from release 0.1.
+//! The message for a missing grant, the grants of tokens from release 0.1, and the entries that
+//! narrow a user's access.
+
+use crate::v1::{Access, UserRole};
+
+/// The start of a grant that imposes a placement constraint.
+pub const CONSTRAINT_PREFIX: &str = "constraint=";
 
 /// The grants of a deployer's token that was created before ports and host names needed any.
 pub const LEGACY_GRANTS: [&str; 2] = ["domain=*", "port=1024-65535"];
+
+/// Returns the placement constraints that `grants` impose.
+#[must_use]
+pub fn imposed_constraints(grants: &[String]) -> Vec<String> {
+    let constraints = grants.iter().filter_map(|grant| grant.strip_prefix(CONSTRAINT_PREFIX));
+    constraints.map(str::to_owned).collect()
+}
+
+impl Access {
+    /// Returns whether this is a viewer who sees only certain stacks.
+    #[must_use]
+    pub fn is_limited_viewer(&self) -> bool {
+        self.role() == UserRole::Viewer && !self.stacks.is_empty()
+    }
+
+    /// Returns whether these permissions need [`crate::Feature::NarrowAccess`].
+    #[must_use]
+    pub fn is_narrowed(&self) -> bool {
+        self.is_limited_viewer() || !imposed_constraints(&self.grants).is_empty()
+    }
+}
 
 /// Explains that `subject` needs `grant`, and names the command that adds it. `user` is the
 /// caller's name, such as `token:ci`. The command has a placeholder if that names no token.

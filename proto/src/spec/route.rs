@@ -1,6 +1,7 @@
 //! Validation of the routes and settings of the HTTP(S) ingress.
 
 mod backend_tls;
+mod cluster_addresses;
 mod compatibility;
 mod forward_auth;
 mod maintenance;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tonic::codegen::http::{HeaderName, HeaderValue, Uri};
 
+pub use self::cluster_addresses::ClusterAddresses;
 pub use self::forward_auth::AuthUrl;
 use crate::api::time::std_duration;
 use crate::v1::{HttpRoute, IngressSettings, PayloadKind, PayloadReference, RouteTls};
@@ -100,7 +102,11 @@ pub fn parse_range(text: &str) -> Option<IpNet> {
     text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
 }
 
-fn check_ranges(field: &'static str, ranges: &[String]) -> Result<(), RouteError> {
+/// Checks that each entry of the list `field` is an IP address or a CIDR range.
+///
+/// # Errors
+/// Fails for the first invalid entry.
+pub fn check_ranges(field: &'static str, ranges: &[String]) -> Result<(), RouteError> {
     let expected = "an IP address or a range such as 10.0.0.0/8";
     ranges.iter().try_for_each(|text| require(parse_range(text).is_some(), field, text, expected))
 }

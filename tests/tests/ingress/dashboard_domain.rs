@@ -72,6 +72,15 @@ fn every_node_passes_the_domain_to_a_manager() {
         manager.ctl(&["events", "--since", "10m", "--until", "0s"])
     });
 
+    // Only the connection's address counts, and webhooks are exempt.
+    curl.expect("https://shoal.lan/", "max-age=31536000");
+    manager.must(&["dashboard", "publish", "shoal.lan", "--allow", "203.0.113.0/24"]);
+    curl.expect("-H X-Forwarded-For:203.0.113.1 https://shoal.lan/", "not on the allow list");
+    until_contains("not on the allow list", || remote(&own, "stack ls"));
+    curl.expect("-X POST https://shoal.lan/hooks/git/shop", "the webhook is not signed");
+    manager.must(&["dashboard", "publish", "shoal.lan", "--allow", outside.address()]);
+    curl.expect("https://shoal.lan/", "<title>");
+
     manager.must(&["dashboard", "unpublish", "--force"]);
     curl.expect("-k https://shoal.lan/", "No route matches");
     manager.must(&["stack", "rm", "shop"]);

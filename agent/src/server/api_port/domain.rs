@@ -17,7 +17,7 @@ use tonic::body::Body;
 
 use super::{ApiPort, HANDSHAKE_TIMEOUT};
 use crate::cluster::role::RoleHandle;
-use crate::server::external_tls::ExternalTls;
+use crate::server::external_tls::{ExternalTls, PortKind};
 
 /// Maximum number of connections that wait for the API's thread.
 pub(super) const MAX_QUEUED: usize = 256;
@@ -35,7 +35,7 @@ pub(super) async fn start(
     let connections = tokio_stream::once(first)
         .chain(admitted)
         .filter_map(|(stream, client)| Some((TcpStream::from_std(stream).ok()?, client)));
-    port.serve(|| Ok(handshakes(Box::pin(connections), tls, HANDSHAKE_TIMEOUT)))
+    port.serve(PortKind::Domain, || Ok(handshakes(Box::pin(connections), tls, HANDSHAKE_TIMEOUT)))
 }
 
 /// Verifies a proxy's header and responds to it. Returns the connection with its client.

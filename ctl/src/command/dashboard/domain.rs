@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use shoal_proto::v1::{
-    CertificateStatus, GetIngressRequest, GetIngressResponse, ListRoutesRequest, RouteStatus,
-    RouteTls, SetDashboardDomainRequest,
+    AllowList, CertificateStatus, GetIngressRequest, GetIngressResponse, ListRoutesRequest,
+    RouteStatus, RouteTls, SetDashboardDomainRequest,
 };
 
 use crate::client::Client;
+use crate::command::access_flags::require_narrow_access;
 use crate::command::cluster::edge;
 use crate::ui::{confirm, output, time};
 
@@ -37,6 +38,10 @@ pub(super) struct Publish {
     /// Source of the certificate [default: internal for private names such as shoal.lan, else acme]
     #[arg(long, value_parser = ["acme", "internal"])]
     tls: Option<String>,
+    /// Admit only these addresses or CIDR ranges, also on the API port, or "all"; Git webhooks are
+    /// exempt [default: the current list, else all]
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    allow: Vec<String>,
     /// Do not wait for the certificate
     #[arg(short, long)]
     detach: bool,
@@ -51,6 +56,11 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         (Command::Publish(args), _) => publish(client, args, &before).await?,
         (Command::Unpublish { .. }, None) => output::line("The dashboard has no domain")?,
         (Command::Unpublish { force }, Some(old)) => {
+            if !before.dashboard_allow.is_empty() {
+                output::note(
+                    "The allow list is removed too, so the API port admits all addresses.",
+                );
+            }
             confirm_loss(old, force)?;
             client.ingress.set_dashboard_domain(SetDashboardDomainRequest::default()).await?;
             output::line(format!("Removed {}", old.url))?;
@@ -86,7 +96,8 @@ async fn publish(
     }
 
     let tls = args.tls.map(|name| if name == "acme" { RouteTls::Acme } else { RouteTls::Internal });
-    let request = SetDashboardDomainRequest { host: host.clone(), tls: tls.map(Into::into) };
+    let allow = allow_list(client, args.allow).await?;
+    let request = SetDashboardDomainRequest { host: host.clone(), tls: tls.map(Into::into), allow };
     client.ingress.set_dashboard_domain(request).await?;
     let waited = wait(client, args.detach).await;
     let after = ingress(client).await.with_context(|| {
@@ -97,6 +108,10 @@ async fn publish(
     let new = after.public_url;
     if !old.is_empty() && *old != new {
         output::note(format!("Links and single sign-on now use {new} instead of {old}"));
+    }
+
+    if !after.dashboard_allow.is_empty() {
+        output::note(format!("Admitting only {}", after.dashboard_allow.join(", ")));
     }
 
     let is_pending = after.next_dashboard.is_some();
@@ -111,6 +126,15 @@ async fn publish(
         Some(pending_note) => output::line(pending_note),
         None => print_published(client, status).await,
     }
+}
+
+/// Returns the list that `--allow` sets, or `None` to keep the current list.
+async fn allow_list(client: &mut Client, ranges: Vec<String>) -> anyhow::Result<Option<AllowList>> {
+    if ranges.is_empty() {
+        return Ok(None);
+    }
+    require_narrow_access(client.transport()).await?;
+    Ok(Some(if ranges == ["all"] { AllowList::default() } else { AllowList { ranges } }))
 }
 
 /// Prints the dashboard's URL, with the problems and limits of its route.

@@ -8,7 +8,7 @@ use shoal_proto::v1::{
     PayloadKind, ServiceSpec, StackSpec, StackVolume, UpdateFailureAction, UpdateState,
 };
 
-use super::{Denied, GrantKind, OWNER_LABEL, Policy};
+use super::{Denied, GrantKind, OWNER_LABEL, Policy, placement};
 use crate::rules::revision;
 use crate::stack::{built_images, history};
 use crate::store::{Change, Changes, Key, Network, Object, Payload, Service, Stack, StackRevision};
@@ -16,7 +16,7 @@ use crate::volume::mounts;
 
 impl Policy<'_> {
     /// Checks that the user may make `changes`. Also records the owner of new secrets and configs,
-    /// and how far nodes may trust the image names in services.
+    /// how far nodes may trust the image names in services, and the user's placement constraints.
     ///
     /// # Errors
     /// Returns the first missing permission.
@@ -45,7 +45,10 @@ impl Policy<'_> {
                 Object::Service(service) => self.check_service_write(service)?,
                 Object::Network(network) => self.check_network_write(network)?,
                 Object::Payload(payload) => self.check_payload_write(payload)?,
-                Object::Volume(volume) => self.check_restore(volume)?,
+                Object::Volume(volume) => {
+                    self.check_restore(volume)?;
+                    self.check_loader_node(volume)?;
+                }
                 _ => {}
             }
         }
@@ -95,7 +98,9 @@ impl Policy<'_> {
                     Arc::make_mut(service).untrusted_tag = true;
                 }
                 self.limit_images(service);
+                self.impose_on_service(service);
             }
+            Object::GitSource(source) => self.impose_on_source(source),
             Object::StackRevision(revision) => self.drop_foreign_builds(revision),
             Object::Payload(payload) if payload.stack.is_none() => {
                 let name = payload.spec.name.clone();
@@ -224,6 +229,7 @@ impl Policy<'_> {
     fn check_service_write(&self, service: &Service) -> Result<(), Denied> {
         let old = self.store.service(service.id);
         let name = &service.spec.name;
+        placement::check_new_constraints(self.store, service)?;
         if let Some(old) = old.filter(|old| old.spec != service.spec)
             && mounts::of_service(old).any(|mount| mount.docker_socket_role().is_some())
         {

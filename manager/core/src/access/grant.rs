@@ -7,6 +7,8 @@ use std::str::FromStr;
 use shoal_proto::ByteSize;
 pub(super) use shoal_proto::text::wildcard::matches;
 
+use crate::rules::placement::Constraint;
+
 /// The type of resource that a grant opens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GrantKind {
@@ -46,9 +48,11 @@ pub enum GrantKind {
     QuotaTasks,
     /// The quota for the total size of a deployer's mirrored volumes.
     QuotaMirror,
+    /// A placement constraint for the deployer's tasks and builds. It limits instead of allowing.
+    Constraint,
 }
 
-const KINDS: [(GrantKind, &str); 18] = [
+const KINDS: [(GrantKind, &str); 19] = [
     (GrantKind::Host, "host"),
     (GrantKind::Bind, "bind"),
     (GrantKind::Capability, "capability"),
@@ -67,6 +71,7 @@ const KINDS: [(GrantKind, &str); 18] = [
     (GrantKind::QuotaObjects, "quota-objects"),
     (GrantKind::QuotaTasks, "quota-tasks"),
     (GrantKind::QuotaMirror, "quota-mirror"),
+    (GrantKind::Constraint, "constraint"),
 ];
 
 /// A grant, written as `host` or `KIND=PATTERN`.
@@ -141,6 +146,10 @@ impl Grant {
             QuotaSize => (self.quota().is_some(), "a size, such as quota-size=200MiB"),
             QuotaMirror => (self.quota().is_some(), "a size, such as quota-mirror=50GiB"),
             QuotaObjects | QuotaTasks => (self.quota().is_some(), "a number"),
+            GrantKind::Constraint => (
+                self.pattern.parse::<Constraint>().is_ok(),
+                "a placement constraint, such as constraint=node.role==worker",
+            ),
             _ => return None,
         };
         (!is_valid).then_some(expected)

@@ -3,6 +3,7 @@
 //! A user is identified by issuer and subject. The record keeps the claims that the rules name, so
 //! that a change to the rules applies in the same commit, without the provider.
 
+pub mod required;
 pub mod rules;
 
 use std::sync::Arc;
@@ -139,7 +140,11 @@ pub fn configure(
     });
     changes.update(context, cluster);
 
-    Ok(update_users(store, with_same_client, context, changes))
+    let mut response = update_users(store, with_same_client, context, changes);
+    if new.is_some_and(|new| new.required) {
+        response.removed_users.extend(required::end_other_logins(store, context, changes));
+    }
+    Ok(response)
 }
 
 /// Applies the rules of `provider` to its users. Without a provider, removes all of them.

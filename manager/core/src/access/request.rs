@@ -231,6 +231,9 @@ impl Policy<'_> {
         let service = self.require_task(task)?;
         if enters {
             self.require_source_access_by_id(service.stack)?;
+            if let Some(node) = task.node.and_then(|id| self.store.node(id)) {
+                self.check_node(node, "entering a task", "wait until the task has moved")?;
+            }
             let checked = self.check_task(service, &task.spec);
             checked.map_err(|denied| denied.within("entering a task of", &service.spec.name))?;
         }

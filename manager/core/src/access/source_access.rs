@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::StackId;
+use shoal_proto::api::grant::CONSTRAINT_PREFIX;
 use shoal_proto::v1::{Access, UserRole};
 
 use super::{Denied, OWNER_LABEL, Policy, grant};
@@ -14,7 +15,7 @@ use crate::clock_random::Context;
 use crate::store::{Change, Changes, Cluster, Key, Object, Store, Token};
 
 /// Prefixes of the grants that give a container no further access.
-const HARMLESS_GRANTS: [&str; 3] = ["port=", "domain=", "quota-"];
+const HARMLESS_GRANTS: [&str; 4] = ["port=", "domain=", "quota-", CONSTRAINT_PREFIX];
 /// Number of former stack patterns from which further patterns are recorded as `*`.
 const MAX_FORMER_PATTERNS: usize = 256;
 
@@ -60,6 +61,10 @@ pub(crate) fn changed_access<'a>(store: &'a Store, changes: &Changes) -> Vec<(&'
 pub fn record_former_deployers(store: &Store, context: &Context<'_>, changes: &mut Changes) {
     let Some(cluster) = store.cluster() else { return };
     for (old, access) in changed_access(store, changes) {
+        if old.access.role() != UserRole::Deployer {
+            continue;
+        }
+
         let policy = Policy::new(store, &access);
         for pattern in old.access.stacks.iter().filter(|pattern| !policy.manages(pattern)) {
             if changes.cluster_mut().is_none() {

@@ -46,6 +46,7 @@ impl Policy<'_> {
 
     /// Checks that a process in a task of `service` can reach nothing that is denied to the user.
     pub(crate) fn check_task(&self, service: &Service, task: &TaskSpec) -> Result<(), Denied> {
+        self.require_imposed(service)?;
         self.check_sandbox(service, task)?;
         self.check_entered(task.colocated_services())
     }
@@ -82,7 +83,7 @@ impl Policy<'_> {
     }
 
     /// Returns a service as it will be after the pending changes.
-    fn service_by_name(&self, name: &str) -> Option<&Arc<Service>> {
+    pub(super) fn service_by_name(&self, name: &str) -> Option<&Arc<Service>> {
         let pending = self.pending.values().find_map(|object| match object {
             Object::Service(service) if service.spec.name == name => Some(service),
             _ => None,

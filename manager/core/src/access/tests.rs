@@ -3,6 +3,7 @@
 mod backups;
 mod forward_auth;
 mod git_source;
+mod narrowing;
 mod ownership;
 mod quota;
 mod removal;

@@ -23,7 +23,9 @@ pub enum TokenError {
     NoRole,
     #[error("a deployer needs at least one stack pattern; \"*\" matches every stack")]
     NoStacks,
-    #[error("stack patterns and grants apply only to deployers; the {0} role covers all stacks")]
+    #[error("an admin cannot have stack patterns; the role covers all stacks")]
+    AdminStacks,
+    #[error("grants apply only to deployers, not to the {0} role")]
     NotDeployer(UserRole),
     #[error("invalid stack pattern {0:?}: expected a stack name in which \"*\" matches any text")]
     Pattern(String),
@@ -57,7 +59,8 @@ pub fn validate_access(mut access: Access) -> Result<Access, TokenError> {
         UserRole::Unspecified => return Err(TokenError::NoRole),
         UserRole::Deployer if access.stacks.is_empty() => return Err(TokenError::NoStacks),
         UserRole::Deployer => {}
-        _ if access.stacks.is_empty() && access.grants.is_empty() => {}
+        UserRole::Admin if !access.stacks.is_empty() => return Err(TokenError::AdminStacks),
+        _ if access.grants.is_empty() => {}
         role => return Err(TokenError::NotDeployer(role)),
     }
 

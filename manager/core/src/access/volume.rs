@@ -60,6 +60,10 @@ impl Policy<'_> {
             None => self.require_cluster_backups("x-shoal-backup")?,
         }
         let commands = backup.dump.iter().chain(&backup.load);
+        for service in commands.clone().filter_map(|command| self.service_by_name(&command.service))
+        {
+            self.require_imposed(service)?;
+        }
         self.check_entered(commands.map(|command| command.service.as_str()).collect())
     }
 

@@ -65,20 +65,32 @@ pub(super) fn add(alert: &Alert, context: &Context<'_>, changes: &mut Changes) {
     changes.create(context, PastAlert { id: alert.id, meta: Meta::default(), alert: resolved });
 }
 
-/// Returns the active and resolved alerts that match `filter`.
+/// Returns the active and resolved alerts that match `filter`, and whose stack is visible.
 #[must_use]
-pub fn alerts(store: &Store, filter: &ArchiveFilter) -> ListAlertsResponse {
+pub fn alerts(
+    store: &Store,
+    filter: &ArchiveFilter,
+    is_visible: &dyn Fn(&str) -> bool,
+) -> ListAlertsResponse {
     let active: Vec<v1::Alert> = store.alerts().map(|alert| (&**alert).into()).collect();
     let all = active.iter().chain(store.past_alerts().map(|past| &past.alert));
+    let all = all.filter(|alert| is_visible(alert_entry(alert).stack));
     let (alerts, omitted) = select(all.collect(), alert_entry, filter);
     ListAlertsResponse { alerts, omitted }
 }
 
-/// Returns the runs that match `filter`. With `failed`, returns only those that have an error.
+/// Returns the runs that match `filter`, and whose stack is visible. With `failed`, returns only
+/// those that have an error.
 #[must_use]
-pub fn job_runs(store: &Store, filter: &ArchiveFilter, failed: bool) -> ListJobRunsResponse {
+pub fn job_runs(
+    store: &Store,
+    filter: &ArchiveFilter,
+    failed: bool,
+    is_visible: &dyn Fn(&str) -> bool,
+) -> ListJobRunsResponse {
     let all =
         store.job_runs().map(|record| &record.run).filter(|run| !failed || !run.error.is_empty());
+    let all = all.filter(|run| is_visible(&run.stack));
     let (runs, omitted) = select(all.collect(), run_entry, filter);
     ListJobRunsResponse { runs, omitted }
 }

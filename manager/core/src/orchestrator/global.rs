@@ -32,7 +32,7 @@ impl<'a> Eligibility<'a> {
         let mut rules = PlacementRules::for_service(service);
         // An image that suits no node must stall its update, rather than remove every task.
         if store.nodes().all(|node| rules.violation(node).is_some()) {
-            rules = PlacementRules::from_spec(task);
+            rules = PlacementRules::ignoring_image(service, task);
         }
         Self { rules, hosts: ProviderNodes::for_spec(store, task), project_nodes }
     }

@@ -18,6 +18,7 @@ use super::{
     supersede_storage, unreachable_reason,
 };
 use crate::clock_random::{Context, earliest};
+use crate::rules::placement::PlacementRules;
 use crate::rules::{colocation, revision};
 use crate::store::{Changes, Service, ServiceMode, Slot, Store, Task};
 
@@ -323,11 +324,21 @@ impl Run<'_> {
         } else if self.store.is_on_drained_node(task) {
             let reason = || "node is drained".to_owned();
             stop(task, TaskState::Shutdown, reason, context, changes);
+        } else if let Some(rule) = self.imposed_violation(task) {
+            let reason = || format!("node no longer meets constraint {rule}");
+            stop(task, TaskState::Shutdown, reason, context, changes);
         } else {
             self.release(task, slot, context, changes);
             supersede_other_storage(task, slot, context, changes);
         }
         true
+    }
+
+    /// Returns the imposed constraint that the node of `task` violates. A job's own constraints do
+    /// not interrupt it.
+    fn imposed_violation(&self, task: &Task) -> Option<String> {
+        let rules = PlacementRules::from_imposed(&self.service.imposed_constraints);
+        rules.imposed_violation(self.store.node(task.node?)?).map(str::to_owned)
     }
 
     /// Describes what prevents `task`, or else a new task, from starting.

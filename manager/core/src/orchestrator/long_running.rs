@@ -67,7 +67,7 @@ pub(super) fn reconcile(
         spec: &spec,
         unmet: unmet.as_deref(),
         outage: outage.as_deref(),
-        eviction_rules: &EvictionRules::from_slots(&slots),
+        eviction_rules: &EvictionRules::from_slots(service, &slots),
         leader_state,
         start_first: updater::may_overlap(service),
         is_proven,

@@ -104,10 +104,11 @@ pub(super) struct EvictionRules {
 }
 
 impl EvictionRules {
-    pub(super) fn from_slots(slots: &Slots<'_>) -> Self {
+    pub(super) fn from_slots(service: &Service, slots: &Slots<'_>) -> Self {
         let mut rules = BTreeMap::new();
         for task in slots.values().flatten().filter(|task| task.is_live()) {
-            rules.entry(task.spec_version).or_insert_with(|| PlacementRules::from_spec(&task.spec));
+            let parse = || PlacementRules::ignoring_image(service, &task.spec);
+            rules.entry(task.spec_version).or_insert_with(parse);
         }
         Self { rules }
     }

@@ -43,6 +43,8 @@ pub(crate) fn is_movable(spec: &TaskSpec) -> bool {
 #[derive(Debug, Clone, Default)]
 pub struct PlacementRules {
     constraints: Vec<(Constraint, String)>,
+    /// The constraints that an admin has imposed. See [`Constraint::matches_strictly`].
+    imposed: Vec<(Constraint, String)>,
     platforms: Vec<Platform>,
     image_platforms: Vec<Platform>,
 }
@@ -61,7 +63,21 @@ pub enum Violation {
 impl PlacementRules {
     /// Returns the rules for `spec`, which is the current or an earlier task spec of `service`.
     pub(crate) fn new(service: &Service, spec: &TaskSpec) -> Self {
-        Self { image_platforms: image_platforms::limits(service, spec), ..Self::from_spec(spec) }
+        let image_platforms = image_platforms::limits(service, spec);
+        Self { image_platforms, ..Self::ignoring_image(service, spec) }
+    }
+
+    /// Works like [`Self::new`], but leaves out the platforms of the image.
+    pub(crate) fn ignoring_image(service: &Service, spec: &TaskSpec) -> Self {
+        let imposed = Self::from_imposed(&service.imposed_constraints).imposed;
+        Self { imposed, ..Self::from_spec(spec) }
+    }
+
+    /// Parses the constraints that an admin has imposed on a deployer or a Git source. Unlike others,
+    /// they are not met by a node that only stands in for a suitable node.
+    #[must_use]
+    pub fn from_imposed(texts: &[String]) -> Self {
+        Self { imposed: Self::from_constraints(texts).constraints, ..Self::default() }
     }
 
     /// Returns the rules for the service's current spec.
@@ -107,13 +123,27 @@ impl PlacementRules {
     /// Returns whether there are no rules, so that every node matches.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.constraints.is_empty() && self.platforms.is_empty() && self.image_platforms.is_empty()
+        self.constraints.is_empty()
+            && self.imposed.is_empty()
+            && self.platforms.is_empty()
+            && self.image_platforms.is_empty()
+    }
+
+    /// Returns the first imposed constraint that `node` violates.
+    #[must_use]
+    pub fn imposed_violation(&self, node: &Node) -> Option<&str> {
+        let violated = self.imposed.iter().find(|(rule, _)| !rule.matches_strictly(node));
+        violated.map(|(_, text)| text.as_str())
     }
 
     /// Returns the first rule that `node` violates. A node also meets the constraints that were
     /// met by a lost node for which it stands in.
     #[must_use]
     pub fn violation(&self, node: &Node) -> Option<Violation> {
+        if let Some(text) = self.imposed_violation(node) {
+            return Some(Violation::Constraint(format!("{text} (imposed by an admin)")));
+        }
+
         let suits = |former: &FormerNode| {
             self.constraints.iter().all(|(rule, _)| rule.matches_former(former, node))
         };

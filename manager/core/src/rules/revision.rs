@@ -98,6 +98,7 @@ pub fn initial(
         image_limits: Vec::new(),
         image_platforms: Vec::new(),
         image_update: Box::default(),
+        imposed_constraints: Vec::new(),
     };
     if service.is_job() && !is_scheduled {
         begin_run(&mut service, context);

@@ -149,6 +149,7 @@ impl From<&Service> for v1::Service {
             image_update: Some((*service.image_update).clone())
                 .filter(|status| *status != Default::default()),
             registry_auth_id: text_of(&service.registry_auth),
+            imposed_constraints: service.imposed_constraints.clone(),
         }
     }
 }
@@ -181,6 +182,7 @@ impl TryFrom<v1::Service> for Service {
             untrusted_tag: service.untrusted_tag,
             image_limits: service.image_limits,
             image_platforms: service.image_platforms,
+            imposed_constraints: service.imposed_constraints,
             image_update: Box::new(service.image_update.unwrap_or_default()),
             registry_auth: optional(&service.registry_auth_id, |text| Ok(text.parse()?))?,
         })

@@ -440,6 +440,7 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
         (ingress.settings, ingress.acme, ingress.shared_hosts)
     };
     let domain = |state: &ClusterState| state.ingress.as_ref()?.dashboard.clone();
+    let allowed = |state: &ClusterState| state.ingress.clone().unwrap_or_default().dashboard_allow;
     let dns = |state: &ClusterState| state.ingress.clone().unwrap_or_default().dns_accounts;
     let addresses = |state: &ClusterState| {
         let ingress = state.ingress.clone().unwrap_or_default();
@@ -453,6 +454,7 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
         ("name", old.name != new.name),
         ("dashboard URL", old.dashboard_url != new.dashboard_url),
         ("dashboard domain", domain(old) != domain(new)),
+        ("dashboard allow list", allowed(old) != allowed(new)),
         ("DNS providers", dns(old) != dns(new)),
         ("single sign-on", old.oidc != new.oidc),
         ("silences", old.silences != new.silences),

@@ -52,6 +52,12 @@ impl GitSource {
         }
     }
 
+    /// Returns the placement constraints that the source's tasks and builds must meet.
+    #[must_use]
+    pub fn imposed_constraints(&self) -> Vec<String> {
+        shoal_proto::api::grant::imposed_constraints(&self.status.grants)
+    }
+
     /// Returns whether polls and syncs are suspended.
     #[must_use]
     pub fn is_suspended(&self) -> bool {

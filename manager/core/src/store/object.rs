@@ -180,6 +180,9 @@ pub struct Service {
     pub image_platforms: Vec<shoal_proto::v1::ImagePlatforms>,
     /// The results of checks for other images under the tag that the service follows.
     pub image_update: Box<shoal_proto::v1::ImageUpdateStatus>,
+    /// The placement constraints of the deployers who have changed the service, in sorted order.
+    /// They apply to the tasks of all revisions.
+    pub imposed_constraints: Vec<String>,
 }
 
 /// Returns the custom container name, which applies in addition to `NAME.SLOT`.

@@ -201,7 +201,7 @@ impl Request<'_> {
     /// Returns the nodes among `nodes` that meet the placement constraints.
     fn eligible(&self, nodes: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
         // The image must not decide between copies: an update would then switch to other data.
-        let rules = PlacementRules::from_spec(self.spec);
+        let rules = PlacementRules::ignoring_image(self.service, self.spec);
         let nodes = nodes.into_iter().filter_map(|id| self.store.node(id));
         nodes.filter(|node| rules.violation(node).is_none()).map(|node| node.id).collect()
     }

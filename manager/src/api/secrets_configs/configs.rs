@@ -43,7 +43,7 @@ impl Configs for Api {
         let request = request.into_inner();
         let page = Page::parse(request.page_size, &request.page_token)?;
         let (configs, next_page_token) =
-            list(&store, KIND, &request.name_prefix, &request.labels, &page);
+            list(&store, self.scope(&store), KIND, &request.name_prefix, &request.labels, &page);
         Ok(Response::new(v1::ListConfigsResponse { configs, next_page_token }))
     }
 

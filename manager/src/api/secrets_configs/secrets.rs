@@ -43,7 +43,7 @@ impl Secrets for Api {
         let request = request.into_inner();
         let page = Page::parse(request.page_size, &request.page_token)?;
         let (secrets, next_page_token) =
-            list(&store, KIND, &request.name_prefix, &request.labels, &page);
+            list(&store, self.scope(&store), KIND, &request.name_prefix, &request.labels, &page);
         Ok(Response::new(v1::ListSecretsResponse { secrets, next_page_token }))
     }
 

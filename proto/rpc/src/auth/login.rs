@@ -52,8 +52,13 @@ pub struct OidcCallback {
 
 /// The result of a [`LoginRequest`].
 pub enum LoginResponse {
-    /// The name of the OIDC provider, if one is connected.
-    Provider(Option<String>),
+    /// The ways to log in.
+    Provider {
+        /// The name of the OIDC provider, if one is connected.
+        name: Option<String>,
+        /// Whether the provider is the only way.
+        is_required: bool,
+    },
     /// The name and the permissions of a link's user.
     LinkUser(String, Access),
     /// The next step is at the provider.

@@ -31,9 +31,12 @@ export function postLogin<T>(endpoint: string, body?: unknown): Promise<T> {
   return request(endpoint, { method: "POST", headers, body: JSON.stringify(body) });
 }
 
-/** Returns "link" for `ctl dashboard`, and the name of the OIDC provider if there is one. */
+/**
+ * Returns "link" for `ctl dashboard` and "provider" if single sign-on is required, with the name of
+ * the OIDC provider if there is one.
+ */
 export function fetchLoginOptions() {
-  return request<{ method: "token" | "link"; provider?: string }>("login");
+  return request<{ method: "token" | "link" | "provider"; provider?: string }>("login");
 }
 
 export async function startSession(proof: { token: string } | { link: string } | { oidc: object }) {

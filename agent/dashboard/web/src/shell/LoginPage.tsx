@@ -35,6 +35,8 @@ export function LoginPage() {
         {({ method, provider }) =>
           method === "link" ? (
             <LinkInstructions />
+          ) : method === "provider" && provider ? (
+            <ProviderButton name={provider} />
           ) : (
             <>
               {provider && <ProviderButton name={provider} />}

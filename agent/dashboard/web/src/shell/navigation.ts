@@ -19,7 +19,7 @@ import {
   UsersIcon,
   WarehouseIcon,
 } from "lucide-preact";
-import { isAdmin } from "@/state/user";
+import { isAdmin, isLimitedViewer } from "@/state/user";
 
 export interface Destination {
   label: string;
@@ -44,9 +44,9 @@ export function navigationSections(): Record<string, Destination[]> {
     Infrastructure: [
       { label: "Nodes", href: "/nodes", icon: ServerIcon },
       { label: "Volumes", href: "/volumes", icon: DatabaseIcon },
-      { label: "Backups", href: "/backups", icon: ArchiveIcon },
+      ...(isLimitedViewer() ? [] : [{ label: "Backups", href: "/backups", icon: ArchiveIcon }]),
       { label: "Networks", href: "/networks", icon: NetworkIcon },
-      { label: "Images", href: "/images", icon: PackageIcon },
+      ...(isLimitedViewer() ? [] : [{ label: "Images", href: "/images", icon: PackageIcon }]),
       ...(isAdmin() ? [{ label: "Registries", href: "/registries", icon: WarehouseIcon }] : []),
     ],
     Configuration: [

@@ -13,6 +13,9 @@ const role = () => user.value?.access?.role ?? UserRole.UNSPECIFIED;
 export const isEnrolled = () =>
   user.value?.method === LoginMethod.INVITATION && location.protocol === "https:";
 export const isAdmin = () => role() === UserRole.ADMIN;
+/** Returns whether the user sees only certain stacks, and nothing about the cluster as a whole. */
+export const isLimitedViewer = () =>
+  role() === UserRole.VIEWER && Boolean(user.value?.access?.stacks.length);
 export const canDeploy = () => role() >= UserRole.DEPLOYER;
 
 function matchesPattern(pattern: string, name: string): boolean {
@@ -27,7 +30,7 @@ export function canManage(stack: string): boolean {
   return canDeploy() && stack !== "" && patterns.some((pattern) => matchesPattern(pattern, stack));
 }
 
-/** A viewer reads all logs, and a deployer only the logs of its own stacks. */
+/** A viewer reads the logs of all stacks that it sees, and a deployer only its own. */
 export function canReadLogs(stack: string): boolean {
   return role() === UserRole.VIEWER || canManage(stack);
 }

@@ -42,6 +42,7 @@ pub(super) fn page(
     page.section("Update Status", |page| update_status(page, service));
     page.section("Placement", |page| {
         placement(page, task);
+        page.list("Imposed Constraints", service.imposed_constraints.iter().cloned());
         image_platforms(page, service);
     });
 

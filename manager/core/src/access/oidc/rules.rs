@@ -21,6 +21,7 @@ pub(super) fn validate(rules: &mut [OidcRule]) -> Result<(), OidcError> {
     }
 
     let mut all_deployers = Access::default();
+    let mut all_viewers = Access::default();
     for (number, rule) in (1..).zip(rules) {
         let mut is_selective = false;
         for condition in &mut rule.claims {
@@ -35,6 +36,8 @@ pub(super) fn validate(rules: &mut [OidcRule]) -> Result<(), OidcError> {
         // One user may match all rules, so their union must fit too.
         if access.role() == UserRole::Deployer {
             all_deployers = checked(union(all_deployers, &access))?;
+        } else if access.is_limited_viewer() {
+            all_viewers = checked(union(all_viewers, &access))?;
         }
         rule.access = Some(access);
     }
@@ -80,6 +83,10 @@ fn union(mut access: Access, other: &Access) -> Access {
         return other.clone();
     }
     if other.role() == access.role() {
+        // A viewer without patterns sees all stacks.
+        if access.stacks.is_empty() || other.stacks.is_empty() {
+            return Access { stacks: Vec::new(), ..access };
+        }
         access.stacks.extend_from_slice(&other.stacks);
         access.grants.extend_from_slice(&other.grants);
     }

@@ -125,3 +125,51 @@ fn session_cannot_be_extended_without_the_provider() {
     team.change(|provider| provider.session_lifetime = Some(proto_duration(HOUR)));
     assert_eq!(session::live(team.0.store.token(ann.id).unwrap(), later).count(), 0);
 }
+
+#[test]
+fn viewer_sees_the_stacks_of_all_matching_rules() {
+    let viewer = |claims: &str, stacks: &str| {
+        let mut rule = rule(claims, stacks);
+        rule.access.get_or_insert_default().set_role(UserRole::Viewer);
+        rule
+    };
+    let rules = [viewer("groups=a", "shop"), viewer("groups=b", "blog"), viewer("groups=c", "")];
+    let stacks = |claims: [&str; 2]| {
+        rules::evaluate(&rules, &claims.map(str::to_owned)).unwrap().stacks.join(" ")
+    };
+    assert_eq!(stacks(["groups=a", "groups=b"]), "blog shop");
+    assert_eq!(stacks(["groups=a", "groups=c"]), "");
+}
+
+#[test]
+fn required_sign_on_ends_other_logins_and_leaves_new_ones_to_the_socket() {
+    let mut team = Team::new(vec![rule("groups=ops", "")]);
+    let admin = Access { role: UserRole::Admin.into(), ..Access::default() };
+    let invited = team.0.with(|_, context| user::new_record(context, "bob", admin));
+    team.0.put(Token { sessions: vec![TokenSession::default()], ..invited.clone() });
+    assert_eq!(team.change(|provider| provider.required = true).removed_users, ["bob"]);
+    assert!(user::find(&team.0.store, "bob").unwrap().sessions.is_empty());
+    let ann = team.log_in("1", json!({ "groups": "ops" })).unwrap();
+    assert!(required::check_session(&team.0.store, &ann).is_ok());
+    assert!(required::check_session(&team.0.store, &invited).is_err());
+
+    let new_user = Token { id: TokenId::from_bits(7), name: "user:eve".to_owned(), ..invited };
+    let new_token = Token { name: "ci".to_owned(), user: None, ..new_user.clone() };
+    for (record, is_local, is_allowed) in
+        [(&new_user, true, false), (&new_token, false, false), (&new_token, true, true)]
+    {
+        let (checked, _) = team.0.propose(|store, context, changes| {
+            changes.create(context, record.clone());
+            required::check_changes(store, is_local, changes)
+        });
+        assert_eq!(checked.is_ok(), is_allowed, "{}", record.name);
+    }
+
+    for is_local in [false, true] {
+        let (checked, _) = team.0.propose(|store, context, changes| {
+            configure(store, context, changes, &SetOidcProviderRequest::default()).unwrap();
+            required::check_changes(store, is_local, changes)
+        });
+        assert_eq!(checked.is_ok(), is_local, "disconnecting the provider");
+    }
+}

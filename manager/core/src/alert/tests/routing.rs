@@ -128,7 +128,7 @@ fn resolved_alert_is_kept_for_seven_days() {
     for (seconds, count) in [(7 * 86_400 - 1, 1), (1, 0)] {
         fixture.after(seconds);
         prune(&mut fixture);
-        let listed = archive::alerts(&fixture.cluster.store, &ArchiveFilter::default());
+        let listed = archive::alerts(&fixture.cluster.store, &ArchiveFilter::default(), &|_| true);
         assert_eq!(listed.alerts.len(), count);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::GitSourceId;
+use shoal_proto::api::grant::CONSTRAINT_PREFIX;
 use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::{self, GitSecrets, GitSourceSpec, GitSyncChoices, SetGitSourceRequest};
 
@@ -163,6 +164,7 @@ fn set_grants(
 
     let mut added = grants.clone();
     added.retain(|grant| !source.status.grants.contains(grant));
+    added.retain(|grant| !grant.starts_with(CONSTRAINT_PREFIX));
     if request.trust_edits && caller.access.is_none() {
         source.status.edited_by.clear();
     } else if !added.is_empty() {

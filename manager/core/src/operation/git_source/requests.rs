@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use shoal_proto::api::grant::CONSTRAINT_PREFIX;
 use shoal_proto::v1::{
     GitSourceState, GitSync, GitSyncChoices, ReviewGitSyncRequest, SyncGitSourceRequest,
 };
@@ -258,7 +259,9 @@ fn withhold_grants(store: &Store, source: &mut GitSource, caller: Caller<'_>) ->
     let is_admin = caller.access.is_none();
     let (kept, withheld): (Vec<String>, Vec<String>) =
         source.status.grants.iter().cloned().partition(|grant| {
-            is_admin && untrusted_editors(store, source, std::slice::from_ref(grant)).is_empty()
+            let is_trusted = is_admin
+                && untrusted_editors(store, source, std::slice::from_ref(grant)).is_empty();
+            is_trusted || grant.starts_with(CONSTRAINT_PREFIX)
         });
     source.status.grants = kept;
     if withheld.is_empty() {

@@ -3,9 +3,11 @@
 //! Only managers may hold a key that is valid for this host. It therefore excludes every route and
 //! every wildcard certificate that matches it.
 
+pub mod allow;
+
 use shoal_proto::NodeId;
 use shoal_proto::api::route_check::{PROBE_PREFIX, probe_answer};
-use shoal_proto::spec::route::{RouteError, check_host, is_private_host};
+use shoal_proto::spec::route::{RouteError, check_host, check_ranges, is_private_host};
 use shoal_proto::v1::{
     DashboardDomain, HttpRoute, KeyPairPem, NodeRole, RouteStatus, RouteTls,
     SetDashboardDomainRequest,
@@ -40,6 +42,12 @@ pub enum DomainError {
         /// The host or wildcard that the certificate belongs to.
         certificate: String,
     },
+    /// The allow list lacks the address of the client that sets it.
+    #[error(
+        "the allow list would lock you out, because it does not admit your address {0}; add that \
+         address, or run the command on a manager or over SSH"
+    )]
+    LockedOut(String),
     /// A stack has reserved a port of the ingress.
     #[error(
         "stack {stack} has reserved port {port}, which the ingress needs; release it with \"ctl \
@@ -162,11 +170,18 @@ pub fn set(
     if has_failed_order && domains(store).any(|known| Some(known) == new.as_ref()) {
         certificates::renew_now(store, host, context, changes)?;
     }
-    if new.as_ref() == next(store).or(old) {
+    let ranges = match (&new, &request.allow) {
+        (None, _) => &[][..],
+        (Some(_), Some(list)) => &list.ranges[..],
+        (Some(_), None) => allow::ranges(store),
+    };
+    check_ranges("allow", ranges)?;
+    if new.as_ref() == next(store).or(old) && ranges == allow::ranges(store) {
         return Ok(());
     }
 
     let ingress = cluster.state.ingress.get_or_insert_default();
+    ingress.dashboard_allow = ranges.to_vec();
     // The domain reaches the nodes as a part of the settings.
     ingress.settings.get_or_insert_default();
     ingress.shared_hosts.retain(|shared| shared.host != host);

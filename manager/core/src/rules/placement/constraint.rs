@@ -244,6 +244,14 @@ impl Constraint {
         self.holds(self.subject.value(node).as_deref())
     }
 
+    /// Works like [`Self::matches`], but a manager that is being demoted is not yet a worker, because
+    /// it still holds the cluster's secrets.
+    pub(super) fn matches_strictly(&self, node: &Node) -> bool {
+        let suits_present_role = self.subject != Subject::Role
+            || self.holds(Some(node.effective_role().to_string().as_str()));
+        suits_present_role && self.matches(node)
+    }
+
     /// Returns whether a lost node would satisfy the constraint on the platform of its `successor`.
     pub(super) fn matches_former(&self, former: &FormerNode, successor: &Node) -> bool {
         let value = match &self.subject {

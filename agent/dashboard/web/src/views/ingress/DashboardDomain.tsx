@@ -25,7 +25,7 @@ export function DashboardDomain() {
       {domain && (
         <DialogButton dialog={<UnpublishDialog domain={domain} />}>Unpublish</DialogButton>
       )}
-      <DialogButton dialog={<PublishDialog domain={domain} />}>
+      <DialogButton dialog={<PublishDialog domain={domain} allow={data.dashboardAllow} />}>
         {domain ? "Change" : "Publish"}
       </DialogButton>
     </div>
@@ -40,6 +40,9 @@ export function DashboardDomain() {
         </div>
       ) : (
         <p class="muted">Publish the dashboard on a domain to give your team one address.</p>
+      )}
+      {data.dashboardAllow.length > 0 && (
+        <p class="muted">Admitting only {data.dashboardAllow.join(", ")}</p>
       )}
       {data.nextDashboard && (
         <Notice tone="warning" title={`Moving to ${data.nextDashboard.url}`}>
@@ -69,13 +72,14 @@ function LossNotice({ url }: { url: string }) {
   );
 }
 
-function PublishDialog({ domain }: { domain?: RouteStatus }) {
+function PublishDialog({ domain, allow }: { domain?: RouteStatus; allow: string[] }) {
   const [text, setText] = useState(domain?.route?.host ?? "");
   const host = text.trim().toLowerCase();
   const publish: SubmitHandler = async (field) => {
     await api.ingress.setDashboardDomain({
       host,
       tls: field("tls") ? Number(field("tls")) : undefined,
+      allow: { ranges: field("allow").match(/[^\s,]+/g) ?? [] },
     });
     if (domain && domain.route?.host !== host) return `Moving the dashboard to ${host}`;
     return `Published the dashboard on ${host}`;
@@ -99,6 +103,12 @@ function PublishDialog({ domain }: { domain?: RouteStatus }) {
         <option value={RouteTls.ACME}>ACME</option>
         <option value={RouteTls.INTERNAL}>Internal CA</option>
       </SelectField>
+      <InputField
+        label="Allowed addresses"
+        name="allow"
+        defaultValue={allow.join(", ")}
+        hint="Addresses or CIDR ranges, also for the API port. Leave empty for all. Git webhooks are exempt."
+      />
       {domain && domain.route?.host !== host && <LossNotice url={domain.url} />}
     </FormDialog>
   );
@@ -117,6 +127,7 @@ function UnpublishDialog({ domain: { url } }: { domain: RouteStatus }) {
       onSubmit={unpublish}
     >
       <LossNotice url={url} />
+      <p class="muted">An allow list is removed too, so the API port then admits all addresses.</p>
     </FormDialog>
   );
 }

@@ -32,9 +32,9 @@ export function readAccess(field: (name: string) => string): Access {
   return create(AccessSchema, {
     role: Number(field("role")),
     stacks: words(field("stacks")),
-    // Only a path can contain spaces and commas.
+    // Only a path or a constraint can contain spaces and commas.
     grants: lines(field("grants")).flatMap((line) =>
-      line.startsWith("bind=") ? line : words(line),
+      /^(bind|constraint)=/.test(line) ? line : words(line),
     ),
   });
 }
@@ -56,6 +56,14 @@ export function AccessFields({ access }: { access?: Access }) {
           </option>
         ))}
       </SelectField>
+      {role === UserRole.VIEWER && (
+        <InputField
+          label="Stacks"
+          name="stacks"
+          defaultValue={access?.stacks.join(", ")}
+          hint="Names or patterns, such as: shop, preview-*. Leave empty for the whole cluster."
+        />
+      )}
       {role === UserRole.DEPLOYER && (
         <>
           <InputField
@@ -70,7 +78,7 @@ export function AccessFields({ access }: { access?: Access }) {
             name="grants"
             rows={3}
             defaultValue={access?.grants.join("\n")}
-            hint="One per line. New routes and fixed ports need one, such as domain=*.example.com or port=8000-8099."
+            hint="One per line. New routes and fixed ports need one, such as domain=*.example.com or port=8000-8099. constraint=node.role==worker keeps tasks and builds off managers."
           />
         </>
       )}
@@ -97,8 +105,8 @@ export function EditAccessDialog({ name, access, save }: EditAccessProps) {
     >
       <AccessFields access={access} />
       <p class="muted">
-        The change applies at once and closes their open terminals. Running services are not
-        affected.
+        The change applies at once and closes their open terminals. Running services are
+        affected only by a changed constraint.
       </p>
       {user.value?.name === name && (
         <Notice tone="warning">

@@ -52,6 +52,16 @@ export function SingleSignOn() {
             change={{ previousProvider: provider }}
           />
         );
+        const toggle = (
+          <ReviewDialog
+            title={provider.required ? "Allow other logins?" : "Require single sign-on?"}
+            label={provider.required ? "Allow" : "Require"}
+            change={{
+              previousProvider: provider,
+              provider: { ...provider, required: !provider.required },
+            }}
+          />
+        );
         return (
           <>
             <Properties stacked>
@@ -59,9 +69,13 @@ export function SingleSignOn() {
               <Property name="Client ID">{provider.clientId}</Property>
               <Property name="Redirect URI">{redirectUri}</Property>
               <Property name="Session lifetime">{plural(sessionHours(provider), "hour")}</Property>
+              <Property name="Required">{provider.required ? "Yes" : "No"}</Property>
             </Properties>
             <div class="row">
               <DialogButton dialog={edit}>Edit provider</DialogButton>
+              <DialogButton dialog={toggle}>
+                {provider.required ? "Allow other logins" : "Require"}
+              </DialogButton>
               <DialogButton dialog={disconnect}>Disconnect</DialogButton>
             </div>
             <Rules provider={provider} />

@@ -68,6 +68,12 @@ export function ReviewDialog({
       <Loaded query={query}>
         {(affected) => (
           <>
+            {change.provider?.required && !change.previousProvider?.required && (
+              <Notice tone="warning">
+                Invitations and logins with a token end. Creating API tokens and undoing this then
+                need SSH access to a manager.
+              </Notice>
+            )}
             {affected.length === 0 && <p>No current user is affected.</p>}
             {affected.map(({ name, effect }) => (
               <p key={name}>
@@ -134,6 +140,7 @@ export function ProviderDialog({
         displayName: field("name").trim(),
         scopes: words(field("scopes")),
         caPem: field("ca"),
+        required: provider?.required,
         rules: provider?.rules ?? [readRule(field)],
         sessionLifetime: { seconds: BigInt(Math.round(Number(field("hours")) * 3600)) },
       }),

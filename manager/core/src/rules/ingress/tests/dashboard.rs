@@ -14,7 +14,7 @@ use crate::testing::{Cluster, declared, port};
 const HOST: &str = "shoal.x.org";
 
 fn try_publish(cluster: &mut Cluster, host: &str, is_covered: bool) -> Result<(), IngressError> {
-    let request = SetDashboardDomainRequest { host: host.to_owned(), tls: None };
+    let request = SetDashboardDomainRequest { host: host.to_owned(), ..Default::default() };
     cluster
         .commit(|store, at, changes| dashboard::set(store, &request, &|_| is_covered, at, changes))
 }

@@ -24,7 +24,8 @@ impl ClusterAddresses {
 
     /// Returns whether one of `ranges` admits `address`. A node's address must be listed by itself,
     /// and a container's address by a range that does not extend beyond its network.
-    pub(super) fn matches(&self, ranges: &[IpNet], address: IpAddr) -> bool {
+    #[must_use]
+    pub fn matches(&self, ranges: &[IpNet], address: IpAddr) -> bool {
         let mut matching = ranges.iter().filter(|range| range.contains(&address));
         matching.any(|range| match self.is_node(address) {
             true => range.prefix_len() == range.max_prefix_len(),
@@ -45,9 +46,8 @@ impl ClusterAddresses {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::spec::route::parse_range;
-
     use super::*;
+    use crate::spec::route::parse_range;
 
     #[test]
     fn wider_ranges_exclude_nodes_and_containers() {
