@@ -11,7 +11,7 @@ use super::StackScope;
 
 impl StackScope<'_> {
     /// Returns the visible part of an encoded response of `method`, or `None` if the whole message
-    /// must be left out of its stream. The request must have been [authorized](Self::authorize_request).
+    /// must be left out of its stream. [`Self::authorize_request`] must have accepted the call.
     ///
     /// # Errors
     /// Fails if the message is malformed.
