@@ -57,6 +57,13 @@ pub enum Feature {
     GitProjectSettings,
     /// A Git source has a fetch limit and build constraints, and any node can run its builds.
     GitJobSettings,
+    /// A viewer can be limited to stacks, a deployer to nodes, logins to single sign-on, and the
+    /// dashboard to addresses.
+    NarrowAccess,
+    /// The cluster keeps a record of each backup repository, and nodes report their new snapshots.
+    SnapshotRecords,
+    /// The recovery key can be replaced, and nodes also read the repositories of earlier keys.
+    KeyRotation,
 }
 
 impl Feature {
@@ -73,6 +80,9 @@ impl Feature {
             | Self::GitMissingInputs
             | Self::PortGate
             | Self::GitResults
+            | Self::NarrowAccess
+            | Self::SnapshotRecords
+            | Self::KeyRotation
             | Self::ExpiringImages
             | Self::FileImages
             | Self::GitProjectSettings

@@ -245,13 +245,17 @@ impl ::prost::Name for BackupResult {
     }
 }
 /// The contents of a repository's secrets. Only sent to the node that runs restic.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BackupSecrets {
     #[prost(bytes = "vec", tag = "1")]
     pub password: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub credentials: ::prost::alloc::vec::Vec<u8>,
+    /// The repositories that have the same volume's snapshots from before the recovery key was
+    /// replaced, oldest first. Listings, restores, checks and deletions include them.
+    #[prost(message, repeated, tag = "50")]
+    pub earlier: ::prost::alloc::vec::Vec<EarlierRepository>,
 }
 impl ::prost::Name for BackupSecrets {
     const NAME: &'static str = "BackupSecrets";
@@ -261,6 +265,26 @@ impl ::prost::Name for BackupSecrets {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.BackupSecrets".into()
+    }
+}
+/// A restic repository of a recovery key that has been replaced. It may not exist.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EarlierRepository {
+    /// Location of the restic repository.
+    #[prost(string, tag = "1")]
+    pub location: ::prost::alloc::string::String,
+    /// Its password.
+    #[prost(bytes = "vec", tag = "2")]
+    pub password: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for EarlierRepository {
+    const NAME: &'static str = "EarlierRepository";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.EarlierRepository".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.EarlierRepository".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -339,7 +363,7 @@ impl ::prost::Name for RestoreVolumeRequest {
         "/shoal.v1.RestoreVolumeRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadSnapshotsRequest {
     /// Location of a restic repository.
     #[prost(string, tag = "1")]
@@ -399,6 +423,12 @@ pub struct VolumeSnapshot {
     /// See BackupJob. Empty if unknown.
     #[prost(string, tag = "14")]
     pub revisions: ::prost::alloc::string::String,
+    /// Why the snapshot is not trusted, if it is not. Only managers set it.
+    #[prost(enumeration = "SnapshotDoubt", tag = "40")]
+    pub doubt: i32,
+    /// ID of the volume operation, or of the backup run for the cluster state, that created it.
+    #[prost(string, tag = "41")]
+    pub attempt: ::prost::alloc::string::String,
 }
 impl ::prost::Name for VolumeSnapshot {
     const NAME: &'static str = "VolumeSnapshot";
@@ -500,6 +530,9 @@ pub struct CheckBackupsRequest {
     /// Read all data instead of a sample.
     #[prost(bool, tag = "2")]
     pub read_all: bool,
+    /// Instead of checking, clear the alert about the repository's lost snapshots.
+    #[prost(bool, tag = "40")]
+    pub acknowledge_loss: bool,
 }
 impl ::prost::Name for CheckBackupsRequest {
     const NAME: &'static str = "CheckBackupsRequest";
@@ -511,7 +544,7 @@ impl ::prost::Name for CheckBackupsRequest {
         "/shoal.v1.CheckBackupsRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckRepositoryRequest {
     #[prost(message, optional, tag = "1")]
     pub repository: ::core::option::Option<ReadSnapshotsRequest>,
@@ -564,7 +597,7 @@ impl ::prost::Name for ForgetSnapshotsRequest {
         "/shoal.v1.ForgetSnapshotsRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteSnapshotsRequest {
     #[prost(message, optional, tag = "1")]
     pub repository: ::core::option::Option<ReadSnapshotsRequest>,
@@ -592,6 +625,39 @@ impl ::prost::Name for DeleteSnapshotsResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.DeleteSnapshotsResponse".into()
+    }
+}
+/// Why a snapshot is restored only by explicit choice, and does not count for the retention rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SnapshotDoubt {
+    /// The snapshot is trusted.
+    Unspecified = 0,
+    /// The cluster's record of the repository does not have the snapshot.
+    Unrecorded = 1,
+    /// The snapshot is dated in the future.
+    Future = 2,
+}
+impl SnapshotDoubt {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SNAPSHOT_DOUBT_UNSPECIFIED",
+            Self::Unrecorded => "SNAPSHOT_DOUBT_UNRECORDED",
+            Self::Future => "SNAPSHOT_DOUBT_FUTURE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SNAPSHOT_DOUBT_UNSPECIFIED" => Some(Self::Unspecified),
+            "SNAPSHOT_DOUBT_UNRECORDED" => Some(Self::Unrecorded),
+            "SNAPSHOT_DOUBT_FUTURE" => Some(Self::Future),
+            _ => None,
+        }
     }
 }
 /// The stored form of the policy. It never leaves the managers.
@@ -633,6 +699,10 @@ pub struct ClusterRepository {
     /// Whether the location is a directory that was found to be on a network filesystem.
     #[prost(bool, tag = "4")]
     pub network_directory: bool,
+    /// The keys that `recovery_key` has replaced, oldest first. Each has its own restic repositories
+    /// below the location, which are read and expired, but get no new snapshots.
+    #[prost(string, repeated, tag = "50")]
+    pub earlier_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ClusterRepository {
     const NAME: &'static str = "ClusterRepository";
@@ -660,9 +730,13 @@ pub struct SetBackupPolicyRequest {
     /// Remove the retention rules, so that no snapshot is deleted.
     #[prost(bool, tag = "4")]
     pub keep_all: bool,
-    /// Credentials to use if `credentials` is unset and the cluster has none for the location.
+    /// Credentials from the client's environment. They are used if `credentials` is unset, unless they
+    /// have no keys and the cluster has credentials for the location.
     #[prost(bytes = "vec", tag = "5")]
     pub default_credentials: ::prost::alloc::vec::Vec<u8>,
+    /// Generate a new recovery key. Later backups go to new repositories, which no earlier key opens.
+    #[prost(bool, tag = "50")]
+    pub rotate_key: bool,
 }
 impl ::prost::Name for SetBackupPolicyRequest {
     const NAME: &'static str = "SetBackupPolicyRequest";
@@ -703,7 +777,11 @@ impl ::prost::Name for SetBackupPolicyResponse {
 }
 /// Request of BackupPolicies.GetBackupPolicy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetBackupPolicyRequest {}
+pub struct GetBackupPolicyRequest {
+    /// Also ask the S3 server how the bucket protects the backups.
+    #[prost(bool, tag = "50")]
+    pub inspect_bucket: bool,
+}
 impl ::prost::Name for GetBackupPolicyRequest {
     const NAME: &'static str = "GetBackupPolicyRequest";
     const PACKAGE: &'static str = "shoal.v1";
@@ -816,6 +894,12 @@ pub struct BackupCoverage {
     /// Start of the last complete backup of the cluster.
     #[prost(message, optional, tag = "25")]
     pub backed_up_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The ID of the S3 key in use. Empty for a directory, and if the nodes use their instance role.
+    #[prost(string, tag = "50")]
+    pub access_key_id: ::prost::alloc::string::String,
+    /// How the bucket protects the backups. Set for S3, when the policy is changed or on request.
+    #[prost(message, optional, tag = "51")]
+    pub bucket: ::core::option::Option<BucketStatus>,
 }
 impl ::prost::Name for BackupCoverage {
     const NAME: &'static str = "BackupCoverage";
@@ -825,6 +909,26 @@ impl ::prost::Name for BackupCoverage {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.BackupCoverage".into()
+    }
+}
+/// The settings of an S3 bucket, as its server reports them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BucketStatus {
+    /// What the bucket keeps.
+    #[prost(enumeration = "BucketProtection", tag = "1")]
+    pub protection: i32,
+    /// The lock's mode and period, or what could not be determined and why. May be empty.
+    #[prost(string, tag = "2")]
+    pub detail: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BucketStatus {
+    const NAME: &'static str = "BucketStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BucketStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BucketStatus".into()
     }
 }
 /// Data that the scheduled backups do not protect.
@@ -845,6 +949,43 @@ impl ::prost::Name for BackupGap {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.BackupGap".into()
+    }
+}
+/// What an S3 bucket keeps of an object that is overwritten or deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BucketProtection {
+    /// The server did not answer, or the credentials may not ask.
+    Unspecified = 0,
+    /// Nothing.
+    None = 1,
+    /// A noncurrent version.
+    Versioned = 2,
+    /// A noncurrent version, and Object Lock has a default retention period.
+    Locked = 3,
+}
+impl BucketProtection {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BUCKET_PROTECTION_UNSPECIFIED",
+            Self::None => "BUCKET_PROTECTION_NONE",
+            Self::Versioned => "BUCKET_PROTECTION_VERSIONED",
+            Self::Locked => "BUCKET_PROTECTION_LOCKED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BUCKET_PROTECTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "BUCKET_PROTECTION_NONE" => Some(Self::None),
+            "BUCKET_PROTECTION_VERSIONED" => Some(Self::Versioned),
+            "BUCKET_PROTECTION_LOCKED" => Some(Self::Locked),
+            _ => None,
+        }
     }
 }
 /// Generated client implementations.
@@ -2120,6 +2261,9 @@ pub struct StartRecoveryRequest {
     /// Resume with the data that the drill has written, instead of restoring the volumes again.
     #[prost(bool, tag = "4")]
     pub keep_drill_data: bool,
+    /// Which snapshots the volumes are restored from.
+    #[prost(enumeration = "SnapshotChoice", tag = "40")]
+    pub snapshots: i32,
 }
 impl ::prost::Name for StartRecoveryRequest {
     const NAME: &'static str = "StartRecoveryRequest";
@@ -2178,6 +2322,10 @@ pub struct ClusterRecovery {
     /// The volumes in the backup.
     #[prost(message, repeated, tag = "9")]
     pub volumes: ::prost::alloc::vec::Vec<RecoveredVolume>,
+    /// IDs of the snapshots from which the state and the images were restored. A state cannot have a
+    /// record of the snapshot that holds it.
+    #[prost(string, repeated, tag = "40")]
+    pub state_snapshots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ClusterRecovery {
     const NAME: &'static str = "ClusterRecovery";
@@ -2272,6 +2420,40 @@ impl ::prost::Name for RecoveredVolume {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.RecoveredVolume".into()
+    }
+}
+/// What to do with the snapshots that are newer than the restored state, which cannot tell whether
+/// they are genuine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SnapshotChoice {
+    /// A drill ignores them. A resume fails if there are any, unless it is forced.
+    Unspecified = 0,
+    /// Use only the snapshots that the restored state has recorded.
+    Recorded = 1,
+    /// Use the newest snapshots that are not dated in the future.
+    Newest = 2,
+}
+impl SnapshotChoice {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SNAPSHOT_CHOICE_UNSPECIFIED",
+            Self::Recorded => "SNAPSHOT_CHOICE_RECORDED",
+            Self::Newest => "SNAPSHOT_CHOICE_NEWEST",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SNAPSHOT_CHOICE_UNSPECIFIED" => Some(Self::Unspecified),
+            "SNAPSHOT_CHOICE_RECORDED" => Some(Self::Recorded),
+            "SNAPSHOT_CHOICE_NEWEST" => Some(Self::Newest),
+            _ => None,
+        }
     }
 }
 /// What a restored cluster may do.
@@ -3633,6 +3815,10 @@ pub enum AlertCondition {
     BackupDamaged = 36,
     /// A backup repository could not be read for its check.
     BackupCheckFailed = 37,
+    /// Recorded snapshots have vanished from a repository, and no admin has acknowledged that.
+    BackupLost = 240,
+    /// A repository has snapshots that claim to be this cluster's, but that it has not recorded.
+    BackupUnrecorded = 241,
     /// The cluster limits published ports and routes to edge nodes, and none of them is up.
     EdgeDown = 70,
     /// A node reports a finding with the severity of a warning.
@@ -3696,6 +3882,8 @@ impl AlertCondition {
             Self::BackupInconsistent => "ALERT_CONDITION_BACKUP_INCONSISTENT",
             Self::BackupDamaged => "ALERT_CONDITION_BACKUP_DAMAGED",
             Self::BackupCheckFailed => "ALERT_CONDITION_BACKUP_CHECK_FAILED",
+            Self::BackupLost => "ALERT_CONDITION_BACKUP_LOST",
+            Self::BackupUnrecorded => "ALERT_CONDITION_BACKUP_UNRECORDED",
             Self::EdgeDown => "ALERT_CONDITION_EDGE_DOWN",
             Self::HostWarning => "ALERT_CONDITION_HOST_WARNING",
             Self::HostError => "ALERT_CONDITION_HOST_ERROR",
@@ -3741,6 +3929,8 @@ impl AlertCondition {
             "ALERT_CONDITION_BACKUP_INCONSISTENT" => Some(Self::BackupInconsistent),
             "ALERT_CONDITION_BACKUP_DAMAGED" => Some(Self::BackupDamaged),
             "ALERT_CONDITION_BACKUP_CHECK_FAILED" => Some(Self::BackupCheckFailed),
+            "ALERT_CONDITION_BACKUP_LOST" => Some(Self::BackupLost),
+            "ALERT_CONDITION_BACKUP_UNRECORDED" => Some(Self::BackupUnrecorded),
             "ALERT_CONDITION_EDGE_DOWN" => Some(Self::EdgeDown),
             "ALERT_CONDITION_HOST_WARNING" => Some(Self::HostWarning),
             "ALERT_CONDITION_HOST_ERROR" => Some(Self::HostError),
@@ -4661,6 +4851,9 @@ pub struct BackupSummary {
     /// Whether another cluster instance owns the backup.
     #[prost(bool, tag = "11")]
     pub foreign: bool,
+    /// Why the backup is restored only by its ID, if that is the case.
+    #[prost(enumeration = "SnapshotDoubt", tag = "40")]
+    pub doubt: i32,
 }
 impl ::prost::Name for BackupSummary {
     const NAME: &'static str = "BackupSummary";
@@ -5214,6 +5407,9 @@ pub struct VolumeStep {
     /// Whether the leader accepts ReportVolumeStepRequest.captured.
     #[prost(bool, tag = "200")]
     pub report_capture: bool,
+    /// Whether the leader accepts ReportVolumeStepRequest.saved. Otherwise, no snapshot expires.
+    #[prost(bool, tag = "40")]
+    pub report_snapshots: bool,
 }
 impl ::prost::Name for VolumeStep {
     const NAME: &'static str = "VolumeStep";
@@ -5262,6 +5458,9 @@ pub struct ReportVolumeStepRequest {
     /// dump. False means that a restart of the agent has lost it.
     #[prost(bool, optional, tag = "200")]
     pub captured: ::core::option::Option<bool>,
+    /// If set, the step of a backup continues, and only reports a new snapshot.
+    #[prost(message, optional, tag = "40")]
+    pub saved: ::core::option::Option<SavedSnapshot>,
 }
 impl ::prost::Name for ReportVolumeStepRequest {
     const NAME: &'static str = "ReportVolumeStepRequest";
@@ -5273,8 +5472,35 @@ impl ::prost::Name for ReportVolumeStepRequest {
         "/shoal.v1.ReportVolumeStepRequest".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportVolumeStepResponse {}
+/// A snapshot that a backup has just created.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SavedSnapshot {
+    /// The volume's name on the node.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// The snapshot's full ID.
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// The snapshots in the repository, including the new snapshot, oldest first.
+    #[prost(message, repeated, tag = "3")]
+    pub listed: ::prost::alloc::vec::Vec<VolumeSnapshot>,
+}
+impl ::prost::Name for SavedSnapshot {
+    const NAME: &'static str = "SavedSnapshot";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SavedSnapshot".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SavedSnapshot".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportVolumeStepResponse {
+    /// After a report with `saved`, the full IDs of the snapshots that the node must delete.
+    #[prost(string, repeated, tag = "40")]
+    pub expired: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 impl ::prost::Name for ReportVolumeStepResponse {
     const NAME: &'static str = "ReportVolumeStepResponse";
     const PACKAGE: &'static str = "shoal.v1";
@@ -6236,6 +6462,9 @@ pub struct PayloadReference {
     /// files only. The payload's data is then a VolumeFiles message.
     #[prost(bool, tag = "10")]
     pub merge: bool,
+    /// The image that holds the files instead of the payload, as NAME@DIGEST. Project files only.
+    #[prost(string, tag = "50")]
+    pub image: ::prost::alloc::string::String,
 }
 impl ::prost::Name for PayloadReference {
     const NAME: &'static str = "PayloadReference";
@@ -13653,7 +13882,7 @@ impl ManagerState {
         }
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterRepositoryRequest {
     /// Location of the restic repository.
     #[prost(string, tag = "1")]
@@ -14178,6 +14407,176 @@ crate::grpc::wire_message!(ReadBackupsResponse);
 crate::grpc::wire_message!(StateChunk);
 crate::grpc::wire_message!(SavedState);
 crate::grpc::wire_message!(RestoreImagesResponse);
+/// The server that gets a source's commit statuses, and the progress of their delivery.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GitForge {
+    /// The API that the server has.
+    #[prost(enumeration = "GitForgeKind", tag = "1")]
+    pub kind: i32,
+    /// Base URL of the API, such as "<https://git.example.com/api/v1".>
+    #[prost(string, tag = "2")]
+    pub api_url: ::prost::alloc::string::String,
+    /// The status that was last posted for the latest sync.
+    #[prost(message, optional, tag = "3")]
+    pub posted: ::core::option::Option<CommitStatus>,
+    /// The final statuses of earlier commits that are not posted yet, oldest first.
+    #[prost(message, repeated, tag = "4")]
+    pub backlog: ::prost::alloc::vec::Vec<CommitStatus>,
+    /// Why the last attempt to post failed. Empty if it succeeded.
+    #[prost(string, tag = "5")]
+    pub error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GitForge {
+    const NAME: &'static str = "GitForge";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitForge".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitForge".into()
+    }
+}
+/// Turns a source's commit statuses on or off. Only admins may send it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitForgeSettings {
+    /// A token that may post statuses. Empty turns them off. It is never returned.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// Defaults to the current kind if the repository's host stays the same, and otherwise to that of
+    /// github.com, gitlab.com, codeberg.org or gitea.com.
+    #[prost(enumeration = "GitForgeKind", tag = "2")]
+    pub kind: i32,
+    /// Base URL of the API. Defaults to the current URL if the host and the kind stay the same, and
+    /// otherwise to the API of the repository's server. For SSH, only those four have a default.
+    #[prost(string, tag = "3")]
+    pub api_url: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GitForgeSettings {
+    const NAME: &'static str = "GitForgeSettings";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitForgeSettings".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitForgeSettings".into()
+    }
+}
+/// What has become of a commit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitStatus {
+    /// The commit's full hash.
+    #[prost(string, tag = "1")]
+    pub commit: ::prost::alloc::string::String,
+    /// The result.
+    #[prost(enumeration = "CommitResult", tag = "2")]
+    pub result: i32,
+}
+impl ::prost::Name for CommitStatus {
+    const NAME: &'static str = "CommitStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CommitStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CommitStatus".into()
+    }
+}
+/// The APIs for commit statuses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum GitForgeKind {
+    Unspecified = 0,
+    /// Gitea or Forgejo.
+    Gitea = 1,
+    /// GitHub, also its enterprise editions.
+    Github = 2,
+    /// GitLab.
+    Gitlab = 3,
+}
+impl GitForgeKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "GIT_FORGE_KIND_UNSPECIFIED",
+            Self::Gitea => "GIT_FORGE_KIND_GITEA",
+            Self::Github => "GIT_FORGE_KIND_GITHUB",
+            Self::Gitlab => "GIT_FORGE_KIND_GITLAB",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "GIT_FORGE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "GIT_FORGE_KIND_GITEA" => Some(Self::Gitea),
+            "GIT_FORGE_KIND_GITHUB" => Some(Self::Github),
+            "GIT_FORGE_KIND_GITLAB" => Some(Self::Gitlab),
+            _ => None,
+        }
+    }
+}
+/// The results that a commit status can report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CommitResult {
+    Unspecified = 0,
+    /// The sync waits, builds or rolls out.
+    InProgress = 1,
+    /// The commit waits for approval.
+    AwaitingApproval = 2,
+    /// The sync is repeated after a temporary error.
+    Retrying = 3,
+    /// The commit is deployed.
+    Deployed = 4,
+    /// See GitSync.unchanged.
+    Unchanged = 5,
+    /// The commit has failed.
+    Failed = 6,
+    /// The commit has failed, and its deploy was undone.
+    RolledBack = 7,
+    /// A user has rejected the commit.
+    Rejected = 8,
+    /// A user or a newer commit has ended the sync.
+    Canceled = 9,
+}
+impl CommitResult {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "COMMIT_RESULT_UNSPECIFIED",
+            Self::InProgress => "COMMIT_RESULT_IN_PROGRESS",
+            Self::AwaitingApproval => "COMMIT_RESULT_AWAITING_APPROVAL",
+            Self::Retrying => "COMMIT_RESULT_RETRYING",
+            Self::Deployed => "COMMIT_RESULT_DEPLOYED",
+            Self::Unchanged => "COMMIT_RESULT_UNCHANGED",
+            Self::Failed => "COMMIT_RESULT_FAILED",
+            Self::RolledBack => "COMMIT_RESULT_ROLLED_BACK",
+            Self::Rejected => "COMMIT_RESULT_REJECTED",
+            Self::Canceled => "COMMIT_RESULT_CANCELED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "COMMIT_RESULT_UNSPECIFIED" => Some(Self::Unspecified),
+            "COMMIT_RESULT_IN_PROGRESS" => Some(Self::InProgress),
+            "COMMIT_RESULT_AWAITING_APPROVAL" => Some(Self::AwaitingApproval),
+            "COMMIT_RESULT_RETRYING" => Some(Self::Retrying),
+            "COMMIT_RESULT_DEPLOYED" => Some(Self::Deployed),
+            "COMMIT_RESULT_UNCHANGED" => Some(Self::Unchanged),
+            "COMMIT_RESULT_FAILED" => Some(Self::Failed),
+            "COMMIT_RESULT_ROLLED_BACK" => Some(Self::RolledBack),
+            "COMMIT_RESULT_REJECTED" => Some(Self::Rejected),
+            "COMMIT_RESULT_CANCELED" => Some(Self::Canceled),
+            _ => None,
+        }
+    }
+}
 /// The user who requested a change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Author {
@@ -14627,10 +15026,12 @@ pub struct Access {
     /// The user's role.
     #[prost(enumeration = "UserRole", tag = "1")]
     pub role: i32,
-    /// Names of the stacks that a deployer manages. "*" matches any sequence of characters.
+    /// Names of the stacks that a deployer manages, or to which a viewer is limited. "*" matches any
+    /// sequence of characters. A viewer without patterns sees the whole cluster.
     #[prost(string, repeated, tag = "2")]
     pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Exceptions to a deployer's limits: "host", or KIND=PATTERN such as "network=proxy".
+    /// Exceptions to a deployer's limits: "host", or KIND=PATTERN such as "network=proxy". An
+    /// entry such as "constraint=node.role==worker" instead limits where the deployer's code runs.
     #[prost(string, repeated, tag = "3")]
     pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -14785,6 +15186,9 @@ pub struct UpdateTokenResponse {
     /// The updated token.
     #[prost(message, optional, tag = "1")]
     pub token: ::core::option::Option<ApiToken>,
+    /// If the token was an admin and no longer is, the stacks whose Git source it set up. They keep syncing.
+    #[prost(string, repeated, tag = "40")]
+    pub git_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for UpdateTokenResponse {
     const NAME: &'static str = "UpdateTokenResponse";
@@ -14814,8 +15218,12 @@ impl ::prost::Name for RevokeTokenRequest {
     }
 }
 /// Response of Tokens.RevokeToken.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevokeTokenResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeTokenResponse {
+    /// If the token was an admin and no longer is, the stacks whose Git source it set up. They keep syncing.
+    #[prost(string, repeated, tag = "40")]
+    pub git_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 impl ::prost::Name for RevokeTokenResponse {
     const NAME: &'static str = "RevokeTokenResponse";
     const PACKAGE: &'static str = "shoal.v1";
@@ -16337,6 +16745,10 @@ pub struct SourceMount {
     /// Digest of the path's files in the stored project. Empty if the path is not stored.
     #[prost(string, tag = "11")]
     pub stored_digest: ::prost::alloc::string::String,
+    /// Whether `digest` is that of the path in the revision's commit, so that a later commit deletes the
+    /// files that it lacks.
+    #[prost(bool, tag = "50")]
+    pub is_committed: bool,
 }
 impl ::prost::Name for SourceMount {
     const NAME: &'static str = "SourceMount";
@@ -16394,7 +16806,7 @@ impl ::prost::Name for GitCommit {
         "/shoal.v1.GitCommit".into()
     }
 }
-/// The project's version of the regular files in a mounted path.
+/// The project's version of the files in a mounted path.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeFiles {
     /// The files, sorted by path.
@@ -16417,15 +16829,28 @@ pub struct VolumeFile {
     /// Path relative to the mounted path. Empty if the file itself is mounted.
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
-    /// SHA-256 digest of the contents, in hexadecimal.
+    /// SHA-256 digest of the contents, in hexadecimal. That of a symlink's target has the prefix "link:".
     #[prost(string, tag = "2")]
     pub digest: ::prost::alloc::string::String,
     /// Permission bits.
     #[prost(uint32, tag = "3")]
     pub mode: u32,
-    /// The contents. Unset if they exceed the size limit; the file can then only be compared.
+    /// The contents, unless an image has them. Release 0.2 omits contents that exceed its size limit;
+    /// the file can then only be compared.
     #[prost(bytes = "vec", optional, tag = "4")]
     pub content: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// Size in bytes. This and the following fields are set only for the files of an image.
+    #[prost(uint64, tag = "50")]
+    pub size: u64,
+    /// The target, if this is a symlink.
+    #[prost(string, tag = "51")]
+    pub link: ::prost::alloc::string::String,
+    /// Whether this is a directory. Only read-only copies list directories.
+    #[prost(bool, tag = "52")]
+    pub is_dir: bool,
+    /// Whether this version of the image deletes the path.
+    #[prost(bool, tag = "53")]
+    pub is_deleted: bool,
 }
 impl ::prost::Name for VolumeFile {
     const NAME: &'static str = "VolumeFile";
@@ -16461,7 +16886,7 @@ impl ::prost::Name for FileChoices {
 /// A project path to compare with its copy in a volume.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CompareVolumeFilesRequest {
-    /// Volume name.
+    /// Volume name. For an absolute path on the node, every file that differs is a conflict.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// Location of the mounted path in the volume.
@@ -16476,6 +16901,20 @@ pub struct CompareVolumeFilesRequest {
     /// Remember the choices, and the files that already match, for the task that delivers `files`.
     #[prost(bool, tag = "5")]
     pub record: bool,
+    /// Whether an image has the contents that `files` omits.
+    #[prost(bool, tag = "50")]
+    pub has_image: bool,
+    /// Asks only for `changed_groups`. Has a checksum for each group of the project's files, which are
+    /// grouped by a hash of their path.
+    #[prost(fixed64, repeated, tag = "51")]
+    pub group_checksums: ::prost::alloc::vec::Vec<u64>,
+    /// If not empty, only the files in these groups are compared.
+    #[prost(uint32, repeated, tag = "52")]
+    pub groups: ::prost::alloc::vec::Vec<u32>,
+    /// With `record`, notes that the deploy has just created the volume. Its files then pass to the
+    /// first user other than root whose task can write to them.
+    #[prost(bool, tag = "53")]
+    pub is_new: bool,
 }
 impl ::prost::Name for CompareVolumeFilesRequest {
     const NAME: &'static str = "CompareVolumeFilesRequest";
@@ -16496,6 +16935,9 @@ pub struct CompareVolumeFilesResponse {
         ::prost::alloc::string::String,
         i32,
     >,
+    /// The groups that may have a file to deliver, if the request has `group_checksums`.
+    #[prost(uint32, repeated, tag = "50")]
+    pub changed_groups: ::prost::alloc::vec::Vec<u32>,
 }
 impl ::prost::Name for CompareVolumeFilesResponse {
     const NAME: &'static str = "CompareVolumeFilesResponse";
@@ -16552,7 +16994,7 @@ impl FileAction {
     }
 }
 /// A stack's Git source, without its credentials. It can exist before the stack does.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GitSource {
     /// Unique ID.
     #[prost(string, tag = "1")]
@@ -16619,6 +17061,36 @@ pub struct GitSource {
     /// such edits.
     #[prost(string, repeated, tag = "21")]
     pub edited_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Unset for a source from release 0.2, until a sync finds no `rule_differences` or a user approves
+    /// them.
+    #[prost(bool, tag = "60")]
+    pub has_current_rules: bool,
+    /// What a sync would change because release 0.2 delivered fewer variables and files, such as "sets
+    /// APP_KEY of service web to the stored value". Each commit waits until they are approved.
+    #[prost(string, repeated, tag = "61")]
+    pub rule_differences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The settings that had no effect, or not everywhere, when a sync last deployed or asked for approval.
+    #[prost(message, repeated, tag = "62")]
+    pub ineffective_settings: ::prost::alloc::vec::Vec<IneffectiveSetting>,
+    /// Routes that are added to the project, ordered by host name.
+    #[prost(message, repeated, tag = "63")]
+    pub domains: ::prost::alloc::vec::Vec<GitDomain>,
+    /// Whether an override file is stored.
+    #[prost(bool, tag = "64")]
+    pub has_override_file: bool,
+    /// Whether a deployer has turned on `spec.require_approval`. Otherwise, only an admin can turn it
+    /// off or remove the source.
+    #[prost(bool, tag = "40")]
+    pub approval_required_by_deployer: bool,
+    /// The server that gets a status for each commit. Unset if statuses are off.
+    #[prost(message, optional, tag = "80")]
+    pub forge: ::core::option::Option<GitForge>,
+    /// Time of the next attempt, if the state is RETRYING.
+    #[prost(message, optional, tag = "81")]
+    pub retry_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The value of GitSync.attempts at which a temporary error fails the sync.
+    #[prost(uint32, tag = "82")]
+    pub max_attempts: u32,
 }
 impl ::prost::Name for GitSource {
     const NAME: &'static str = "GitSource";
@@ -16675,6 +17147,13 @@ pub struct GitSourceSpec {
     /// Time within which the services must converge. Defaults to 10 minutes.
     #[prost(message, optional, tag = "14")]
     pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Maximum size of a commit with the submodules and LFS files that it uses, from 1 MiB to 64 GiB.
+    /// Only admins can change it. Zero selects the default of 1 GiB, and unset keeps the stored value.
+    #[prost(uint64, optional, tag = "70")]
+    pub fetch_limit_bytes: ::core::option::Option<u64>,
+    /// The nodes that may build the images. Unset keeps the stored value.
+    #[prost(message, optional, tag = "71")]
+    pub build_nodes: ::core::option::Option<GitBuildNodes>,
 }
 impl ::prost::Name for GitSourceSpec {
     const NAME: &'static str = "GitSourceSpec";
@@ -16686,8 +17165,26 @@ impl ::prost::Name for GitSourceSpec {
         "/shoal.v1.GitSourceSpec".into()
     }
 }
-/// An attempt to deploy a commit.
+/// Selects the nodes that may build the images of a Git source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitBuildNodes {
+    /// Placement constraints, at least one of them on node.id, node.role or node.labels. Without any,
+    /// the leader builds.
+    #[prost(string, repeated, tag = "1")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for GitBuildNodes {
+    const NAME: &'static str = "GitBuildNodes";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitBuildNodes".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitBuildNodes".into()
+    }
+}
+/// An attempt to deploy a commit.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GitSync {
     /// Number of the sync within the source, starting at 1. An approval starts a new sync.
     #[prost(uint64, tag = "1")]
@@ -16737,6 +17234,17 @@ pub struct GitSync {
     /// StackRollout.already_failing of the finished rollout.
     #[prost(string, repeated, tag = "210")]
     pub already_failing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the sync repeats the deployed commit after an upgrade, to find GitSource.rule_differences.
+    /// It then changes nothing without approval.
+    #[prost(bool, tag = "60")]
+    pub checks_rules: bool,
+    /// What the commit needs from a user. Set only in the state AWAITING_APPROVAL.
+    #[prost(message, optional, tag = "40")]
+    pub missing: ::core::option::Option<GitMissingInputs>,
+    /// Whether the sync is SYNCED without a deploy, because the commit changes none of the stack's
+    /// inputs. Manual changes then stay.
+    #[prost(bool, tag = "80")]
+    pub unchanged: bool,
 }
 impl ::prost::Name for GitSync {
     const NAME: &'static str = "GitSync";
@@ -16757,6 +17265,9 @@ pub struct GitSyncChoices {
     /// Decisions about mounted files that a task has changed.
     #[prost(message, optional, tag = "2")]
     pub files: ::core::option::Option<FileChoices>,
+    /// Also wait for the variables that would default to an empty string, because a user is present.
+    #[prost(bool, tag = "40")]
+    pub ask_for_unset_variables: bool,
 }
 impl ::prost::Name for GitSyncChoices {
     const NAME: &'static str = "GitSyncChoices";
@@ -16768,6 +17279,160 @@ impl ::prost::Name for GitSyncChoices {
         "/shoal.v1.GitSyncChoices".into()
     }
 }
+/// A route that a Git source adds to its project, unless the project has a route for the host.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitDomain {
+    /// Host name in lower case.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// The container's port.
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+    /// Name of the service in the compose file. Defaults to the only service that publishes or exposes
+    /// the port, else to the service with the stack's name, else to the only service that is built.
+    #[prost(string, tag = "3")]
+    pub service: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GitDomain {
+    const NAME: &'static str = "GitDomain";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitDomain".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitDomain".into()
+    }
+}
+/// A setting of a Git source that does not have the effect that its user would expect.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IneffectiveSetting {
+    /// The kind of setting.
+    #[prost(enumeration = "GitSettingKind", tag = "1")]
+    pub kind: i32,
+    /// The name of the variable or profile, the path of the secret file, or the host name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// A sentence that names the setting, the cause and a remedy. It contains no value.
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
+}
+impl ::prost::Name for IneffectiveSetting {
+    const NAME: &'static str = "IneffectiveSetting";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.IneffectiveSetting".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.IneffectiveSetting".into()
+    }
+}
+/// What a sync has found out about its project.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GitSyncFindings {
+    /// See GitSource.rule_differences. The leader ignores them for a source with the current rules.
+    #[prost(string, repeated, tag = "1")]
+    pub rule_differences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// See GitSource.ineffective_settings.
+    #[prost(message, repeated, tag = "2")]
+    pub ineffective_settings: ::prost::alloc::vec::Vec<IneffectiveSetting>,
+}
+impl ::prost::Name for GitSyncFindings {
+    const NAME: &'static str = "GitSyncFindings";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitSyncFindings".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitSyncFindings".into()
+    }
+}
+/// How the value of a stored variable is made of other stored variables.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VariableTemplate {
+    /// Literal text and names of variables in turn, starting with text.
+    #[prost(string, repeated, tag = "1")]
+    pub parts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for VariableTemplate {
+    const NAME: &'static str = "VariableTemplate";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VariableTemplate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VariableTemplate".into()
+    }
+}
+/// Everything that a commit needs and its source lacks. GitSources.ReviewGitSync takes the answers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GitMissingInputs {
+    /// The grants for the stack and its builds. Those that depend on a missing variable follow later.
+    #[prost(message, repeated, tag = "1")]
+    pub grants: ::prost::alloc::vec::Vec<MissingGrant>,
+    /// The variables that the project uses without a default.
+    #[prost(message, repeated, tag = "2")]
+    pub variables: ::prost::alloc::vec::Vec<MissingVariable>,
+    /// Paths of the files that the project names and the commit lacks, relative to the source's
+    /// directory. They can be stored as secret files.
+    #[prost(string, repeated, tag = "3")]
+    pub files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for GitMissingInputs {
+    const NAME: &'static str = "GitMissingInputs";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitMissingInputs".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitMissingInputs".into()
+    }
+}
+/// A grant that a commit needs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissingGrant {
+    /// The grant, such as "port=8080".
+    #[prost(string, tag = "1")]
+    pub grant: ::prost::alloc::string::String,
+    /// The first setting that needs it, such as "service shop_web: publishing port 8080/tcp".
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// Whether accepting the list omits this grant, so that it must be named. True for the Docker socket.
+    #[prost(bool, tag = "3")]
+    pub must_be_named: bool,
+}
+impl ::prost::Name for MissingGrant {
+    const NAME: &'static str = "MissingGrant";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MissingGrant".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MissingGrant".into()
+    }
+}
+/// A variable that has no value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissingVariable {
+    /// Variable name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The message of ${NAME:?message}, if any.
+    #[prost(string, tag = "2")]
+    pub hint: ::prost::alloc::string::String,
+    /// Whether the project is invalid without it. Otherwise, it defaults to an empty string.
+    #[prost(bool, tag = "3")]
+    pub required: bool,
+}
+impl ::prost::Name for MissingVariable {
+    const NAME: &'static str = "MissingVariable";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MissingVariable".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MissingVariable".into()
+    }
+}
 /// What a Git source is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -16777,7 +17442,7 @@ pub enum GitSourceState {
     Pending = 1,
     /// The leader is fetching the commit and building its images.
     Building = 2,
-    /// The commit waits for approval.
+    /// The commit waits for approval, or for what GitSync.missing lists.
     AwaitingApproval = 3,
     /// The rollout or its automatic rollback is in progress.
     Deploying = 4,
@@ -16787,7 +17452,7 @@ pub enum GitSourceState {
     Failed = 6,
     /// A user has rejected the commit.
     Rejected = 7,
-    /// A temporary error has interrupted the sync, which the leader repeats a few times.
+    /// A temporary error has interrupted the sync, which the leader repeats for about 20 minutes.
     Retrying = 8,
     /// A change to the source or the stack has ended the sync.
     Canceled = 9,
@@ -16836,6 +17501,46 @@ impl GitSourceState {
             "GIT_SOURCE_STATE_SUSPENDED" => Some(Self::Suspended),
             "GIT_SOURCE_STATE_HELD" => Some(Self::Held),
             "GIT_SOURCE_STATE_UNREACHABLE" => Some(Self::Unreachable),
+            _ => None,
+        }
+    }
+}
+/// The kinds of settings that can have no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum GitSettingKind {
+    Unspecified = 0,
+    /// One of GitSource.variables.
+    Variable = 1,
+    /// One of GitSource.secret_files.
+    SecretFile = 2,
+    /// One of GitSourceSpec.profiles, or of the variable COMPOSE_PROFILES.
+    Profile = 3,
+    /// One of GitSource.domains.
+    Domain = 4,
+}
+impl GitSettingKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "GIT_SETTING_KIND_UNSPECIFIED",
+            Self::Variable => "GIT_SETTING_KIND_VARIABLE",
+            Self::SecretFile => "GIT_SETTING_KIND_SECRET_FILE",
+            Self::Profile => "GIT_SETTING_KIND_PROFILE",
+            Self::Domain => "GIT_SETTING_KIND_DOMAIN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "GIT_SETTING_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "GIT_SETTING_KIND_VARIABLE" => Some(Self::Variable),
+            "GIT_SETTING_KIND_SECRET_FILE" => Some(Self::SecretFile),
+            "GIT_SETTING_KIND_PROFILE" => Some(Self::Profile),
+            "GIT_SETTING_KIND_DOMAIN" => Some(Self::Domain),
             _ => None,
         }
     }
@@ -17440,6 +18145,10 @@ pub struct Service {
     /// What is known about other images under the tag. Stacks.ListImageUpdates interprets it.
     #[prost(message, optional, tag = "164")]
     pub image_update: ::core::option::Option<ImageUpdateStatus>,
+    /// The placement constraints of the deployers and Git sources that have changed the service. They
+    /// apply to every task, whatever its spec says.
+    #[prost(string, repeated, tag = "60")]
+    pub imposed_constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Service {
     const NAME: &'static str = "Service";
@@ -18850,6 +19559,9 @@ pub struct DeployStackRequest {
     /// leader cannot tell a fresh checkout from a directory that has moved with its data.
     #[prost(string, repeated, tag = "195")]
     pub abandoned_paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the sync has found out about its project. Ignored without `git_sync`.
+    #[prost(message, optional, tag = "260")]
+    pub git_findings: ::core::option::Option<GitSyncFindings>,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -28627,6 +29339,9 @@ pub enum ErrorReason {
     /// The call waits for another operation, whose ID is the error's name. The client keeps its place
     /// by repeating the call with the same metadata `shoal-wait`. Other clients never get this reason.
     Waiting = 201,
+    /// A build has failed for a cause outside its files, such as a full disk or a base image that is not
+    /// pushed yet. The same build may succeed later.
+    Temporary = 280,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -28654,6 +29369,7 @@ impl ErrorReason {
             Self::ConsentRequired => "ERROR_REASON_CONSENT_REQUIRED",
             Self::OperationConflict => "ERROR_REASON_OPERATION_CONFLICT",
             Self::Waiting => "ERROR_REASON_WAITING",
+            Self::Temporary => "ERROR_REASON_TEMPORARY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -28678,6 +29394,7 @@ impl ErrorReason {
             "ERROR_REASON_CONSENT_REQUIRED" => Some(Self::ConsentRequired),
             "ERROR_REASON_OPERATION_CONFLICT" => Some(Self::OperationConflict),
             "ERROR_REASON_WAITING" => Some(Self::Waiting),
+            "ERROR_REASON_TEMPORARY" => Some(Self::Temporary),
             _ => None,
         }
     }
@@ -29568,6 +30285,10 @@ pub struct PlanStackRequest {
     /// Also return the environment values that the changes hide.
     #[prost(bool, tag = "30")]
     pub reveal: bool,
+    /// Set by a Git sync that has built nothing yet. The response is then empty, and the call fails if
+    /// the commit must wait for a user.
+    #[prost(message, optional, tag = "40")]
+    pub preview: ::core::option::Option<GitSyncPreview>,
 }
 impl ::prost::Name for PlanStackRequest {
     const NAME: &'static str = "PlanStackRequest";
@@ -29577,6 +30298,29 @@ impl ::prost::Name for PlanStackRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.PlanStackRequest".into()
+    }
+}
+/// What a Git sync has found in its commit, before any build or registry lookup.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GitSyncPreview {
+    /// The builds that would run, without their files, arguments and secrets.
+    #[prost(message, repeated, tag = "1")]
+    pub builds: ::prost::alloc::vec::Vec<BuildSpec>,
+    /// The missing variables and files. The deploy request has placeholders for them.
+    #[prost(message, optional, tag = "2")]
+    pub missing: ::core::option::Option<GitMissingInputs>,
+    /// Whether the project cannot be loaded with placeholders. Its spec then has only a name.
+    #[prost(bool, tag = "3")]
+    pub lacks_spec: bool,
+}
+impl ::prost::Name for GitSyncPreview {
+    const NAME: &'static str = "GitSyncPreview";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitSyncPreview".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitSyncPreview".into()
     }
 }
 /// The result of a simulated deploy.
@@ -29743,6 +30487,9 @@ pub struct GetDeployStateResponse {
     /// Whether every node can deliver changed project files to volumes.
     #[prost(bool, tag = "10")]
     pub delivers_files: bool,
+    /// Whether every node can read project files from images.
+    #[prost(bool, tag = "50")]
+    pub supports_file_images: bool,
     /// The current specs of the stack's services.
     #[prost(message, repeated, tag = "4")]
     pub services: ::prost::alloc::vec::Vec<ServiceSpec>,
@@ -30759,7 +31506,7 @@ pub struct SetGitSourceRequest {
     /// the server changes, or when a deployer changes the URL or the CA.
     #[prost(string, optional, tag = "3")]
     pub token: ::core::option::Option<::prost::alloc::string::String>,
-    /// Variables for interpolation. They take precedence over env files, and are never returned.
+    /// Variables that act as the project's ".env", over its own values. They are never returned.
     #[prost(btree_map = "string, string", tag = "4")]
     pub set_variables: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -30798,6 +31545,27 @@ pub struct SetGitSourceRequest {
     /// Confirms that added grants also apply to what deployers have left in the source and its stack.
     #[prost(bool, tag = "14")]
     pub trust_edits: bool,
+    /// Domains to add, or to replace by host name. For an admin, this also adds their grants.
+    #[prost(message, repeated, tag = "60")]
+    pub set_domains: ::prost::alloc::vec::Vec<GitDomain>,
+    /// Host names of the domains to remove. Their grants stay.
+    #[prost(string, repeated, tag = "61")]
+    pub remove_domains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A compose file that is merged over the repository's files. Empty removes it. A revision has it as
+    /// "shoal.override.yaml", the domains as "shoal.domains.yaml", and the file for a repository that has
+    /// only a Dockerfile as "shoal.generated.yaml".
+    #[prost(string, optional, tag = "62")]
+    pub override_file: ::core::option::Option<::prost::alloc::string::String>,
+    /// Makes some of `set_variables` follow later changes of the variables that they refer to.
+    #[prost(btree_map = "string, message", tag = "63")]
+    pub variable_templates: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VariableTemplate,
+    >,
+    /// Turns commit statuses on or off, which starts no sync. While they are on, it is required when the
+    /// repository moves to another host, and only an admin can change the URL or the CA.
+    #[prost(message, optional, tag = "80")]
+    pub forge: ::core::option::Option<GitForgeSettings>,
 }
 impl ::prost::Name for SetGitSourceRequest {
     const NAME: &'static str = "SetGitSourceRequest";
@@ -30810,7 +31578,7 @@ impl ::prost::Name for SetGitSourceRequest {
     }
 }
 /// Response of GitSources.SetGitSource.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetGitSourceResponse {
     /// The source.
     #[prost(message, optional, tag = "1")]
@@ -30861,6 +31629,9 @@ pub struct GetGitSourceResponse {
     /// Time of the current leader's last poll.
     #[prost(message, optional, tag = "4")]
     pub polled_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// See SetGitSourceRequest.override_file.
+    #[prost(string, tag = "60")]
+    pub override_file: ::prost::alloc::string::String,
 }
 impl ::prost::Name for GetGitSourceResponse {
     const NAME: &'static str = "GetGitSourceResponse";
@@ -30956,7 +31727,7 @@ impl ::prost::Name for SyncGitSourceRequest {
     }
 }
 /// Response of GitSources.SyncGitSource.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SyncGitSourceResponse {
     /// The source.
     #[prost(message, optional, tag = "1")]
@@ -30990,7 +31761,7 @@ impl ::prost::Name for SuspendGitSourceRequest {
     }
 }
 /// Response of GitSources.SuspendGitSource.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SuspendGitSourceResponse {
     /// The source.
     #[prost(message, optional, tag = "1")]
@@ -31007,7 +31778,7 @@ impl ::prost::Name for SuspendGitSourceResponse {
     }
 }
 /// A decision about a waiting commit.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReviewGitSyncRequest {
     /// Stack name.
     #[prost(string, tag = "1")]
@@ -31019,6 +31790,28 @@ pub struct ReviewGitSyncRequest {
     /// Whether to deploy the commit, rather than reject it.
     #[prost(bool, tag = "3")]
     pub approve: bool,
+    /// Add the grants in GitSync.missing to the source, except those that must be named. Only for admins.
+    /// An approval fails and changes nothing unless it answers everything that is required.
+    #[prost(bool, tag = "40")]
+    pub accept_grants: bool,
+    /// Further grants to add, such as "docker-socket". Only for admins.
+    #[prost(string, repeated, tag = "41")]
+    pub add_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// As in SetGitSourceRequest.
+    #[prost(bool, tag = "42")]
+    pub trust_edits: bool,
+    /// Variables to store. They change the plan, so a commit that needs approval then waits again.
+    #[prost(btree_map = "string, string", tag = "43")]
+    pub set_variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Secret files to store, with the same effect.
+    #[prost(btree_map = "string, bytes", tag = "44")]
+    pub set_secret_files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::vec::Vec<u8>,
+    >,
 }
 impl ::prost::Name for ReviewGitSyncRequest {
     const NAME: &'static str = "ReviewGitSyncRequest";
@@ -31031,7 +31824,7 @@ impl ::prost::Name for ReviewGitSyncRequest {
     }
 }
 /// Response of GitSources.ReviewGitSync.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReviewGitSyncResponse {
     /// The source.
     #[prost(message, optional, tag = "1")]
@@ -31068,7 +31861,7 @@ impl ::prost::Name for WatchGitSyncRequest {
     }
 }
 /// The state of a source, and new lines of its log.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchGitSyncResponse {
     /// The source.
     #[prost(message, optional, tag = "1")]
@@ -31328,7 +32121,7 @@ pub mod git_sources_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
-        /// Approves or rejects the commit that waits for approval.
+        /// Approves or rejects the commit that waits for approval, and supplies what it lacks.
         pub fn review_git_sync(
             &mut self,
             request: impl tonic::IntoRequest<super::ReviewGitSyncRequest>,
@@ -31452,7 +32245,7 @@ pub mod git_sources_server {
             tonic::Response<super::SuspendGitSourceResponse>,
             tonic::Status,
         >;
-        /// Approves or rejects the commit that waits for approval.
+        /// Approves or rejects the commit that waits for approval, and supplies what it lacks.
         async fn review_git_sync(
             &self,
             request: tonic::Request<super::ReviewGitSyncRequest>,
@@ -32138,6 +32931,9 @@ pub struct GetIngressResponse {
     /// has neither a dashboard domain nor a dashboard URL.
     #[prost(string, tag = "170")]
     pub public_url: ::prost::alloc::string::String,
+    /// See SetDashboardDomainRequest.allow.
+    #[prost(string, repeated, tag = "60")]
+    pub dashboard_allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for GetIngressResponse {
     const NAME: &'static str = "GetIngressResponse";
@@ -32255,6 +33051,10 @@ pub struct SetDashboardDomainRequest {
     /// private name such as shoal.lan, and otherwise to ACME.
     #[prost(enumeration = "RouteTls", optional, tag = "2")]
     pub tls: ::core::option::Option<i32>,
+    /// The clients that may use the domain and the API port. Git webhooks are exempt. If unset, the
+    /// current list is kept. It is removed with the domain.
+    #[prost(message, optional, tag = "60")]
+    pub allow: ::core::option::Option<AllowList>,
 }
 impl ::prost::Name for SetDashboardDomainRequest {
     const NAME: &'static str = "SetDashboardDomainRequest";
@@ -32264,6 +33064,23 @@ impl ::prost::Name for SetDashboardDomainRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.SetDashboardDomainRequest".into()
+    }
+}
+/// The clients that may connect.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AllowList {
+    /// Addresses or CIDR ranges, as in HttpRoute.allow. Empty to admit all clients.
+    #[prost(string, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for AllowList {
+    const NAME: &'static str = "AllowList";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AllowList".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AllowList".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -32885,6 +33702,9 @@ pub struct IngressState {
     /// The domain that replaces `dashboard` once it has a certificate.
     #[prost(message, optional, tag = "194")]
     pub next_dashboard: ::core::option::Option<DashboardDomain>,
+    /// Addresses or CIDR ranges of the clients that may use the domain and the API port. Empty for all.
+    #[prost(string, repeated, tag = "60")]
+    pub dashboard_allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for IngressState {
     const NAME: &'static str = "IngressState";
@@ -36312,13 +37132,17 @@ pub struct OidcProvider {
     /// PEM certificates of CAs to trust for the provider, in addition to those of the system.
     #[prost(string, tag = "5")]
     pub ca_pem: ::prost::alloc::string::String,
-    /// At least one rule. A user gets the highest role of all matching rules, and as a deployer all
+    /// At least one rule. A user gets the highest role of all matching rules, and with it all
     /// their stacks and grants. A user whom no rule matches cannot log in.
     #[prost(message, repeated, tag = "6")]
     pub rules: ::prost::alloc::vec::Vec<OidcRule>,
     /// Time after which a user must log in at the provider again. Defaults to 12 hours.
     #[prost(message, optional, tag = "7")]
     pub session_lifetime: ::core::option::Option<::prost_types::Duration>,
+    /// Whether people can log in only through this provider. API tokens still work for calls. Only a
+    /// client of the Unix socket can then create or change tokens, replace the provider or unset this.
+    #[prost(bool, tag = "60")]
+    pub required: bool,
 }
 impl ::prost::Name for OidcProvider {
     const NAME: &'static str = "OidcProvider";
@@ -36448,8 +37272,12 @@ impl ::prost::Name for UpdateUserRequest {
     }
 }
 /// Response of Users.UpdateUser.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UpdateUserResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateUserResponse {
+    /// If the user was an admin and no longer is, the stacks whose Git source it set up. They keep syncing.
+    #[prost(string, repeated, tag = "40")]
+    pub git_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 impl ::prost::Name for UpdateUserResponse {
     const NAME: &'static str = "UpdateUserResponse";
     const PACKAGE: &'static str = "shoal.v1";
@@ -36483,6 +37311,9 @@ pub struct RemoveUserResponse {
     /// The user before the removal.
     #[prost(message, optional, tag = "1")]
     pub user: ::core::option::Option<UserAccount>,
+    /// If the user was an admin and no longer is, the stacks whose Git source it set up. They keep syncing.
+    #[prost(string, repeated, tag = "40")]
+    pub git_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for RemoveUserResponse {
     const NAME: &'static str = "RemoveUserResponse";
@@ -36705,7 +37536,7 @@ pub struct SetOidcProviderResponse {
     /// The users whose permissions change, with their new permissions.
     #[prost(message, repeated, tag = "1")]
     pub changed_users: ::prost::alloc::vec::Vec<UserAccount>,
-    /// Names of the users who are logged out and removed.
+    /// Names of the users and tokens that are logged out. The provider's users are also removed.
     #[prost(string, repeated, tag = "2")]
     pub removed_users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -37267,7 +38098,7 @@ crate::grpc::wire_message!(SetOidcProviderResponse);
 pub struct Object {
     #[prost(
         oneof = "object::Object",
-        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 45, 151, 14, 15, 25, 30, 31"
+        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 45, 151, 14, 15, 25, 30, 31, 40"
     )]
     pub object: ::core::option::Option<object::Object>,
 }
@@ -37315,6 +38146,8 @@ pub mod object {
         PastAlert(super::PastAlertRecord),
         #[prost(message, tag = "31")]
         JobRun(super::JobRunRecord),
+        #[prost(message, tag = "40")]
+        SnapshotRecord(super::SnapshotRecord),
     }
 }
 impl ::prost::Name for Object {
@@ -37325,6 +38158,93 @@ impl ::prost::Name for Object {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.Object".into()
+    }
+}
+/// What the cluster knows to be in one backup repository.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotRecord {
+    #[prost(message, optional, tag = "1")]
+    pub meta: ::core::option::Option<Meta>,
+    /// Location of the repository, without the directory of its key. It determines the object's ID.
+    #[prost(string, tag = "2")]
+    pub location: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub state: ::core::option::Option<SnapshotRecordState>,
+}
+impl ::prost::Name for SnapshotRecord {
+    const NAME: &'static str = "SnapshotRecord";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SnapshotRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SnapshotRecord".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotRecordState {
+    /// The unique name of the repository's volume, or "_cluster".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The cluster instance that last compared the record with the repository.
+    #[prost(string, tag = "2")]
+    pub instance: ::prost::alloc::string::String,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "3")]
+    pub snapshots: ::prost::alloc::vec::Vec<RecordedSnapshot>,
+    /// The date of the newest snapshot that was dropped to limit the record's size. Snapshots up to this
+    /// date are trusted.
+    #[prost(message, optional, tag = "4")]
+    pub dropped_until: ::core::option::Option<::prost_types::Timestamp>,
+    /// IDs of snapshots that interrupted backups have left.
+    #[prost(string, repeated, tag = "5")]
+    pub leftovers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// IDs of some other snapshots that claim to be this cluster's, but are not recorded.
+    #[prost(string, repeated, tag = "6")]
+    pub unrecorded: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of snapshots that have vanished since an admin last acknowledged a loss.
+    #[prost(uint32, tag = "7")]
+    pub lost: u32,
+    /// Whether all snapshots have vanished at once in that time.
+    #[prost(bool, tag = "8")]
+    pub replaced: bool,
+    /// Whether a node that does not report its snapshots has changed the repository, so that the record
+    /// must be taken from the next listing.
+    #[prost(bool, tag = "9")]
+    pub outdated: bool,
+}
+impl ::prost::Name for SnapshotRecordState {
+    const NAME: &'static str = "SnapshotRecordState";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SnapshotRecordState".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SnapshotRecordState".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordedSnapshot {
+    /// The first 32 digits of the snapshot's ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The snapshot's date, or when it was recorded if that date was in the future.
+    #[prost(message, optional, tag = "2")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(enumeration = "RecordedSnapshotState", tag = "3")]
+    pub state: i32,
+    /// The node that has seen the snapshot, if other nodes may have another directory at the location.
+    #[prost(string, tag = "4")]
+    pub node_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RecordedSnapshot {
+    const NAME: &'static str = "RecordedSnapshot";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordedSnapshot".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordedSnapshot".into()
     }
 }
 /// A recorded version of a service's spec. Objects that the spec references are retained as long as
@@ -37833,6 +38753,8 @@ pub struct GitSourceRecord {
     /// The end of the latest sync's log.
     #[prost(string, tag = "6")]
     pub log: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "80")]
+    pub inputs: ::core::option::Option<GitInputs>,
 }
 impl ::prost::Name for GitSourceRecord {
     const NAME: &'static str = "GitSourceRecord";
@@ -37842,6 +38764,29 @@ impl ::prost::Name for GitSourceRecord {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.GitSourceRecord".into()
+    }
+}
+/// Hashes of everything that a sync reads, which includes stored values. Empty if unknown.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitInputs {
+    /// The inputs of the latest sync.
+    #[prost(string, tag = "1")]
+    pub latest: ::prost::alloc::string::String,
+    /// The inputs that the stack had when the latest sync was queued.
+    #[prost(string, tag = "2")]
+    pub deployed: ::prost::alloc::string::String,
+    /// The last generation of the source that has had a result. A later one is a request to deploy.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+}
+impl ::prost::Name for GitInputs {
+    const NAME: &'static str = "GitInputs";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitInputs".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitInputs".into()
     }
 }
 /// The confidential values of a Git source.
@@ -37865,6 +38810,18 @@ pub struct GitSecrets {
         ::prost::alloc::string::String,
         ::prost::alloc::vec::Vec<u8>,
     >,
+    /// See SetGitSourceRequest.override_file.
+    #[prost(string, tag = "60")]
+    pub override_file: ::prost::alloc::string::String,
+    /// The templates of the `variables` that refer to others.
+    #[prost(btree_map = "string, message", tag = "61")]
+    pub variable_templates: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VariableTemplate,
+    >,
+    /// See GitForgeSettings.token.
+    #[prost(string, tag = "80")]
+    pub status_token: ::prost::alloc::string::String,
 }
 impl ::prost::Name for GitSecrets {
     const NAME: &'static str = "GitSecrets";
@@ -38149,6 +39106,38 @@ impl ::prost::Name for ImageNotice {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum RecordedSnapshotState {
+    /// The repository must have the snapshot.
+    Unspecified = 0,
+    /// The snapshot may disappear, because this cluster deletes it or another cluster owns it.
+    Released = 1,
+    /// The snapshot has vanished. It is trusted again if it returns.
+    Lost = 2,
+}
+impl RecordedSnapshotState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RECORDED_SNAPSHOT_STATE_UNSPECIFIED",
+            Self::Released => "RECORDED_SNAPSHOT_STATE_RELEASED",
+            Self::Lost => "RECORDED_SNAPSHOT_STATE_LOST",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RECORDED_SNAPSHOT_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RECORDED_SNAPSHOT_STATE_RELEASED" => Some(Self::Released),
+            "RECORDED_SNAPSHOT_STATE_LOST" => Some(Self::Lost),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum ObjectKind {
     Unspecified = 0,
     Node = 1,
@@ -38171,6 +39160,7 @@ pub enum ObjectKind {
     BackupRun = 25,
     PastAlert = 30,
     JobRun = 31,
+    SnapshotRecord = 40,
 }
 impl ObjectKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -38200,6 +39190,7 @@ impl ObjectKind {
             Self::BackupRun => "OBJECT_KIND_BACKUP_RUN",
             Self::PastAlert => "OBJECT_KIND_PAST_ALERT",
             Self::JobRun => "OBJECT_KIND_JOB_RUN",
+            Self::SnapshotRecord => "OBJECT_KIND_SNAPSHOT_RECORD",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -38226,6 +39217,7 @@ impl ObjectKind {
             "OBJECT_KIND_BACKUP_RUN" => Some(Self::BackupRun),
             "OBJECT_KIND_PAST_ALERT" => Some(Self::PastAlert),
             "OBJECT_KIND_JOB_RUN" => Some(Self::JobRun),
+            "OBJECT_KIND_SNAPSHOT_RECORD" => Some(Self::SnapshotRecord),
             _ => None,
         }
     }

@@ -8,6 +8,8 @@ use shoal_proto::ByteSize;
 use shoal_proto::api::grant::DOCKER_SOCKET;
 pub(super) use shoal_proto::text::wildcard::matches;
 
+use crate::rules::placement::Constraint;
+
 /// The type of resource that a grant opens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GrantKind {
@@ -49,6 +51,8 @@ pub enum GrantKind {
     QuotaTasks,
     /// The quota for the total size of a deployer's mirrored volumes.
     QuotaMirror,
+    /// A placement constraint for the deployer's tasks and builds. It limits instead of allowing.
+    Constraint,
 }
 
 const KINDS: [(GrantKind, &str); 19] = [
@@ -71,6 +75,7 @@ const KINDS: [(GrantKind, &str); 19] = [
     (GrantKind::QuotaObjects, "quota-objects"),
     (GrantKind::QuotaTasks, "quota-tasks"),
     (GrantKind::QuotaMirror, "quota-mirror"),
+    (GrantKind::Constraint, "constraint"),
 ];
 
 /// The pattern that limits [`GrantKind::DockerSocket`] to `x-shoal-docker-socket: viewer`.
@@ -157,6 +162,10 @@ impl Grant {
             QuotaSize => (self.quota().is_some(), "a size, such as quota-size=200MiB"),
             QuotaMirror => (self.quota().is_some(), "a size, such as quota-mirror=50GiB"),
             QuotaObjects | QuotaTasks => (self.quota().is_some(), "a number"),
+            GrantKind::Constraint => (
+                self.pattern.parse::<Constraint>().is_ok(),
+                "a placement constraint, such as constraint=node.role==worker",
+            ),
             _ => return None,
         };
         (!is_valid).then_some(expected)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::GitSourceId;
+use shoal_proto::api::grant::CONSTRAINT_PREFIX;
 use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::{self, GitSecrets, GitSourceSpec, GitSyncChoices, SetGitSourceRequest};
 
@@ -209,6 +210,7 @@ fn set_grants(
     if added.iter().any(|grant| Grant::is_for_docker_socket(grant)) && !preview::is_active(store) {
         return Err(SourceError::DockerSocketNeedsUpgrade);
     }
+    added.retain(|grant| !grant.starts_with(CONSTRAINT_PREFIX));
     if request.trust_edits && caller.access.is_none() {
         source.status.edited_by.clear();
     } else if !added.is_empty() {
