@@ -171,7 +171,9 @@ impl SyncLoop {
         let own_id = self.env.raft().status().id;
         let leader = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own_id));
         let (stack, constraints) = (&source.status.stack, source.spec.build_constraints());
-        let builder = build_node::choose(store, stack, constraints, leader.map(|node| node.id));
+        let imposed = source.imposed_constraints();
+        let builder =
+            build_node::choose(store, stack, constraints, &imposed, leader.map(|node| node.id));
         let leader_name = leader.map_or("", |node| &node.spec.name);
         let job = SyncJob::new(source, leader_name, builder, log.clone());
         let runner = Arc::clone(&self.git.runner);

@@ -64,7 +64,8 @@ impl CommandRunner {
     /// Creates a runner that applies the node's memory limits.
     pub fn new(standalone: StandaloneContainers) -> Self {
         let limit = standalone.node().memory_limits.source_copies();
-        let description = format!("the file lists of all Git sources on the build node share {limit}");
+        let description =
+            format!("the file lists of all Git sources on the build node share {limit}");
         let bytes = usize::try_from(limit.bytes).unwrap_or(usize::MAX);
         let source_copies = CopyMemoryPool::new(bytes, description);
         Self { standalone, in_flight: TaskTracker::new(), is_for_git_source: false, source_copies }

@@ -4,8 +4,8 @@
 //! from `Building` to `Deploying` in its own change set, so no leader can deploy it again.
 
 mod additions;
-pub mod commit_status;
 pub mod build_node;
+pub mod commit_status;
 mod edit;
 mod error;
 pub mod findings;

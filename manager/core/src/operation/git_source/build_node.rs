@@ -7,8 +7,8 @@ use shoal_proto::{Feature, NodeId, stable_hash};
 use crate::rules::placement::PlacementRules;
 use crate::store::{Node, Store};
 
-/// Chooses a node that meets all `constraints` for the builds of `stack`. Without constraints, the
-/// `leader` builds.
+/// Chooses a node that meets all `constraints` for the builds of `stack`, and those that an admin
+/// has `imposed` on its source. Without either, the `leader` builds.
 ///
 /// The choice does not depend on load, so a stack keeps its node and with it its build cache. A hash
 /// spreads the stacks, and moves only those of a node that leaves (rendezvous hashing).
@@ -17,9 +17,10 @@ pub fn choose(
     store: &Store,
     stack: &str,
     constraints: &[String],
+    imposed: &[String],
     leader: Option<NodeId>,
 ) -> BuildNode {
-    if constraints.is_empty() {
+    if constraints.is_empty() && imposed.is_empty() {
         return BuildNode::Leader;
     }
 
@@ -33,9 +34,11 @@ pub fn choose(
     };
 
     let rules = PlacementRules::from_constraints(constraints);
-    let matching = store.nodes().filter(|node| rules.violation(node).is_none());
+    let imposed_rules = PlacementRules::from_imposed(imposed);
+    let allowed = store.nodes().filter(|node| imposed_rules.violation(node).is_none());
+    let matching = allowed.filter(|node| rules.violation(node).is_none());
     match matching.filter(|node| can_build(store, node)).min_by_key(|node| rank(node)) {
-        None => BuildNode::Unavailable { constraints: constraints.to_vec() },
+        None => BuildNode::Unavailable { constraints: [constraints, imposed].concat() },
         Some(node) if Some(node.id) == leader => BuildNode::Leader,
         Some(node) => BuildNode::Other {
             id: node.id.to_string(),
@@ -88,11 +91,13 @@ mod tests {
         let mut names = BTreeSet::new();
         for stack in 0..32 {
             let leader = Some(NodeId::from_bits(1));
-            names.insert(match choose(&cluster.store, &stack.to_string(), &constraints, leader) {
-                BuildNode::Leader => "leader".to_owned(),
-                BuildNode::Other { name, .. } => name,
-                BuildNode::Unavailable { .. } => "none".to_owned(),
-            });
+            names.insert(
+                match choose(&cluster.store, &stack.to_string(), &constraints, &[], leader) {
+                    BuildNode::Leader => "leader".to_owned(),
+                    BuildNode::Other { name, .. } => name,
+                    BuildNode::Unavailable { .. } => "none".to_owned(),
+                },
+            );
         }
         Vec::from_iter(names).join(" ")
     }
@@ -106,6 +111,17 @@ mod tests {
         assert_eq!(chosen(&cluster, &["<2"]), "leader");
         assert_eq!(chosen(&cluster, &[">2", "!=3"]), "node-4");
         assert_eq!(chosen(&cluster, &[">2", "<3"]), "none");
+    }
+
+    #[test]
+    fn source_cannot_choose_a_node_against_an_imposed_constraint() {
+        let cluster = cluster(|_| ());
+        let (imposed, leader) = (["node.role==worker".to_owned()], Some(NodeId::from_bits(1)));
+        let choose_with = |own: &[String]| choose(&cluster.store, "app", own, &imposed, leader);
+
+        assert!(matches!(choose_with(&[]), BuildNode::Other { .. }));
+        let managers = ["node.role==manager".to_owned()];
+        assert!(matches!(choose_with(&managers), BuildNode::Unavailable { .. }));
     }
 
     #[test]

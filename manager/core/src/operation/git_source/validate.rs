@@ -15,7 +15,11 @@ const MAX_SPEC_BYTES: usize = 64 << 10;
 pub(super) const MAX_SECRETS_BYTES: usize = 512 << 10;
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) fn require(is_valid: bool, field: &str, expected: &'static str) -> Result<(), SourceError> {
+pub(super) fn require(
+    is_valid: bool,
+    field: &str,
+    expected: &'static str,
+) -> Result<(), SourceError> {
     if is_valid {
         return Ok(());
     }
