@@ -153,8 +153,9 @@ fn cannot_leave_its_stack(ci: &TokenUser<'_>, project: &str) {
         ci.is_denied(line, needed);
     }
 
+    // The node has this image, but the deployer may only get it from a registry.
     let refused = ci.run("exec --image shop_bank-tool shop_web true");
-    assert!(refused.code != 0 && refused.stderr.contains("shop_bank-tool"), "{refused:#?}");
+    assert!(refused.code != 0 && refused.stderr.contains("registry"), "{refused:#?}");
 }
 
 fn reads_no_foreign_values(ci: &TokenUser<'_>, viewer: &TokenUser<'_>) {
