@@ -1,7 +1,8 @@
 //! Which commits a sync deploys, when it tries again, and what it reports on the commit.
 
 use shoal_tests::{
-    Agent, GitFixture, Gitea, GiteaRepository, HttpReceiver, Output, serial_guard, skip, until,
+    Agent, BrowserLab, GitFixture, Gitea, GiteaRepository, HttpReceiver, Output, serial_guard,
+    skip, until,
 };
 
 fn expect(agent: &Agent, code: i32, line: &str, text: &str) {
@@ -124,4 +125,39 @@ fn dockerfile_in_gitea_becomes_a_site_and_a_broken_push_is_red() {
     until("the refusal is shown", source, |source| source.contains("403 Forbidden"));
     expect(agent, 0, &format!("{set_token} {write_token}"), "");
     await_status(&repository, &fixed, "success: Deployed");
+}
+
+/// A site that shows two variables.
+const GREETER: &str = r#"FROM busybox
+WORKDIR /site
+STOPSIGNAL SIGKILL
+CMD ["sh", "-c", "echo $GREETING $AUDIENCE >index.html; exec httpd -f -p 8000"]
+"#;
+
+#[test]
+#[ignore = "make acceptance"]
+fn one_form_turns_a_dockerfile_in_gitea_into_a_site() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let Some(lab) = BrowserLab::start(0) else { return };
+    let gitea = Gitea::start(lab.cluster.switch.host(7));
+    let repository = gitea.repository("shop");
+    let commit = repository.push("Start", &[("Dockerfile", GREETER)]);
+
+    let read_token = gitea.token("read:repository");
+    let status_token = gitea.token("write:repository");
+    let settings = [
+        ("TEST_GIT_URL", repository.url.as_str()),
+        ("TEST_READ_TOKEN", read_token.as_str()),
+        ("TEST_STATUS_TOKEN", status_token.as_str()),
+    ];
+    lab.run_with("control_panel.ts", &["gitea"], &settings);
+
+    // No sync has failed, been repeated or waited for an answer.
+    for status in await_status(&repository, &commit, "success: Deployed") {
+        let is_expected = status.ends_with("pending: Deploying") || status.contains("success");
+        assert!(is_expected, "{status}");
+    }
 }

@@ -12,6 +12,7 @@ const COMPOSE = `services:
     command: sleep 1000
     stop_grace_period: 0s
     environment: [TEXT=$GREETING]
+    ports: ["8080:80", "8081:81"]
     secrets: [key]
     deploy: {update_config: {monitor: 1ms}}
 secrets: {key: {file: key.txt}}
@@ -48,21 +49,56 @@ export const steps: Steps = {
     await ui.capture("git-deploy-key");
   },
 
-  "store a secret file and deploy over HTTP": async (ui) => {
-    await ui.button("Set secret file").click();
-    await ui.field("Path").fill("key.txt");
-    await ui.field("Content").fill("open sesame");
-    await ui.confirm("Save");
+  "supply a missing file and deploy over HTTP": async (ui) => {
     await ui.button("Settings").click();
     await ui.field("Repository URL").fill(setting("TEST_GIT_URL"));
     await ui.dialog.getByText("More settings").click();
     await ui.field("Seconds between polls").fill("0");
+    await ui.field("Fetch limit in MiB").fill("2048");
+    await ui.field("Build nodes").fill("node.role==manager");
     await ui.capture("git-settings");
     await ui.confirm("Save");
+    await ui.sees("A commit needs 2 grants and 1 file");
+    await ui.button("Review").click();
+    for (const grant of ["port=8080", "port=8081"]) await ui.sees(grant, ui.dialog);
+    await ui.field("Content of key.txt").fill("open sesame");
+    await ui.capture("git-missing");
+    await ui.confirm("Grant and approve");
     await ui.sees(/^Synced$/);
     await ui.sees("42 items", ui.card("Build log"));
     const shown = await ctl("exec", "shop_web", "sh", "-c", "echo $TEXT $(cat /run/secrets/key)");
     assert.equal(shown, "hello open sesame");
+    assert.match(await ctl("stack", "source", "inspect", "shop"), /node\.role==manager/);
+  },
+
+  "mark values that nothing uses": async (ui) => {
+    await ui.button("Set secret file").click();
+    await ui.field("Path").fill("spare.txt");
+    await ui.field("Content").fill("spare");
+    await ui.confirm("Save");
+    await ui.button("Set variables").click();
+    await ui.field("Variables").fill("GRETING=typo");
+    await ui.confirm("Save");
+    for (const name of ["spare.txt", "GRETING"])
+      await ui.sees("Unused or overridden", ui.row(name));
+    await ui.capture("git-unused");
+    await ui.sees(/^Synced$/);
+  },
+
+  "add a secret without a commit": async (ui) => {
+    await ui.visit("/services/shop_web/settings");
+    await ui.button("Add variable").click();
+    await ui.field("Name").fill("STRIPE_SECRET_KEY");
+    await ui.field("Value").fill("sk_$ecret");
+    await ui.confirm("Review");
+    await ui.sees("The cluster stores STRIPE_SECRET_KEY", ui.dialog);
+    assert.doesNotMatch(await ui.dialog.innerText(), /sk_|git apply/);
+    await ui.confirm("Save and sync");
+    await ui.button("Change STRIPE_SECRET_KEY").waitFor();
+    await ui.visit("/stacks/shop/git");
+    await ui.sees(/^Synced$/);
+    await ui.sees("STRIPE_SECRET_KEY", ui.card("Override file"));
+    assert.equal(await ctl("exec", "shop_web", "sh", "-c", "echo $STRIPE_SECRET_KEY"), "sk_$ecret");
   },
 
   "get the change to commit from a form": async (ui) => {
@@ -70,8 +106,10 @@ export const steps: Steps = {
     await ui.button("Change TEXT").click();
     await ui.field("Value").fill("hi");
     await ui.confirm("Review");
-    await ui.field("Apply the change to").selectOption("Only this service");
-    await ui.sees("environment: [TEXT=hi]", ui.dialog);
+    await ui
+      .field("Apply the change to")
+      .selectOption("Only this service, with a reference to commit");
+    await ui.sees("WEB_TEXT:?", ui.dialog);
     await ui.capture("git-patch");
     const [patch] = await Promise.all([
       ui.page.waitForEvent("download"),
@@ -114,6 +152,8 @@ export const steps: Steps = {
     await act(ui, "Suspend");
     commit("Break the build", "echo $((2 + 2)) errors; exit 3");
     await act(ui, "Resume");
+    await ui.sees("A commit waits for approval");
+    await act(ui, "Review", "Approve");
     await ui.sees("The commit failed");
     await ui.sees("4 errors", ui.card("Build log"));
     await ui.capture("git-failed");

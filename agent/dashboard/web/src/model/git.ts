@@ -16,6 +16,21 @@ export async function fingerprint(key: string): Promise<string> {
   return `SHA256:${btoa(String.fromCharCode(...digest)).replace(/=+$/, "")} (${type})`;
 }
 
+/** Returns the host name in `text`, which may be a pasted URL. */
+export function parseHost(text: string): string {
+  const [, host] = text.trim().match(/^(?:https?:\/\/)?((?:\*\.)?[\w.-]+)\/?$/) ?? [];
+  if (!host) throw new Error("Enter a domain without a port or path, such as shop.example.com");
+  return host.toLowerCase();
+}
+
+/** Returns the grant that a route for `host` needs, unless `grants` include it. */
+export function missingDomainGrants(grants: string[], host: string): string[] {
+  const covers = (grant: string) =>
+    grant === `domain=${host}` ||
+    (grant.startsWith("domain=*") && host.endsWith(grant.slice("domain=*".length)));
+  return grants.some(covers) ? [] : [`domain=${host}`];
+}
+
 export function splitList(text: string): string[] {
   return text
     .split(/[,\n]/)

@@ -2,6 +2,7 @@
 
 import type { ComposeProject } from "@/generated";
 import { composeFilesOf, joinPath, readFile, storedPath, withFile } from "./files";
+import { OVERRIDE_FILE, withOverrideFile } from "./storedFiles";
 import { editYaml } from "./yamlEdit";
 import { asList, getIn, isSame, type Path, readYaml, type Value } from "./yamlValue";
 
@@ -58,6 +59,17 @@ export function placeOf(project: ComposeProject, path: Path, key: string): Defin
   const place = places.findLast(({ value }) => value !== undefined) ?? places.at(-1);
   if (!place) throw new Error(`The stack's compose files do not define ${path.join(".")}.`);
   return place;
+}
+
+/** Returns the place of a service's `key` in a Git source's override file, and a project with that file. */
+export function overridePlace(original: ComposeProject, service: string, key: string) {
+  const stored = readFile(original, OVERRIDE_FILE);
+  const text = readYaml(stored) ? stored : `${stored.trimEnd()}\nservices:\n`.trimStart();
+  const root = { file: OVERRIDE_FILE, directory: "", path: [], value: readYaml(text) };
+  return {
+    project: withOverrideFile(original, text),
+    place: child(root, "services", service, key),
+  };
 }
 
 /** Changes the value at a definition. See `editYaml` for `shared`. */

@@ -1,23 +1,51 @@
 // Splits an edit of a Git stack into a patch and the values that the cluster stores.
 
 import type { ComposeProject, GitSource } from "@/generated";
-import { changedFiles, joinPath } from "./files";
+import { changedFiles, joinPath, readFile } from "./files";
 import { formatPatch } from "./patch";
+import { DOMAINS_FILE, GENERATED_FILES, OVERRIDE_FILE } from "./storedFiles";
+
+/** Returns the path in the repository of a file in the project. */
+function repositoryPath({ spec }: GitSource, path: string): string {
+  // A file outside the project directory has an absolute path, whose first component is the checkout.
+  if (path.startsWith("/")) return path.replace(/^\/[^/]*\//, "");
+  const subdirectory = spec?.composeFiles[0]?.replace(/[^/]*$/, "") ?? "";
+  return joinPath(joinPath(spec?.directory ?? "", subdirectory), path);
+}
+
+/** Returns the name of the secret file that supplies `path`, if the source stores one. */
+export function secretFileName(git: GitSource, path: string): string | undefined {
+  const directory = git.spec?.directory ?? "";
+  return git.secretFiles.find((name) => joinPath(directory, name) === repositoryPath(git, path));
+}
+
+/** Returns the name under which to store `path`, if it is an env file that the repository lacks. */
+function newEnvFileName(git: GitSource, from: ComposeProject, path: string): string | undefined {
+  if (!path.endsWith(".env") || readFile(from, path)) return undefined;
+  const directory = joinPath("", git.spec?.directory ?? "").match(/[^/]+/g) ?? [];
+  const parts = repositoryPath(git, path).split("/");
+  const firstDifferent = directory.findIndex((part, index) => part !== parts[index]);
+  const shared = firstDifferent < 0 ? directory.length : firstDifferent;
+  return "../".repeat(directory.length - shared) + parts.slice(shared).join("/");
+}
+
+function removedDomains(git: GitSource, from: ComposeProject, to: ComposeProject): string[] {
+  const has = (project: ComposeProject, host: string) =>
+    readFile(project, DOMAINS_FILE).includes(`"${host}:`);
+  return git.domains.map(({ host }) => host).filter((host) => has(from, host) && !has(to, host));
+}
 
 export function gitChange(git: GitSource, from: ComposeProject, to: ComposeProject) {
-  const { directory = "", composeFiles = [] } = git.spec ?? {};
-  const projectDirectory = joinPath(directory, composeFiles[0]?.replace(/[^/]*$/, "") ?? "");
-  // A file outside the project directory has an absolute path, whose first component is the checkout.
-  const inRepository = (path: string) =>
-    path.startsWith("/") ? path.replace(/^\/[^/]*\//, "") : joinPath(projectDirectory, path);
-  const secretName = (path: string) =>
-    git.secretFiles.find((name) => joinPath(directory, name) === inRepository(path));
+  const secretName = (path: string) => secretFileName(git, path) ?? newEnvFileName(git, from, path);
+  const isCommitted = (path: string) =>
+    path !== OVERRIDE_FILE && !GENERATED_FILES.includes(path) && !secretName(path);
   const committed = (project: ComposeProject) => ({
     ...project,
-    files: project.files.filter((file) => !secretName(file.path)),
+    files: project.files.filter(({ path }) => isCommitted(path)),
   });
 
-  const files = changedFiles(from, to).flatMap((change) => {
+  const changes = changedFiles(from, to);
+  const files = changes.flatMap((change) => {
     const path = secretName(change.path);
     return path ? [{ ...change, path }] : [];
   });
@@ -27,12 +55,26 @@ export function gitChange(git: GitSource, from: ComposeProject, to: ComposeProje
   const removeVariables = git.variables.filter(
     (name) => name in from.variables && !(name in to.variables),
   );
+  const removeDomains = removedDomains(git, from, to);
+  const changesOverride = readFile(from, OVERRIDE_FILE) !== readFile(to, OVERRIDE_FILE);
+  const isLost = (path: string) =>
+    GENERATED_FILES.includes(path) && (path !== DOMAINS_FILE || removeDomains.length === 0);
+  const onlyOverride = (project: ComposeProject) => ({
+    ...project,
+    files: project.files.filter(({ path }) => path === OVERRIDE_FILE),
+  });
+
   return {
-    patch: formatPatch(committed(from), committed(to), inRepository),
+    patch: formatPatch(committed(from), committed(to), (path) => repositoryPath(git, path)),
+    overridePatch: formatPatch(onlyOverride(from), onlyOverride(to)),
+    /** The generated files whose changes can be neither committed nor stored. */
+    lostFiles: changes.map(({ path }) => path).filter(isLost),
     storedNames: [
       ...variables.map(([name]) => name),
       ...removeVariables,
       ...files.map(({ path }) => path),
+      ...removeDomains,
+      ...(changesOverride ? [OVERRIDE_FILE] : []),
     ],
     request: {
       stack: git.stack,
@@ -41,7 +83,11 @@ export function gitChange(git: GitSource, from: ComposeProject, to: ComposeProje
       setSecretFiles: Object.fromEntries(
         files.flatMap(({ path, after }) => (after ? [[path, after.content]] : [])),
       ),
-      removeSecretFiles: files.filter(({ after }) => !after).map(({ path }) => path),
+      removeSecretFiles: files
+        .filter(({ path, after }) => !after && git.secretFiles.includes(path))
+        .map(({ path }) => path),
+      removeDomains,
+      overrideFile: changesOverride ? readFile(to, OVERRIDE_FILE) : undefined,
     },
   };
 }

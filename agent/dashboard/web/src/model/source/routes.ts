@@ -1,7 +1,7 @@
 // Changes `x-shoal-ingress` of a service in the compose source, and the ports that it replaces.
 
 import type { ComposeProject } from "@/generated";
-import { definitionsOf, notFound, placeOf, write, writeRest } from "./definitions";
+import { definitionsOf, notFound, overridePlace, placeOf, write, writeRest } from "./definitions";
 import { matchTemplate } from "./template";
 import { asList, isMapping, type Mapping, type Value } from "./yamlValue";
 
@@ -35,7 +35,13 @@ function sourceHost(routes: Mapping[], host: string): string {
   return match;
 }
 
-export function addRoutes(project: ComposeProject, service: string, routes: Mapping[]) {
+/** Adds routes next to the service's others, or to a Git source's override file. */
+export function addRoutes(
+  project: ComposeProject,
+  service: string,
+  routes: Mapping[],
+  inOverride = false,
+) {
   const existing = routesOf(project, service).map(keyOf);
   const added = routes.map((route) => {
     if (existing.includes(keyOf(route)))
@@ -45,8 +51,10 @@ export function addRoutes(project: ComposeProject, service: string, routes: Mapp
       ? `${host}${path ?? ""}:${port}`
       : { ...route, port: Number(port) || port };
   });
-  const place = placeOf(project, ["services", service], KEY);
-  return write(project, place, [...asList(place.value), ...added]);
+  const target = inOverride
+    ? overridePlace(project, service, KEY)
+    : { project, place: placeOf(project, ["services", service], KEY) };
+  return write(target.project, target.place, [...asList(target.place.value), ...added]);
 }
 
 /** Repeats all `count` routes of the host `from` with `changes`, so that each path keeps its rules. */
@@ -56,6 +64,7 @@ export function copyRoutes(
   from: string,
   count: number,
   changes: Mapping,
+  inOverride = false,
 ) {
   const routes = routesOf(project, service);
   const host = sourceHost(routes, from);
@@ -63,7 +72,7 @@ export function copyRoutes(
     .filter((route) => hostOf(route) === host)
     .map((route) => ({ ...route, ...changes }));
   if (copies.length !== count) throw notFound(`a route of ${from}`);
-  return addRoutes(project, service, copies);
+  return addRoutes(project, service, copies, inOverride);
 }
 
 /** Returns the container port of an entry of `ports`, or NaN unless it is a single TCP port. */

@@ -67,22 +67,33 @@ export function setImage(project: ComposeProject, service: string, current: stri
 const isItemOf = (name: string) => (item: Value) => String(item).split("=")[0] === name;
 
 /** Returns the value of a variable in an `environment` list or mapping, before interpolation. */
-function templateOf(environment: Value, name: string): string | undefined {
+export function templateOf(environment: Value, name: string): string | undefined {
   const isList = Array.isArray(environment);
   const found = isList ? environment.findLast(isItemOf(name)) : getIn(environment, [name]);
   if (found === (isList ? name : null)) return `\${${name}}`;
   return found?.toString().slice(isList ? name.length + 1 : 0);
 }
 
-function definitionsOfVariable(project: ComposeProject, service: string, name: string) {
-  const environments = definitionsOf(project, "services", service, "environment");
-  const envFiles = definitionsOf(project, "services", service, "env_file").flatMap(
-    ({ directory, value }) =>
-      asList(value).map((entry) => ({
-        path: storedPath(project, directory, String(getIn(entry, ["path"]) ?? entry)),
-        raw: getIn(entry, ["format"]) === "raw",
-      })),
+/** Returns an `environment` list or mapping in which the variable `name` has `template`. */
+export function withEntry(environment: Value, name: string, template: string): Value {
+  if (!Array.isArray(environment)) return setIn(environment, [name], template);
+  const index = environment.findLastIndex(isItemOf(name));
+  return environment.toSpliced(index < 0 ? environment.length : index, 1, `${name}=${template}`);
+}
+
+/** Returns the env files of a service in the order in which they are read. */
+export function envFilesOf(project: ComposeProject, service: string) {
+  return definitionsOf(project, "services", service, "env_file").flatMap(({ directory, value }) =>
+    asList(value).map((entry) => ({
+      path: storedPath(project, directory, String(getIn(entry, ["path"]) ?? entry)),
+      raw: getIn(entry, ["format"]) === "raw",
+    })),
   );
+}
+
+export function definitionsOfVariable(project: ComposeProject, service: string, name: string) {
+  const environments = definitionsOf(project, "services", service, "environment");
+  const envFiles = envFilesOf(project, service);
   return {
     environments: environments.filter(({ value }) => templateOf(value, name) !== undefined),
     envFiles: envFiles.filter(({ path, raw }) => assigns(readFile(project, path), name, raw)),
@@ -99,13 +110,9 @@ export function setEnvironment(
 ): Alternative[] {
   const { environments, envFiles } = definitionsOfVariable(project, service, name);
   const place = environments.at(-1) ?? placeOf(project, ["services", service], "environment");
-  const [old, template] = [place.value, templateOf(place.value, name)];
+  const template = templateOf(place.value, name);
   const rewritten = rewriteTemplate(template ?? "", current, value);
-  const index = asList(old).findLastIndex(isItemOf(name));
-  const changed = Array.isArray(old)
-    ? old.toSpliced(index < 0 ? old.length : index, 1, `${name}=${rewritten}`)
-    : setIn(old, [name], rewritten);
-  const direct = inService(project, place, changed);
+  const direct = inService(project, place, withEntry(place.value, name, rewritten));
 
   const file = envFiles.at(-1);
   if (template !== undefined) return [...inVariables(project, template, current, value), ...direct];

@@ -4,6 +4,7 @@ import { api } from "@/api/client";
 import { useAction, useDebounced, useQuery } from "@/api/hooks";
 import type { ComposeProject, ProjectDiagnostic } from "@/generated";
 import { paths } from "@/model/paths";
+import { GENERATED_FILES, OVERRIDE_FILE } from "@/model/source/storedFiles";
 import { canDeploy, canManage } from "@/state/user";
 import { Button } from "@/ui/Button";
 import { openDialog } from "@/ui/Dialog";
@@ -67,7 +68,9 @@ function DeployForm({ original }: { original: Draft }) {
   const git = activeGitSource(original.stack);
   const review = async () => {
     if (git)
-      return openDialog(<CommitDialog git={git} original={draft.baseProject} changed={project} />);
+      return openDialog(
+        <CommitDialog git={git} original={draft.baseProject} changed={project} onSaved={discard} />,
+      );
     const response = await planDraft(draft);
     setPlanned({ project, diagnostics: response.diagnostics, refused: !response.plan });
     if (response.plan) openDialog(<DeployDialog planned={response} onDeployed={discard} />);
@@ -103,12 +106,14 @@ function DeployForm({ original }: { original: Draft }) {
         <ProjectEditor
           project={project}
           diagnostics={diagnostics}
+          readOnlyFiles={git ? GENERATED_FILES : []}
           onChange={(changed) => update({ project: changed })}
         />
         <div class="column">
           {git ? (
             <Notice tone="neutral">
-              This stack is deployed from Git. Edits here become a patch to commit.
+              This stack is deployed from Git. Edits here become a patch to commit. Variables,
+              secret files, new env files and {OVERRIDE_FILE} are stored in the cluster instead.
             </Notice>
           ) : (
             <DeploySettings draft={draft} isNew={!original.stack} onChange={update} />

@@ -44,10 +44,16 @@ async function downloadSchema() {
 interface ProjectEditorProps {
   project: ComposeProject;
   diagnostics: ProjectDiagnostic[];
+  readOnlyFiles: string[];
   onChange: (project: ComposeProject) => void;
 }
 
-export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorProps) {
+export function ProjectEditor({
+  project,
+  diagnostics,
+  readOnlyFiles,
+  onChange,
+}: ProjectEditorProps) {
   const [selected, select] = useUrlState("file");
   const action = useAction();
   const composeFiles = composeFilesOf(project);
@@ -61,6 +67,7 @@ export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorP
     [diagnostics, path],
   );
 
+  const isReadOnly = readOnlyFiles.includes(path);
   const isOnlyComposeFile = composeFiles.join() === path;
   const isCompose = composeFiles.includes(path) || /compose.*\.ya?ml$/.test(path);
   const upload = (files: File[]) =>
@@ -148,10 +155,12 @@ export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorP
         <DialogButton variant="quiet" icon={PlusIcon} dialog={addDialog}>
           Add file
         </DialogButton>
-        <DialogButton variant="quiet" icon={PencilIcon} dialog={renameDialog}>
-          Rename file
-        </DialogButton>
-        {!isOnlyComposeFile && (
+        {!isReadOnly && (
+          <DialogButton variant="quiet" icon={PencilIcon} dialog={renameDialog}>
+            Rename file
+          </DialogButton>
+        )}
+        {!isOnlyComposeFile && !isReadOnly && (
           <DialogButton variant="quiet" icon={Trash2Icon} dialog={deleteDialog}>
             Delete file
           </DialogButton>
@@ -173,6 +182,12 @@ export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorP
           at that path replace it.
         </Notice>
       )}
+      {isReadOnly && (
+        <Notice tone="neutral">
+          Each sync generates this file. Change the domains or the override file on the Git tab
+          instead.
+        </Notice>
+      )}
       {isText(file) ? (
         <LazyEditor
           key={path}
@@ -180,7 +195,7 @@ export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorP
           isCompose={isCompose}
           text={fileText(file)}
           diagnostics={fileDiagnostics}
-          onChange={(text) => onChange(withFile(project, path, text))}
+          onChange={isReadOnly ? undefined : (text) => onChange(withFile(project, path, text))}
         />
       ) : (
         <p class="footnote">This binary file cannot be edited here.</p>

@@ -11,6 +11,7 @@ import {
   type SecretChoice,
 } from "@/generated";
 import { withFile } from "@/model/source/files";
+import { editableProject } from "@/model/source/storedFiles";
 import { cluster } from "@/state/cluster";
 import { user } from "@/state/user";
 
@@ -42,7 +43,18 @@ export function activeGitSource(stack: string): GitSource | undefined {
 
 export async function loadDraft(stack: string, options?: CallOptions): Promise<Draft> {
   const stored = stack ? await api.stacks.getStackRevision({ stack }, options) : undefined;
-  const project = stored?.project ?? withFile(create(ComposeProjectSchema), DEFAULT_FILE, "");
+  let project = stored?.project ?? withFile(create(ComposeProjectSchema), DEFAULT_FILE, "");
+
+  const git = activeGitSource(stack);
+  if (git) {
+    const [{ overrideFile }, { source }] = await Promise.all([
+      api.gitSources.getGitSource({ stack }, options),
+      api.stacks.getDeployState({ stack }, options),
+    ]);
+    const mounts = source?.mounts.map(({ path }) => path) ?? [];
+    const mounted = [...mounts, ...Object.values(source?.payloadFiles ?? {})];
+    project = editableProject(project, git, overrideFile, mounted);
+  }
   return {
     stack,
     baseRevision: stored?.revision?.number ?? 0n,

@@ -6,34 +6,29 @@ import {
   UnplugIcon,
   WebhookIcon,
 } from "lucide-preact";
-import { type GitSource, GitSourceState } from "@/generated";
-import { capitalize } from "@/model/format";
+import type { GitSource } from "@/generated";
+import { formatBytes } from "@/model/format";
 import { canManage } from "@/state/user";
 import { Badge, Tags } from "@/ui/Badge";
 import { Card, Properties, Property } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
-import { Notice } from "@/ui/states";
 import { Time } from "@/ui/text";
-import {
-  ApproveDialog,
-  CopyField,
-  DisconnectDialog,
-  RejectDialog,
-  SuspendDialog,
-  SyncDialog,
-  WebhookDialog,
-} from "./dialogs";
+import { Domains } from "./Domains";
+import { CopyField, DisconnectDialog, SuspendDialog, SyncDialog, WebhookDialog } from "./dialogs";
+import { FORGES } from "./ForgeFields";
+import { SourceNotices } from "./notices";
+import { OverrideFile } from "./OverrideFile";
 import { SourceDialog } from "./SourceDialog";
 import { StoredValues } from "./StoredValues";
 import { SyncLog } from "./SyncLog";
 import { Commit, gitStatus } from "./summary";
 
 export function GitPanel({ source }: { source: GitSource }) {
-  const { stack, spec, sync, deployKey } = source;
+  const { stack, spec, sync, deployKey, forge } = source;
   const isManaged = canManage(stack);
   return (
     <>
-      <StateNotice source={source} />
+      <SourceNotices source={source} />
       {isManaged && <Actions source={source} />}
       <Properties>
         <Property name="State">
@@ -54,6 +49,15 @@ export function GitPanel({ source }: { source: GitSource }) {
         <Property name="Grants">
           <Tags values={source.grants} />
         </Property>
+        <Property name="Commit statuses">
+          {FORGES.find(({ kind }) => kind === forge?.kind)?.name ?? "Off"}
+        </Property>
+        <Property name="Build nodes">
+          {spec?.buildNodes ? <Tags values={spec.buildNodes.constraints} /> : "The leader"}
+        </Property>
+        <Property name="Fetch limit">
+          {spec?.fetchLimitBytes ? formatBytes(spec.fetchLimitBytes) : "Default"}
+        </Property>
       </Properties>
       {isManaged && sync && <SyncLog source={source} />}
       {isManaged && deployKey && (
@@ -64,7 +68,9 @@ export function GitPanel({ source }: { source: GitSource }) {
           />
         </Card>
       )}
+      {isManaged && <Domains source={source} />}
       {isManaged && <StoredValues source={source} />}
+      {isManaged && <OverrideFile source={source} />}
     </>
   );
 }
@@ -94,56 +100,5 @@ function Actions({ source }: { source: GitSource }) {
         Disconnect
       </DialogButton>
     </div>
-  );
-}
-
-function StateNotice({ source }: { source: GitSource }) {
-  const { stack, sync, state } = source;
-  const { tone } = gitStatus(source);
-  if (sync && state === GitSourceState.AWAITING_APPROVAL) {
-    return (
-      <Notice tone={tone} title="A commit waits for approval">
-        <div class="column">
-          <Commit commit={sync.commit} />
-          {canManage(stack) && (
-            <div class="row">
-              <DialogButton variant="primary" dialog={<ApproveDialog stack={stack} sync={sync} />}>
-                Review
-              </DialogButton>
-              <DialogButton dialog={<RejectDialog stack={stack} sync={sync} />}>
-                Reject
-              </DialogButton>
-            </div>
-          )}
-        </div>
-      </Notice>
-    );
-  }
-  if (state === GitSourceState.SYNCED && sync?.alreadyFailing.length) {
-    return (
-      <Notice tone="warning" title="Some services were already failing before this commit">
-        {sync.alreadyFailing.join(", ")}
-      </Notice>
-    );
-  }
-  const explanations: Partial<Record<GitSourceState, [title: string, detail?: string]>> = {
-    [GitSourceState.FAILED]: [
-      `The commit failed${sync?.rolledBack ? " and was rolled back" : ""}`,
-      sync?.error,
-    ],
-    [GitSourceState.RETRYING]: ["The sync will be tried again", sync?.error],
-    [GitSourceState.REJECTED]: [`The commit was rejected by ${sync?.reviewedBy}`],
-    [GitSourceState.CANCELED]: ["Another change has canceled the sync"],
-    [GitSourceState.SUSPENDED]: ["New commits are not deployed", capitalize(source.suspension)],
-    [GitSourceState.HELD]: ["The sync is postponed", capitalize(source.hold)],
-    [GitSourceState.UNREACHABLE]: ["Cannot read the repository", source.pollError],
-  };
-  const [title, detail] = explanations[state] ?? [];
-  return (
-    title && (
-      <Notice tone={tone} title={title}>
-        {detail}
-      </Notice>
-    )
   );
 }

@@ -3,8 +3,7 @@ import { type Duration, durationFromMs, durationMs } from "@bufbuild/protobuf/wk
 import { useState } from "preact/hooks";
 import { navigate } from "wouter-preact/use-browser-location";
 import { api } from "@/api/client";
-import { errorInfo } from "@/api/errors";
-import { ErrorReason, type GitSource, GitSourceSpecSchema } from "@/generated";
+import { GitBuildNodesSchema, type GitSource, GitSourceSpecSchema } from "@/generated";
 import { parseVariables, splitList, sshServer } from "@/model/git";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
@@ -12,8 +11,13 @@ import { isAdmin } from "@/state/user";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, InputField, SelectField, TextField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
+import { DomainFields, readDomains } from "./Domains";
+import { ForgeFields, readForge } from "./ForgeFields";
 import { HostKeyField } from "./HostKeyField";
 import { VariablesField } from "./StoredValues";
+import { useTrust } from "./trust";
+
+const MEBIBYTE = 2 ** 20;
 
 const parseSeconds = (text: string) => (text ? durationFromMs(Number(text) * 1000) : undefined);
 
@@ -37,12 +41,14 @@ export function SourceDialog({ source }: { source?: GitSource }) {
   const grants = source?.grants ?? [];
   const [stack, setStack] = useState(source?.stack ?? "");
   const [url, setUrl] = useState(spec.url);
-  const [deployers, setDeployers] = useState<string>();
+  const { trustEdits, onError, question } = useTrust(stack);
+  const editsGrants = isAdmin() && Boolean(source);
   const server = sshServer(url);
 
   const save: SubmitHandler = async (field) => {
     if (server && !field("hostKeys")) throw new Error("Fetch and confirm the host keys first.");
-    const wanted = isAdmin() ? splitList(field("grants")) : grants;
+    const wanted = editsGrants ? splitList(field("grants")) : grants;
+    const fetchLimit = BigInt(Math.round(Number(field("fetchLimit")) * MEBIBYTE));
     const saved = api.gitSources.setGitSource({
       stack,
       expectedGeneration: source?.generation ?? 0n,
@@ -62,6 +68,8 @@ export function SourceDialog({ source }: { source?: GitSource }) {
         monitor: parseSeconds(field("monitor")),
         prune: field("prune") ? field("prune") === "true" : undefined,
         requireApproval: Boolean(field("requireApproval")),
+        fetchLimitBytes: isAdmin() ? fetchLimit : undefined,
+        buildNodes: create(GitBuildNodesSchema, { constraints: splitList(field("buildNodes")) }),
       },
       token:
         field("token").trim() ||
@@ -69,15 +77,13 @@ export function SourceDialog({ source }: { source?: GitSource }) {
       rotateDeployKey: Boolean(field("rotateDeployKey")),
       setVariables: parseVariables(field("variables")),
       addGrants: wanted.filter((grant) => !grants.includes(grant)),
-      trustEdits: Boolean(field("trustEdits")),
+      trustEdits,
       removeGrants: grants.filter((grant) => !wanted.includes(grant)),
+      setDomains: readDomains(field),
+      forge: readForge(field),
+      sync: source ? undefined : { askForUnsetVariables: true },
     });
-    await saved.catch((error) => {
-      const info = errorInfo(error);
-      if (info?.reason !== ErrorReason.UNTRUSTED_EDITS) throw error;
-      setDeployers(info.name);
-      throw new Error("Confirm that you trust these deployers, or remove the new grants.");
-    });
+    await saved.catch(onError);
     navigate(`${paths.stack(stack)}/git`);
     return `Saved the Git source of ${stack}`;
   };
@@ -144,13 +150,15 @@ export function SourceDialog({ source }: { source?: GitSource }) {
           defaultValue={spec.directory}
         />
       </div>
+      {!source && <DomainFields />}
       {!source && <VariablesField />}
-      {isAdmin() && (
+      {isAdmin() && <ForgeFields url={url} forge={source?.forge} />}
+      {editsGrants && (
         <InputField
           label="Grants"
           name="grants"
           placeholder="domain=shop.example.com, port=8080"
-          hint="The repository has a deployer's limits. Each host name, fixed port or host path needs a grant."
+          hint="The repository has a deployer's limits. A sync lists the grants that its commit lacks."
           defaultValue={grants.join(", ")}
         />
       )}
@@ -203,6 +211,27 @@ export function SourceDialog({ source }: { source?: GitSource }) {
             placeholder="1"
             value={spec.monitor}
           />
+          <InputField
+            label="Build nodes"
+            name="buildNodes"
+            placeholder="node.labels.builder==true"
+            hint="Placement constraints, separated by commas. Without any, the leader builds."
+            defaultValue={spec.buildNodes?.constraints.join(", ")}
+          />
+          {isAdmin() && (
+            <InputField
+              label="Fetch limit in MiB"
+              name="fetchLimit"
+              type="number"
+              min={1}
+              step="any"
+              placeholder="1024"
+              hint="The size of a commit with its submodules and LFS files."
+              defaultValue={
+                spec.fetchLimitBytes ? Number(spec.fetchLimitBytes) / MEBIBYTE : undefined
+              }
+            />
+          )}
           {!server && (
             <>
               <InputField
@@ -219,15 +248,7 @@ export function SourceDialog({ source }: { source?: GitSource }) {
           )}
         </div>
       </details>
-      {deployers && (
-        <Notice key={stack} tone="warning" title="Deployers could use the new grants">
-          <p>
-            {deployers} may have left files, secrets, images, processes or source settings in this
-            stack. Commits would use them with the new access.
-          </p>
-          <Checkbox label="I trust these deployers, or have reviewed the stack" name="trustEdits" />
-        </Notice>
-      )}
+      {question}
     </FormDialog>
   );
 }

@@ -3,24 +3,33 @@
 import { PlusIcon, Trash2Icon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
-import type { GitSource } from "@/generated";
+import { GitSettingKind, type GitSource } from "@/generated";
 import { parseVariables } from "@/model/git";
+import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, TextField } from "@/ui/fields";
 import { type Column, Table } from "@/ui/Table";
 
-const EFFECT = "The newest commit is deployed again with this change, unless syncing is suspended.";
+export const SYNC_EFFECT =
+  "The newest commit is deployed again with this change, unless syncing is suspended.";
 
 interface StoredValue {
   stack: string;
   kind: "Variable" | "Secret file";
   name: string;
+  /** Whether the last sync found that the value does not arrive, or not everywhere. */
+  isIneffective: boolean;
 }
 
 const COLUMNS: Column<StoredValue>[] = [
   { title: "Name", cell: ({ name }) => <code>{name}</code> },
   { title: "Type", cell: ({ kind }) => kind },
+  {
+    title: "Warning",
+    cell: ({ isIneffective }) =>
+      isIneffective ? <Badge tone="warning" label="Unused or overridden" /> : null,
+  },
   {
     title: "Actions",
     kind: "actions",
@@ -32,10 +41,18 @@ const COLUMNS: Column<StoredValue>[] = [
   },
 ];
 
-export function StoredValues({ source: { stack, variables, secretFiles } }: { source: GitSource }) {
+export function StoredValues({ source }: { source: GitSource }) {
+  const { stack, variables, secretFiles, ineffectiveSettings } = source;
+  const row = (kind: StoredValue["kind"], name: string): StoredValue => {
+    const settingKind = kind === "Variable" ? GitSettingKind.VARIABLE : GitSettingKind.SECRET_FILE;
+    const isIneffective = ineffectiveSettings.some(
+      (setting) => setting.kind === settingKind && setting.name === name,
+    );
+    return { stack, kind, name, isIneffective };
+  };
   const rows = [
-    ...variables.map((name): StoredValue => ({ stack, kind: "Variable", name })),
-    ...secretFiles.map((name): StoredValue => ({ stack, kind: "Secret file", name })),
+    ...variables.map((name) => row("Variable", name)),
+    ...secretFiles.map((name) => row("Secret file", name)),
   ];
   const actions = (
     <span class="row">
@@ -62,7 +79,7 @@ export function VariablesField({ required }: { required?: boolean }) {
       name="variables"
       rows={3}
       required={required}
-      hint="One NAME=VALUE per line. Values are stored encrypted, and are not shown here again."
+      hint="One NAME=VALUE per line. They act as the project's .env, are stored encrypted, and are not shown here again."
     />
   );
 }
@@ -75,7 +92,7 @@ function VariablesDialog({ stack }: { stack: string }) {
   return (
     <FormDialog title="Set variables" submitLabel="Save" onSubmit={save}>
       <VariablesField required />
-      <p>Other variables keep their values. {EFFECT}</p>
+      <p>Other variables keep their values. {SYNC_EFFECT}</p>
     </FormDialog>
   );
 }
@@ -102,7 +119,7 @@ function SecretFileDialog({ stack }: { stack: string }) {
         type="file"
         onChange={(event) => setFile(event.currentTarget.files?.[0])}
       />
-      <p>{EFFECT}</p>
+      <p>{SYNC_EFFECT}</p>
     </FormDialog>
   );
 }
@@ -116,7 +133,7 @@ function DeleteDialog({ stack, kind, name }: StoredValue) {
   };
   return (
     <FormDialog title={`Delete ${name}?`} submitLabel="Delete" destructive onSubmit={remove}>
-      <p>{EFFECT}</p>
+      <p>{SYNC_EFFECT}</p>
     </FormDialog>
   );
 }

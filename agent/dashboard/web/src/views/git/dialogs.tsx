@@ -1,13 +1,18 @@
+import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import { type GitSource, type GitSync, SecretChoice } from "@/generated";
 import { splitList } from "@/model/git";
+import { readAnswers, type Uploads } from "@/model/gitAnswers";
+import { isAdmin } from "@/state/user";
 import { Button, CopyButton } from "@/ui/Button";
 import { closeDialog, Dialog, DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, SelectField } from "@/ui/fields";
 import { Loaded, Notice, Notices } from "@/ui/states";
 import { PlanView } from "@/views/deploy/PlanView";
+import { MissingInputFields } from "./MissingInputs";
 import { Commit } from "./summary";
+import { useTrust } from "./trust";
 
 interface ReviewProps {
   stack: string;
@@ -15,24 +20,39 @@ interface ReviewProps {
   sync: GitSync;
 }
 
+/** Approves the waiting commit, with the answers to everything that it lacks. */
 export function ApproveDialog({ stack, sync }: ReviewProps) {
   const query = useQuery((options) => api.gitSources.getGitSource({ stack }, options), [stack]);
   const isCurrent = query.data?.source?.sync?.number === sync.number;
-  const approve = async () => {
-    await api.gitSources.reviewGitSync({ stack, sync: sync.number, approve: true });
-    return "Approved the commit";
+  const { missing } = sync;
+  const needsGrants = Boolean(missing?.grants.length);
+  const [uploads] = useState<Uploads>(() => new Map());
+  const { trustEdits, onError, question } = useTrust(stack);
+
+  const approve: SubmitHandler = async (field) => {
+    const answers = missing && (await readAnswers(missing, field, uploads));
+    await api.gitSources
+      .reviewGitSync({ stack, sync: sync.number, approve: true, ...answers, trustEdits })
+      .catch(onError);
+    return missing ? `Syncing ${stack}` : "Approved the commit";
   };
   return (
     <FormDialog
       wide
       title={`Deploy this commit to ${stack}?`}
-      submitLabel="Approve"
+      submitLabel={needsGrants ? "Grant and approve" : "Approve"}
       destructive={sync.consequences.length > 0}
-      disabled={!isCurrent}
+      disabled={!isCurrent || (needsGrants && !isAdmin())}
       onSubmit={approve}
     >
       <Commit commit={sync.commit} />
-      <Notices tone="bad" messages={sync.consequences.map((effect) => `This commit ${effect}`)} />
+      {missing && <MissingInputFields missing={missing} uploads={uploads} />}
+      <Notices
+        tone="bad"
+        messages={sync.consequences.map(
+          (effect) => `This ${sync.checksRules ? "sync" : "commit"} ${effect}`,
+        )}
+      />
       <Loaded query={query}>
         {({ plan }) =>
           isCurrent ? (
@@ -42,6 +62,7 @@ export function ApproveDialog({ stack, sync }: ReviewProps) {
           )
         }
       </Loaded>
+      {question}
     </FormDialog>
   );
 }
@@ -114,8 +135,8 @@ export function DisconnectDialog({ source: { stack } }: { source: GitSource }) {
       onSubmit={remove}
     >
       <p>
-        The stack keeps running. The source is deleted with its credentials, variables and secret
-        files.
+        The stack keeps running. The source is deleted with its credentials, variables, secret
+        files, domains and override file.
       </p>
     </FormDialog>
   );

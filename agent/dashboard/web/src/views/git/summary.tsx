@@ -55,10 +55,14 @@ export function gitBadge(stack: string) {
   return source && <Badge {...gitStatus(source)} />;
 }
 
-/** Points to the Git tab, unless the stack runs its newest commit. */
+/** Points to the Git tab, unless the stack runs its newest commit with all of its settings. */
 export function GitNotice({ source }: { source?: GitSource }) {
-  if (!source || source.state === GitSourceState.SYNCED) return null;
-  const { tone, label } = gitStatus(source);
+  if (!source) return null;
+  const isSynced = source.state === GitSourceState.SYNCED;
+  if (isSynced && source.ineffectiveSettings.length === 0) return null;
+  const { tone, label }: Status = isSynced
+    ? { tone: "warning", label: "Some settings are unused or overridden" }
+    : gitStatus(source);
   return (
     <Notice tone={tone} title={`Git source of ${source.stack}: ${label.toLowerCase()}`}>
       <Link href={`${paths.stack(source.stack)}/git`}>Show the sync</Link>

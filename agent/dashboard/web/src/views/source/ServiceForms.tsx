@@ -6,12 +6,13 @@ import { PayloadKind, type Service } from "@/generated";
 import { shortImage } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
-import { stackNameOf } from "@/state/cluster";
+import { cluster, stackNameOf } from "@/state/cluster";
 import { isJob } from "@/state/status";
 import { IconButton, LinkButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { DialogButton, openDialog } from "@/ui/Dialog";
 import { Loaded } from "@/ui/states";
+import { GitNotice } from "@/views/git/summary";
 import { AddDomainDialog, RemoveDomainDialog } from "./domainDialogs";
 import { ImageDialog, VariableDialog } from "./serviceDialogs";
 
@@ -21,78 +22,83 @@ export function ServiceForms({ service }: { service: Service }) {
   const variables = container?.env.map((entry) => entry.replace(/=.*/s, "")) ?? [];
   const routes = service.spec?.routes ?? [];
   return (
-    <div class="settings-cards">
-      <Card
-        title="Image"
-        padded
-        actions={
-          <DialogButton
-            variant="quiet"
-            icon={PencilIcon}
-            dialog={<ImageDialog service={service} />}
-          >
-            Change image
-          </DialogButton>
-        }
-      >
-        <p>{shortImage(container?.image)}</p>
-      </Card>
-      {!isJob(service) && (
+    <>
+      <GitNotice source={cluster.gitSources.named(stackNameOf(service))} />
+      <div class="settings-cards">
         <Card
-          title="Domains"
+          title="Image"
+          padded
+          actions={
+            <DialogButton
+              variant="quiet"
+              icon={PencilIcon}
+              dialog={<ImageDialog service={service} />}
+            >
+              Change image
+            </DialogButton>
+          }
+        >
+          <p>{shortImage(container?.image)}</p>
+        </Card>
+        {!isJob(service) && (
+          <Card
+            title="Domains"
+            actions={
+              <DialogButton
+                variant="quiet"
+                icon={PlusIcon}
+                dialog={<AddDomainDialog service={service} />}
+              >
+                Add domain
+              </DialogButton>
+            }
+          >
+            <ul class="list">
+              {routes.map((route) => (
+                <li key={route.host + route.path}>
+                  <div>{route.host + route.path}</div>
+                  <IconButton
+                    label={`Remove ${route.host}${route.path}`}
+                    icon={Trash2Icon}
+                    onClick={() =>
+                      openDialog(<RemoveDomainDialog service={service} route={route} />)
+                    }
+                  />
+                </li>
+              ))}
+              {routes.length === 0 && <li class="muted">No domains</li>}
+            </ul>
+          </Card>
+        )}
+        <Card
+          title="Variables"
           actions={
             <DialogButton
               variant="quiet"
               icon={PlusIcon}
-              dialog={<AddDomainDialog service={service} />}
+              dialog={<VariableDialog service={service} />}
             >
-              Add domain
+              Add variable
             </DialogButton>
           }
         >
           <ul class="list">
-            {routes.map((route) => (
-              <li key={route.host + route.path}>
-                <div>{route.host + route.path}</div>
+            {variables.map((name) => (
+              <li key={name}>
+                <div>{name}</div>
                 <IconButton
-                  label={`Remove ${route.host}${route.path}`}
-                  icon={Trash2Icon}
-                  onClick={() => openDialog(<RemoveDomainDialog service={service} route={route} />)}
+                  label={`Change ${name}`}
+                  icon={PencilIcon}
+                  onClick={() => openDialog(<VariableDialog service={service} name={name} />)}
                 />
               </li>
             ))}
-            {routes.length === 0 && <li class="muted">No domains</li>}
+            {variables.length === 0 && <li class="muted">No variables</li>}
           </ul>
         </Card>
-      )}
-      <Card
-        title="Variables"
-        actions={
-          <DialogButton
-            variant="quiet"
-            icon={PlusIcon}
-            dialog={<VariableDialog service={service} />}
-          >
-            Add variable
-          </DialogButton>
-        }
-      >
-        <ul class="list">
-          {variables.map((name) => (
-            <li key={name}>
-              <div>{name}</div>
-              <IconButton
-                label={`Change ${name}`}
-                icon={PencilIcon}
-                onClick={() => openDialog(<VariableDialog service={service} name={name} />)}
-              />
-            </li>
-          ))}
-          {variables.length === 0 && <li class="muted">No variables</li>}
-        </ul>
-      </Card>
-      <MountedFiles service={service} />
-    </div>
+        <MountedFiles service={service} />
+      </div>
+    </>
   );
 }
 

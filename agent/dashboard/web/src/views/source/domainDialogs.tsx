@@ -2,11 +2,13 @@ import { useState } from "preact/hooks";
 import { navigate } from "wouter-preact/use-browser-location";
 import {
   type ComposeProject,
+  type GitSource,
   type HttpRoute,
   PortProtocol,
   type PortSpec,
   type Service,
 } from "@/generated";
+import { missingDomainGrants } from "@/model/git";
 import { nameOf } from "@/model/objects";
 import { addRoutes, copyRoutes, removeRoute, unpublishPort } from "@/model/source/routes";
 import { cluster, stackNameOf } from "@/state/cluster";
@@ -72,17 +74,19 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
       service?.shortName ?? "",
       { host: host.toLowerCase(), tls: field("tls") || undefined },
     ];
-    const edit = (project: ComposeProject) => {
+    const edit = (project: ComposeProject, git?: GitSource) => {
       let edited = original
-        ? copyRoutes(project, name, original, copied.length, route)
-        : addRoutes(project, name, [{ ...route, path, port }]);
+        ? copyRoutes(project, name, original, copied.length, route, Boolean(git))
+        : addRoutes(project, name, [{ ...route, path, port }], Boolean(git));
       for (const target of field("unpublish") ? published : [])
         edited = unpublishPort(edited, name, target);
       return edited;
     };
-    return reviewEdit(stackNameOf(service), edit, () =>
-      navigate(`?check=${encodeURIComponent(route.host + (path ?? ""))}`, { replace: true }),
-    );
+    return reviewEdit(stackNameOf(service), edit, {
+      onDeployed: () =>
+        navigate(`?check=${encodeURIComponent(route.host + (path ?? ""))}`, { replace: true }),
+      missingGrants: ({ grants }) => missingDomainGrants(grants, route.host),
+    });
   };
   return (
     <FormDialog

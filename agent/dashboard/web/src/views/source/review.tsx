@@ -1,6 +1,6 @@
 // The last step of every form: the plan of the edited source, or the change to commit.
 
-import { type ComposeProject, DiagnosticSeverity } from "@/generated";
+import { type ComposeProject, DiagnosticSeverity, type GitSource } from "@/generated";
 import { formatPatch } from "@/model/source/patch";
 import type { Alternative } from "@/model/source/service";
 import { DeployDialog } from "@/views/deploy/DeployDialog";
@@ -20,22 +20,34 @@ export async function loadSource(stack: string) {
   return draft;
 }
 
+interface ReviewOptions {
+  onDeployed?: () => void;
+  /** Returns the grants that a Git source lacks for the edit. */
+  missingGrants?: (git: GitSource) => string[];
+}
+
 /** Applies `edit` to the stack's current source, and returns the dialog that reviews the result. */
 export async function reviewEdit(
   stack: string,
-  edit: (project: ComposeProject) => ComposeProject | Alternative[],
-  onDeployed?: () => void,
+  edit: (project: ComposeProject, git?: GitSource) => ComposeProject | Alternative[],
+  { onDeployed, missingGrants }: ReviewOptions = {},
 ) {
   const draft = await loadSource(stack);
   const original = draft.project;
   const git = activeGitSource(stack);
   for (const name of git?.variables ?? []) original.variables[name] ??= UNKNOWN_VALUE;
-  const edited = edit(original);
+  const edited = edit(original, git);
   const alternatives = Array.isArray(edited) ? edited : [{ label: "", project: edited }];
   const project = alternatives[0]?.project ?? original;
   if (git)
     return (
-      <CommitDialog git={git} original={original} changed={project} alternatives={alternatives} />
+      <CommitDialog
+        git={git}
+        original={original}
+        changed={project}
+        alternatives={alternatives}
+        grants={missingGrants?.(git)}
+      />
     );
 
   const planned = await planDraft({ ...draft, project });

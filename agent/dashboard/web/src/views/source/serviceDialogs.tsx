@@ -1,6 +1,7 @@
 import { useState } from "preact/hooks";
 import type { Service } from "@/generated";
 import { nameOf } from "@/model/objects";
+import { removeGitEnvironment, setGitEnvironment } from "@/model/source/gitEnvironment";
 import { removeEnvironment, setEnvironment, setImage } from "@/model/source/service";
 import { stackNameOf } from "@/state/cluster";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
@@ -41,11 +42,15 @@ export function VariableDialog({ service, name }: { service: Service; name?: str
   const submit: SubmitHandler = async (field) => {
     const key = name ?? field("name").trim();
     if (!/^[^\s=$]+$/.test(key)) throw new Error("A name cannot contain spaces, = or $");
-    return reviewEdit(stackNameOf(service), (project) =>
-      remove
-        ? removeEnvironment(project, service.shortName, key)
-        : setEnvironment(project, service.shortName, key, valueOfVariable(key), field("value")),
-    );
+    const { shortName } = service;
+    const [current, value] = [valueOfVariable(key), field("value")];
+    return reviewEdit(stackNameOf(service), (project, git) => {
+      if (git && remove) return removeGitEnvironment(git, project, shortName, key);
+      if (git)
+        return setGitEnvironment(git, project, { service: shortName, name: key, current, value });
+      if (remove) return removeEnvironment(project, shortName, key);
+      return setEnvironment(project, shortName, key, current, value);
+    });
   };
   return (
     <FormDialog

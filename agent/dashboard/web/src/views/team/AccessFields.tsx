@@ -10,6 +10,7 @@ import { FormDialog } from "@/ui/Dialog";
 import { InputField, SelectField, TextField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 import type { Column } from "@/ui/Table";
+import { withRemainingSources } from "./remainingSources";
 
 const ROLES = new Map([
   [UserRole.VIEWER, "Reads state and logs. Sees no secrets or environment values."],
@@ -82,7 +83,7 @@ interface EditAccessProps {
   /** "user:NAME" or "token:NAME". */
   name: string;
   access?: Access;
-  save: (change: { access: Access; previousAccess?: Access }) => Promise<unknown>;
+  save: (change: { access: Access; previousAccess?: Access }) => Promise<{ gitSources: string[] }>;
 }
 
 export function EditAccessDialog({ name, access, save }: EditAccessProps) {
@@ -91,8 +92,8 @@ export function EditAccessDialog({ name, access, save }: EditAccessProps) {
       title={`Edit ${shortName(name)}`}
       submitLabel="Save"
       onSubmit={async (field) => {
-        await save({ access: readAccess(field), previousAccess: access });
-        return `Updated ${shortName(name)}`;
+        const { gitSources } = await save({ access: readAccess(field), previousAccess: access });
+        return withRemainingSources(`Updated ${shortName(name)}`, gitSources);
       }}
     >
       <AccessFields access={access} />

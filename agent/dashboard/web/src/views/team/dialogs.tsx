@@ -8,6 +8,7 @@ import { InputField, SelectField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 import { Time } from "@/ui/text";
 import { AccessFields, readAccess } from "./AccessFields";
+import { withRemainingSources } from "./remainingSources";
 
 const LIFETIME_SECONDS = {
   "15 minutes": 900,
@@ -105,8 +106,8 @@ export function RemoveUserDialog({
     ({ configuredBy }) => configuredBy === `user:${name}`,
   );
   const remove = async () => {
-    await api.users.removeUser({ name });
-    return `Removed ${name}`;
+    const { gitSources } = await api.users.removeUser({ name });
+    return withRemainingSources(`Removed ${name}`, gitSources);
   };
   return (
     <FormDialog title={`Remove ${name}?`} submitLabel="Remove" destructive onSubmit={remove}>

@@ -6,6 +6,7 @@ import { closeDialog, Dialog, FormDialog, openDialog, type SubmitHandler } from 
 import { InputField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 import { AccessFields, readAccess } from "@/views/team/AccessFields";
+import { withRemainingSources } from "@/views/team/remainingSources";
 
 const SECONDS_PER_DAY = 86_400;
 
@@ -57,8 +58,8 @@ function NewTokenDialog({ secret }: { secret: string }) {
 
 export function RevokeTokenDialog({ token: { id, name } }: { token: ApiToken }) {
   const revoke = async () => {
-    await api.tokens.revokeToken({ token: id });
-    return `Revoked ${name}`;
+    const { gitSources } = await api.tokens.revokeToken({ token: id });
+    return withRemainingSources(`Revoked ${name}`, gitSources);
   };
   return (
     <FormDialog title={`Revoke ${name}?`} submitLabel="Revoke" destructive onSubmit={revoke}>

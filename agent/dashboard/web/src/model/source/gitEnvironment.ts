@@ -1,0 +1,166 @@
+// Changes a variable of a service in a Git stack. Any value may be a secret, so none gets into a file
+// of the repository.
+
+import type { ComposeProject, GitSource } from "@/generated";
+import { child, definitionsOf, overridePlace, write } from "./definitions";
+import { readFile, withFile } from "./files";
+import { secretFileName } from "./git";
+import {
+  type Alternative,
+  definitionsOfVariable,
+  envFilesOf,
+  removeEnvironment,
+  templateOf,
+  withEntry,
+} from "./service";
+import { GENERATED_FILES, isProjectEnvFile, OVERRIDE_FILE } from "./storedFiles";
+import { escapeDollars, rewriteTemplate, solveTemplate } from "./template";
+import { assigns, editEnvFile, isInterpolated } from "./variables";
+import { getIn } from "./yamlValue";
+
+/** The names that a compose file can interpolate. */
+const VARIABLE_NAME = /^[A-Za-z_]\w*$/;
+
+interface Change {
+  service: string;
+  name: string;
+  /** The deployed value. */
+  current: string;
+  value: string;
+}
+
+function withVariables(project: ComposeProject, assignments: [string, string][]): ComposeProject {
+  return { ...project, variables: { ...project.variables, ...Object.fromEntries(assignments) } };
+}
+
+/** Returns the ways to set a variable, with the default first. */
+export function setGitEnvironment(git: GitSource, project: ComposeProject, change: Change) {
+  const { environments } = definitionsOfVariable(project, change.service, change.name);
+  const template = templateOf(environments.at(-1)?.value, change.name);
+  const shared =
+    template === undefined
+      ? inEnvFile(git, project, change)
+      : inReferences(project, template, change);
+  return [...shared, ...inService(project, template ?? "", change)];
+}
+
+function inReferences(project: ComposeProject, template: string, change: Change): Alternative[] {
+  const assignments = solveTemplate(template, change.current, change.value);
+  if (assignments.length === 0) return [];
+  const names = assignments.map(([name]) => name).join(", ");
+  const label = `The stored variable ${names}, wherever it is used`;
+  return [{ label, project: withVariables(project, assignments) }];
+}
+
+/** Changes the env file that decides the value, unless that takes a commit. */
+function inEnvFile(git: GitSource, project: ComposeProject, change: Change): Alternative[] {
+  const { service, name, current, value } = change;
+  const file = envFilesOf(project, service).findLast(
+    ({ path, raw }) =>
+      isProjectEnvFile(project, path) || assigns(readFile(project, path), name, raw),
+  );
+  if (!file) return [];
+
+  const { path, raw } = file;
+  const text = readFile(project, path);
+  const takesVariables = isProjectEnvFile(project, path);
+  const isOverridden = takesVariables && git.variables.includes(name);
+  if (secretFileName(git, path) && assigns(text, name, raw) && !isOverridden) {
+    const label = `The stored file ${path}, for every service that reads it`;
+    const edited = editEnvFile(text, name, value, { raw, current });
+    return [{ label, project: withFile(project, path, edited) }];
+  }
+
+  if (!takesVariables || !VARIABLE_NAME.test(name)) return [];
+  const label = `The stored variable ${name}, for every service that reads ${path}`;
+  return [{ label, project: withVariables(project, [[name, value]]) }];
+}
+
+/** Gives the service its own entry, which refers to a new stored variable. */
+function inService(project: ComposeProject, template: string, change: Change): Alternative[] {
+  const { service, name, current, value } = change;
+  const override = overridePlace(project, service, "environment");
+  const label = "Only this service";
+
+  // The override file is not committed, so it can have the text around references that stay.
+  const rewritten = rewriteTemplate(template, current, value);
+  if (rewritten !== escapeDollars(value)) {
+    const entries = withEntry(override.place.value, name, rewritten);
+    return [{ label, project: write(override.project, override.place, entries) }];
+  }
+
+  const variable = unusedName(project, service, name);
+  const reference = value ? `\${${variable}:?}` : `\${${variable}?}`;
+  const stored = withVariables(project, [[variable, value]]);
+  const own = overridePlace(stored, service, "environment");
+  const entries = withEntry(own.place.value, name, reference);
+  const alternatives = [{ label, project: write(own.project, own.place, entries) }];
+
+  const place = committedEnvironment(project, service);
+  if (place && templateOf(own.place.value, name) === undefined) {
+    alternatives.push({
+      label: "Only this service, with a reference to commit",
+      project: write(stored, place, withEntry(place.value, name, reference)),
+    });
+  }
+  return alternatives;
+}
+
+/** Returns the last `environment` of the service in the repository, or the place to add it. */
+function committedEnvironment(project: ComposeProject, service: string) {
+  const services = definitionsOf(project, "services", service).filter(
+    ({ file }) => file !== OVERRIDE_FILE && !GENERATED_FILES.includes(file),
+  );
+  const places = services.map((definition) => child(definition, "environment"));
+  return places.findLast(({ value }) => value !== undefined) ?? places.at(-1);
+}
+
+/** Returns a name for a stored variable that replaces no other value: `name` itself, if possible. */
+function unusedName(project: ComposeProject, service: string, name: string): string {
+  const isAssigned = (candidate: string) =>
+    project.files.some(({ path }) => assigns(readFile(project, path), candidate));
+  const isPassedOn = (candidate: string) =>
+    definitionsOf(project, "services").some(({ value }) =>
+      Object.values(value ?? {}).some(
+        (other) => templateOf(getIn(other, ["environment"]), candidate) !== undefined,
+      ),
+    );
+  const isFree = (candidate: string) =>
+    VARIABLE_NAME.test(candidate) &&
+    !/^(COMPOSE_|SHOAL_GIT_|HOME$|PWD$)/.test(candidate) &&
+    !Object.hasOwn(project.variables, candidate) &&
+    !isInterpolated(project, candidate) &&
+    !isAssigned(candidate) &&
+    !isPassedOn(candidate);
+  if (isFree(name)) return name;
+
+  const prefixed = `${service}_${name}`.toUpperCase().replace(/\W/g, "_");
+  const base = prefixed.replace(/^(?=\d|COMPOSE_|SHOAL_)/, "_");
+  let candidate = base;
+  for (let number = 2; !isFree(candidate); number++) candidate = `${base}_${number}`;
+  return candidate;
+}
+
+/** Removes a variable from a service, and from the source if the service gets it through `.env`. */
+export function removeGitEnvironment(
+  git: GitSource,
+  project: ComposeProject,
+  service: string,
+  name: string,
+): ComposeProject {
+  const readsStored = envFilesOf(project, service).some(({ path }) =>
+    isProjectEnvFile(project, path),
+  );
+  if (!readsStored || !git.variables.includes(name))
+    return removeEnvironment(project, service, name);
+
+  const { environments, envFiles } = definitionsOfVariable(project, service, name);
+  const isInFiles = environments.length > 0 || envFiles.length > 0;
+  const result = isInFiles ? removeEnvironment(project, service, name) : project;
+  if (isInterpolated(result, name))
+    throw new Error(
+      `${name} is a stored variable, and other settings refer to it. Remove those references in the editor first.`,
+    );
+  const { [name]: _removed, ...variables } = result.variables;
+  return { ...result, variables };
+}
