@@ -6,10 +6,12 @@ use std::time::SystemTime;
 use prost::Message as _;
 use sha2::{Digest, Sha256};
 use shoal_core::clock_random::Context;
+use shoal_core::operation::recovery;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{BackupSecrets, ClusterRecovery, ClusterState, StoreSnapshot};
 use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
 
+use crate::bootstrap::secret;
 use crate::ca::ClusterCa;
 use crate::keys::UnlockKey;
 
@@ -122,29 +124,39 @@ impl Backup {
             .unwrap_or(Err(BackupError::WrongKey))
     }
 
-    /// Gives the state a new root CA. Unlike a rotation, it leaves no time in which the certificates
-    /// of the backup's CA are valid, so no node of the original cluster can connect.
+    /// Revokes every credential that the cluster of the backup has issued. See also
+    /// [`shoal_core::operation::recovery::revoke_access`].
     ///
     /// # Errors
     ///
     /// Returns an error if key generation fails or the state is inconsistent.
-    pub fn replace_ca(&mut self) -> Result<(), BackupError> {
-        let failed = |error: &dyn std::fmt::Display| BackupError::Content(error.to_string());
-        let context = Context { now: SystemTime::now(), random: &mut crate::random::bits };
-        let stored = self.store.cluster().ok_or_else(|| failed(&"it is empty"))?;
+    pub fn revoke_access(&mut self) -> Result<(), BackupError> {
+        let mut context = Context { now: SystemTime::now(), random: &mut crate::random::bits };
+        let stored = self.store.cluster().ok_or_else(|| unreadable("it is empty"))?;
         let mut cluster = (**stored).clone();
 
-        let root = ClusterCa::generate_root(&cluster.state.id, context.now);
-        cluster.state.root = Some(root.map_err(|error| failed(&error))?);
-        cluster.state.next_root = None;
-        cluster.state.next_root_issues = false;
-        cluster.state.former_api_certificates.clear();
-        self.ca = ClusterCa::from_state(&cluster.state).map_err(|error| failed(&error))?;
+        self.replace_ca(&mut cluster.state, context.now)?;
+        cluster.state.worker_secret = secret(context.bits());
+        cluster.state.manager_secret = secret(context.bits());
+        if !cluster.state.unlock_key.is_empty() {
+            cluster.state.unlock_key = UnlockKey::generate().bytes().to_vec();
+        }
 
         let mut changes = Changes::default();
-        changes.update(&context, cluster);
+        recovery::revoke_access(&self.store, cluster, &mut context, &mut changes);
         let version = self.store.version() + 1;
-        self.store.apply(version, changes.into_vec()).map(drop).map_err(|error| failed(&error))
+        self.store.apply(version, changes.into_vec()).map(drop).map_err(unreadable)
+    }
+
+    /// Gives `state` a new root CA. Unlike a rotation, it leaves no time in which the certificates
+    /// of the backup's CA are valid, so no node of the original cluster can connect.
+    fn replace_ca(&mut self, state: &mut ClusterState, now: SystemTime) -> Result<(), BackupError> {
+        state.root = Some(ClusterCa::generate_root(&state.id, now).map_err(unreadable)?);
+        state.next_root = None;
+        state.next_root_issues = false;
+        state.former_api_certificates.clear();
+        self.ca = ClusterCa::from_state(state).map_err(unreadable)?;
+        Ok(())
     }
 
     /// Makes the state that of a new, paused instance. See
@@ -159,9 +171,12 @@ impl Backup {
         edit: impl FnOnce(&mut ClusterState),
     ) -> Result<(), BackupError> {
         let mut context = Context { now: SystemTime::now(), random: &mut crate::random::bits };
-        shoal_core::operation::recovery::begin(&mut self.store, origin, edit, &mut context)
-            .map_err(|error| BackupError::Content(error.to_string()))
+        recovery::begin(&mut self.store, origin, edit, &mut context).map_err(unreadable)
     }
+}
+
+fn unreadable(cause: impl std::fmt::Display) -> BackupError {
+    BackupError::Content(cause.to_string())
 }
 
 fn decode(file: &[u8], key: Option<&UnlockKey>) -> Result<Store, BackupError> {
@@ -235,12 +250,15 @@ mod tests {
     }
 
     #[test]
-    fn replaced_ca_trusts_nothing_of_the_backup() {
-        let mut backup = Backup::open(&encode(&store(None)), None).unwrap();
+    fn revocation_replaces_the_root_ca_and_the_unlock_key() {
+        let key = UnlockKey::generate();
+        let mut backup = Backup::open(&encode(&store(Some(&key))), Some(&key)).unwrap();
         let old_root = backup.ca.root_pem().to_owned();
-        backup.replace_ca().unwrap();
+        backup.revoke_access().unwrap();
 
-        let restarted = Backup::open(&encode(&backup.store), None).unwrap();
+        let with_old_key = Backup::open(&encode(&backup.store), Some(&key));
+        assert_eq!(with_old_key.err(), Some(BackupError::WrongKey));
+        let restarted = Backup::open(&encode_with(&backup.store, None), None).unwrap();
         assert_eq!(restarted.ca.roots_pem(), backup.ca.root_pem());
         assert_ne!(restarted.ca.root_pem(), old_root);
     }

@@ -16,6 +16,7 @@ mod postgres_recovery;
 mod record;
 mod recovery;
 mod repositories;
+mod restored_access;
 mod run_scenarios;
 mod runs;
 mod secrets;

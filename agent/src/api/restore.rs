@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::SystemTime;
 
+use shoal_core::access::oidc;
 use shoal_core::node::RESET_HINT;
 use shoal_core::operation::{recovery, restore_point};
 use shoal_core::store::Store;
@@ -13,7 +14,7 @@ use shoal_engine::{Node, StateRepository};
 use shoal_manager::keys::UnlockKey;
 use shoal_manager::state_file::{self, Backup, BackupError};
 use shoal_proto::v1::{
-    ClusterRecovery, RecoveryMode, RestoreClusterRequest, RestoreClusterResponse,
+    ApiToken, ClusterRecovery, RecoveryMode, RestoreClusterRequest, RestoreClusterResponse,
     cluster_restore_server,
 };
 use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey};
@@ -23,6 +24,9 @@ use tonic::{Request, Response, Status};
 
 use crate::cluster::membership::NodeDir;
 use crate::cluster::role::{Role, RoleHandle};
+
+const AUTOLOCK_REMINDER: &str = "autolock is enabled; save the output of \"ctl cluster unlock-key\" \
+     before the agent next restarts";
 
 /// The gRPC service behind `ctl cluster restore`.
 pub(crate) struct RestoreApi {
@@ -227,10 +231,21 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
         self.check_empty().await?;
 
         let path = Path::new(&request.location);
-        let (backup, warnings) = match path.is_absolute() && path.is_file() {
+        let should_revoke = request.revoke_access;
+        let (mut backup, mut warnings) = match path.is_absolute() && path.is_file() {
             true => (read_file(&request).await?, Vec::new()),
             false => self.read_repository(request).await?,
         };
+
+        let accounts = accounts_of(&backup);
+        if should_revoke {
+            backup.revoke_access().map_err(failed)?;
+            warnings.extend(remaining_access(&backup));
+        }
+        if backup.store.cluster().is_some_and(|cluster| !cluster.state.unlock_key.is_empty()) {
+            warnings.push(AUTOLOCK_REMINDER.to_owned());
+        }
+
         // Loading the images may have taken long.
         self.check_empty().await?;
 
@@ -244,21 +259,48 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
         Ok(Response::new(RestoreClusterResponse {
             recovery: backup.store.recovery().cloned(),
             warnings,
+            accounts,
         }))
     }
 }
 
-/// Returns the warnings of the backup run `run_id`, and a reminder if autolock is enabled.
+/// Returns the warnings of the backup run `run_id`.
 fn warnings_of(backup: &Backup, run_id: &str) -> Vec<String> {
     let recorded = backup.store.backup_run(run_id).into_iter();
-    let mut warnings: Vec<String> =
-        recorded.flat_map(|record| record.run.warnings.clone()).collect();
-    if backup.store.cluster().is_some_and(|cluster| !cluster.state.unlock_key.is_empty()) {
-        warnings.push(
-            "autolock is enabled; save the output of \"ctl cluster unlock-key\" before the agent \
-                 next restarts"
+    recorded.flat_map(|record| record.run.warnings.clone()).collect()
+}
+
+/// Returns the API tokens and the users of a backup, ordered by their names in events.
+fn accounts_of(backup: &Backup) -> Vec<ApiToken> {
+    let records = backup.store.tokens();
+    let mut accounts: Vec<ApiToken> = records
+        .map(|record| ApiToken { name: record.author_name(), ..ApiToken::from(&**record) })
+        .collect();
+    accounts.sort_by(|first, second| first.name.cmp(&second.name));
+    accounts
+}
+
+/// Returns the steps that a revocation leaves to the operator, because they involve other systems.
+fn remaining_access(backup: &Backup) -> Vec<String> {
+    let mut steps = Vec::new();
+    if let Some(provider) = oidc::provider(&backup.store) {
+        steps.push(format!(
+            "users of {} can still log in; check the rules with \"ctl oidc show\"",
+            provider.issuer
+        ));
+    }
+    if policy::config(&backup.store).is_some() {
+        steps.push(
+            "the recovery key still opens new backups; replace it with \"ctl backup policy set \
+             --rotate-key\""
                 .to_owned(),
         );
     }
-    warnings
+    for source in backup.store.git_sources() {
+        let stack = &source.status.stack;
+        steps.push(format!(
+            "the Git source of {stack} has a new webhook secret; see \"ctl stack source webhook {stack}\""
+        ));
+    }
+    steps
 }

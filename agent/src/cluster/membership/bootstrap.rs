@@ -90,6 +90,14 @@ pub(super) fn restore(
         .with_context(|| format!("cannot restore {}", file.display()))?;
     let origin = ClusterRecovery { mode: RecoveryMode::Unconfirmed.into(), ..Default::default() };
     backup.begin_recovery(origin, |_| {})?;
+    let accounts: Vec<String> = backup.store.tokens().map(|record| record.author_name()).collect();
+    if !accounts.is_empty() {
+        tracing::warn!(
+            accounts = %accounts.join(", "),
+            "the backup's tokens and users have access again, even if they were revoked since; \
+             remove them with \"ctl token revoke\" and \"ctl user rm\""
+        );
+    }
     tracing::warn!(
         "backups and notifiers are paused; run \"ctl cluster resume\" if this cluster replaces the \
          original, or \"ctl cluster drill\" to rehearse"

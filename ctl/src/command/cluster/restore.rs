@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::Args;
 use shoal_proto::Timestamp;
 use shoal_proto::v1::cluster_restore_client::ClusterRestoreClient;
-use shoal_proto::v1::{ClusterRecovery, RestoreClusterRequest};
+use shoal_proto::v1::{ApiToken, ClusterRecovery, RestoreClusterRequest};
 
 use super::recovery::{POLL_INTERVAL, status};
 use crate::client::Client;
@@ -15,6 +15,13 @@ use crate::command::backup::{read_credentials, read_recovery_key};
 use crate::ui::{output, time};
 
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+
+const REVOKED: &str = "\
+Replaced the root CA and the join tokens. No old node can connect, and a resume cannot tell whether
+one still runs, so switch them off first.";
+const REVIVED: &str = "\
+The backup's join tokens and node certificates are valid again. To revoke all access, repeat this
+command with --revoke-access now.";
 
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
@@ -34,6 +41,10 @@ pub(crate) struct Restore {
     /// Restore the backup with this ID
     #[arg(long, value_name = "ID", conflicts_with = "at")]
     backup: Option<String>,
+    /// Delete the backup's API tokens and users, and replace its root CA, join tokens, unlock key and
+    /// webhook secrets. No old node can reconnect
+    #[arg(long)]
+    revoke_access: bool,
 }
 
 pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
@@ -51,7 +62,9 @@ pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
         false => (std::path::absolute(path)?.display().to_string(), Vec::new()),
     };
     let backup = args.backup.unwrap_or_default();
-    let request = RestoreClusterRequest { location, key, credentials, backup, at: args.at };
+    let revoke_access = args.revoke_access;
+    let request =
+        RestoreClusterRequest { location, key, credentials, backup, at: args.at, revoke_access };
 
     // Wait for an agent that has only just started. The restore reports any lasting problem.
     let _ = status(client).await;
@@ -66,6 +79,8 @@ pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
         .await
         .ok()
         .context("the agent has not started with the restored cluster; see its log")?;
+
+    print_access(&response.accounts, revoke_access)?;
 
     let source = match &recovery.backup_at {
         None => args.location,
@@ -82,6 +97,33 @@ Restored the cluster from {source}. Nothing runs until you choose:
     ctl cluster resume    # the original is gone: restore the volumes and start everything
     ctl cluster drill     # rehearse, without outbound traffic, backups or notifications"
     ))
+}
+
+/// Lists the backup's tokens and users, and says which of its credentials are valid.
+fn print_access(accounts: &[ApiToken], is_revoked: bool) -> anyhow::Result<()> {
+    if !accounts.is_empty() {
+        output::line(match is_revoked {
+            true => "Revoked these tokens and users:",
+            false => "These tokens and users are back, even if you have revoked them since:",
+        })?;
+        let rows: Vec<Vec<String>> = accounts.iter().map(account_row).collect();
+        output::table(&["NAME", "ROLE", "CREATED BY", "EXPIRES"], &rows)?;
+        if !is_revoked {
+            output::line(
+                "Their sessions and links have ended; \"ctl user link\" makes a new link.",
+            )?;
+        }
+        output::line("")?;
+    }
+
+    output::lines(if is_revoked { REVOKED } else { REVIVED })?;
+    output::line("")
+}
+
+fn account_row(account: &ApiToken) -> Vec<String> {
+    let role = account.access.as_ref().map(|access| access.role().to_string());
+    let expiry = account.expires_at.as_ref().map_or_else(|| "never".to_owned(), time::relative);
+    vec![account.name.clone(), role.unwrap_or_default(), account.created_by.clone(), expiry]
 }
 
 /// Waits until the agent serves the `restored` cluster and has a healthy node.

@@ -130,7 +130,7 @@ pub fn configure(
     let mut cluster = Cluster::clone(store.cluster().ok_or(OidcError::Changed)?);
     let secrets = cluster.state.oidc.take().filter(|_| with_same_client.is_some());
     let secrets = secrets.unwrap_or_else(|| StoredOidcProvider {
-        flow_key: [context.bits().to_le_bytes(), context.bits().to_le_bytes()].concat(),
+        flow_key: new_flow_key(context),
         ..StoredOidcProvider::default()
     });
     cluster.state.oidc = new.map(|new| StoredOidcProvider {
@@ -145,6 +145,11 @@ pub fn configure(
         response.removed_users.extend(required::end_other_logins(store, context, changes));
     }
     Ok(response)
+}
+
+/// Generates the key from which the managers derive the secrets of a login in progress.
+pub(crate) fn new_flow_key(context: &mut Context<'_>) -> Vec<u8> {
+    [context.bits().to_le_bytes(), context.bits().to_le_bytes()].concat()
 }
 
 /// Applies the rules of `provider` to its users. Without a provider, removes all of them.

@@ -4,6 +4,7 @@
 //! [`plan`], which [`start`] stores and [`advance`] carries out. Every plan starts from the nodes
 //! and copies that the backup names, so nothing that a drill wrote is current after a resume.
 
+mod access;
 mod plan;
 mod sources;
 mod steps;
@@ -16,6 +17,7 @@ use shoal_proto::v1::{
     RecoveryStep, RunState,
 };
 
+pub use access::revoke_access;
 pub use plan::{RecoveryError, plan};
 pub use sources::{Sources, candidates};
 pub use steps::advance;
@@ -31,7 +33,7 @@ pub const ERASE_DRILL_HINT: &str = "stop the agent, run \"agent --end-containers
      data directory, run \"agent --forget-data-dir\", start it and run \"ctl cluster restore\"";
 
 /// Turns the state of a backup into a new cluster instance. `origin` has the mode and describes the
-/// backup, and `edit` makes further changes to the cluster's settings.
+/// backup, and `edit` makes further changes to the cluster's settings. Sessions and links end.
 ///
 /// # Errors
 ///
@@ -56,6 +58,7 @@ pub fn begin(
     let mut changes = Changes::default();
     disconnect_former_nodes(store, &recovery, &mut changes);
     hold_back_updates(store, &recovery, context, &mut changes);
+    access::end_logins(store, &mut cluster.state, context, &mut changes);
 
     cluster.state.recovery = Some(recovery);
     crate::rules::floating_address::suspend(&mut cluster.state);

@@ -85,7 +85,7 @@ pub(super) fn untrusted_editors(
     users
 }
 
-pub(super) fn new_webhook_secret(context: &mut Context<'_>) -> String {
+pub(crate) fn new_webhook_secret(context: &mut Context<'_>) -> String {
     format!("{:032x}{:032x}", context.bits(), context.bits())
 }
 
