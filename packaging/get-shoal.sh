@@ -1,20 +1,24 @@
 #!/bin/sh
-# Downloads a Shoal release, verifies its checksum and installs it. Runs on Linux, also with only
+# Downloads a Shoal release, verifies it and installs it. Runs on Linux, also with only
 # BusyBox, and on macOS. "ctl node add" runs the functions of this file on a new host.
 set -eu
 
 usage() {
     cat <<'USAGE'
-Usage: get-shoal.sh [--start | --client [--prefix DIR]] [--format deb|rpm|tar.gz] LOCATION
+Usage: get-shoal.sh [--start | --client [--prefix DIR]] [OPTION]... LOCATION
 
 Install or upgrade Shoal. LOCATION is the URL or directory that contains a release's
 SHA256SUMS and packages. It defaults to $SHOAL_DOWNLOAD_URL. The first installation on a node
 also adds restic, git and the OpenSSH client from the distribution, if it can.
 
-  --start          Start the agent. It creates a new cluster, unless agent.toml says to join one
-  --client         Install only ctl. This is the default on macOS
-  --prefix DIR     Install ctl in DIR/bin [default: /usr/local for root, otherwise ~/.local]
-  --format FORMAT  Package format for a node [default: the installed one, or the distribution's]
+  --start             Start the agent. It creates a new cluster, unless agent.toml says to join one
+  --client            Install only ctl. This is the default on macOS
+  --prefix DIR        Install ctl in DIR/bin [default: /usr/local for root, otherwise ~/.local]
+  --format FORMAT     deb, rpm or tar.gz, for a node [default: as installed, or the distribution's]
+  --release-key FILE  Require a release that this public key has signed, and save the key for later
+                      runs. "none" accepts a local build [default: $SHOAL_RELEASE_KEY, or the saved key]
+  --version VERSION   Require this version. A signed release needs this to replace a newer one
+  --allow-http        Without a release key, accept an http:// URL
 USAGE
 }
 
@@ -160,7 +164,7 @@ install_client() {
     case :$PATH: in *:"$prefix/bin":*) ;; *) echo "$prefix/bin is not in your PATH" ;; esac
 }
 
-# download NAME: copies a file of the release into $work.
+# download NAME [CONSEQUENCE]: copies a file of the release into $work.
 download() {
     case $location in
     http://* | https://*)
@@ -170,18 +174,73 @@ download() {
         fi
         ;;
     *) cp "${location#file://}/$1" "$work/$1" ;;
-    esac || fail "cannot download $location/$1"
+    esac || fail "cannot download $location/$1${2:+; $2}"
+}
+
+# choose_key DIRECTORY: sets $key to the release key, or to nothing if none is known. Sets $saved_key
+# to the file in DIRECTORY that keeps the key for later runs and for ctl.
+choose_key() {
+    saved_key=$1/release-key.pem
+    for file in "$saved_key" /etc/shoal/release-key.pem; do
+        if [ -z "$key" ] && [ -e "$file" ]; then key=$file; fi
+    done
+    [ "$key" != none ] || key=''
+
+    if [ -n "$key" ]; then
+        has openssl || fail "cannot verify the release's signature; install openssl first"
+        # The key may be a pipe, which can be read only once.
+        openssl pkey -pubin -in "$key" -out "$work/release-key.pem" 2>/dev/null ||
+            fail "the release key $key is not a file with a public key in PEM format"
+    elif [ -z "$allows_http" ] && [ "$location" != "${location#http://}" ]; then
+        fail "anyone on the network can replace the packages at $location; use https://, --release-key FILE or --allow-http"
+    fi
+}
+
+save_key() {
+    if [ -z "$key" ] || [ "$key" = "$saved_key" ]; then return; fi
+    mkdir -p "${saved_key%/*}" && cp "$work/release-key.pem" "$saved_key" ||
+        fail "cannot save the release key as $saved_key; nothing was installed"
+    echo "saved the release key as $saved_key"
+}
+
+# Downloads SHA256SUMS, and verifies its signature if a key is known.
+download_checksums() {
+    download SHA256SUMS
+    [ -n "$key" ] || return 0
+    download SHA256SUMS.sig "the release key $key requires a signed release. For a local build, pass --release-key none"
+    openssl dgst -sha256 -verify "$work/release-key.pem" -signature "$work/SHA256SUMS.sig" "$work/SHA256SUMS" >/dev/null 2>&1 ||
+        fail "the signature of SHA256SUMS does not match the release key $key, so the release was modified or has another publisher; nothing was installed"
+    echo "verified the signature of SHA256SUMS"
+}
+
+# is_older VERSION OTHER: the suffix sorts 1.0.0 after 1.0.0-rc.1.
+is_older() {
+    [ "$1" != "$2" ] &&
+        [ "$(printf '%s-~\n' "$1" "$2" | LC_ALL=C sort -t. -k1,1n -k2,2n -k3,3n -k3,3 -k4,4n | head -n 1)" = "$1-~" ]
+}
+
+# check_version OFFERED: an old release keeps its valid signature, so a location must not be able to
+# choose one in place of $installed_program.
+check_version() {
+    if [ -n "$wanted_version" ]; then
+        [ "$1" = "$wanted_version" ] || fail "$location has version $1, not $wanted_version; nothing was installed"
+    elif [ -n "$key" ] && installed=$("$installed_program" --version 2>/dev/null) && is_older "$1" "${installed##* }"; then
+        fail "$location has version $1, which is older than the installed ${installed##* }; to downgrade, pass --version $1"
+    fi
 }
 
 # download_verified PREFIX SUFFIX: downloads the file with a version between both, and sets $name.
 download_verified() {
-    download SHA256SUMS
+    download_checksums
     entry=$(sed -n "s/^\([0-9a-f]\{64\}\) [ *]\($1[0-9][0-9A-Za-z.+-]*$2\)\$/\1 \2/p" "$work/SHA256SUMS")
     name=${entry#* }
     case $name in
     "") fail "$location/SHA256SUMS lists no $1VERSION$2" ;;
     *" "*) fail "$location/SHA256SUMS lists several versions; use the location of one release" ;;
     esac
+    offered=${name#"$1"}
+    check_version "${offered%"$2"}"
+
     echo "downloading $name"
     download "$name"
     if has sha256sum; then sum=$(sha256sum <"$work/$name")
@@ -189,19 +248,29 @@ download_verified() {
     else fail "cannot verify $name; install sha256sum first"
     fi
     [ "${sum%% *}" = "${entry%% *}" ] || fail "the checksum of $name does not match SHA256SUMS; nothing was installed"
+    save_key
 }
 
 main() {
     location='' is_client='' should_start='' prefix='' format=''
+    key=${SHOAL_RELEASE_KEY:-} wanted_version='' allows_http=''
     while [ $# != 0 ]; do
         case $1 in
         --client) is_client=1 ;;
         --start) should_start=1 ;;
         --prefix=*) prefix=${1#*=} ;;
         --format=*) format=${1#*=} ;;
-        --prefix | --format)
-            [ $# -gt 1 ] || fail "$1 needs a value"
-            if [ "$1" = --prefix ]; then prefix=$2; else format=$2; fi
+        --allow-http) allows_http=1 ;;
+        --release-key=?*) key=${1#*=} ;;
+        --version=?*) wanted_version=${1#*=} ;;
+        --prefix | --format | --release-key | --version)
+            [ -n "${2:-}" ] || fail "$1 needs a value"
+            case $1 in
+            --prefix) prefix=$2 ;;
+            --format) format=$2 ;;
+            --release-key) key=$2 ;;
+            --version) wanted_version=$2 ;;
+            esac
             shift
             ;;
         -h | --help) usage; exit ;;
@@ -228,6 +297,10 @@ main() {
         [ -z "$format" ] || fail "--format does not apply to a client"
         [ -z "$should_start" ] || fail "--start does not apply to a client"
         if [ "$(id -u)" = 0 ]; then prefix=${prefix:-/usr/local}; else prefix=${prefix:-$HOME/.local}; fi
+        # Under sudo, $HOME may be that of another user.
+        if [ "$(id -u)" = 0 ]; then config=/etc/shoal; else config=${XDG_CONFIG_HOME:-${HOME:-}/.config}/shoal; fi
+        choose_key "${SHOAL_CONFIG:-$config}"
+        installed_program=$prefix/bin/ctl
         download_verified shoal-ctl- "-$system-$machine.tar.gz"
         install_client "$work/$name"
         return
@@ -239,6 +312,8 @@ main() {
     check_libc
     format=${format:-$(package_format)}
     check_format "$format"
+    choose_key /etc/shoal
+    if [ "$format" = tar.gz ]; then installed_program=/usr/local/bin/agent; else installed_program=/usr/bin/agent; fi
     case $format:$machine in
     deb:x86_64) download_verified shoal_ _amd64.deb ;;
     deb:*) download_verified shoal_ _arm64.deb ;;

@@ -4,6 +4,7 @@
 #   PROFILE            "release-test" builds unoptimized programs, for tests
 #   OUT                output directory, whose earlier release is replaced
 #   SHOAL_RELEASE_URL  where "ctl node add" looks for packages; {version} stands for the version
+#   SHOAL_SIGNING_KEY  file with the publisher's private P-256 key, which signs the checksums
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -17,6 +18,18 @@ for word; do
     [[ ${release_targets[*]} = *"$word"* ]] || fail "no target contains \"$word\"; the targets are ${release_targets[*]}"
 done
 mapfile -t targets < <(printf '%s\n' "${release_targets[@]}" | grep -F "$(printf '%s\n' "$@")")
+
+# ctl is built with the public key, and requires it of the packages that it installs.
+unset SHOAL_RELEASE_PUBLIC_KEY
+if [ -n "${SHOAL_SIGNING_KEY:-}" ]; then
+    need openssl openssl
+    signing_key=$(realpath -e "$SHOAL_SIGNING_KEY")
+    SHOAL_RELEASE_PUBLIC_KEY=$(openssl pkey -in "$signing_key" -pubout)
+    # The start of every P-256 public key (RFC 5480, section 2), in Base64.
+    [[ $SHOAL_RELEASE_PUBLIC_KEY = *MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAE* ]] ||
+        fail "$signing_key is not a P-256 key; see \"Make a release\" in CONTRIBUTING.md"
+    export SHOAL_RELEASE_PUBLIC_KEY
+fi
 
 [[ ${targets[*]} != *-gnu* ]] || need dpkg-deb dpkg rpmbuild rpm
 scripts/cross.sh "${targets[@]}"
@@ -36,7 +49,7 @@ export NATIVE
 
 umask 022
 mkdir -p "$OUT"
-rm -f "$OUT"/{SHA256SUMS,shoal[-_]*.{deb,rpm,tar.gz}}
+rm -f "$OUT"/{SHA256SUMS{,.sig},shoal[-_]*.{deb,rpm,tar.gz}}
 for target in "${targets[@]}"; do
     say "packing $target"
     formats=(client)
@@ -50,3 +63,9 @@ cp "$notes" "$OUT/RELEASE-NOTES.md"
 say "the release is in $OUT"
 cd "$OUT"
 sha256sum shoal[-_]* get-shoal.sh RELEASE-NOTES.md THIRD-PARTY-LICENSES.txt | tee SHA256SUMS
+if [ -n "${SHOAL_SIGNING_KEY:-}" ]; then
+    openssl dgst -sha256 -sign "$signing_key" -out SHA256SUMS.sig SHA256SUMS
+    say "signed SHA256SUMS"
+else
+    say "the release is not signed; to publish it, set SHOAL_SIGNING_KEY"
+fi

@@ -21,8 +21,14 @@ jobs:
           . scripts/common.sh
           [ "$GITHUB_REF_NAME" = "v$(shoal_version)" ] || fail "Cargo.toml has version $(shoal_version)"
       # No cache is used, so that other runs cannot influence a release.
-      - run: make release
+      - name: Build and sign
+        run: |
+          [ -n "$PRIVATE_KEY" ] || { echo "set the secret RELEASE_SIGNING_KEY" >&2; exit 1; }
+          (umask 077 && printenv PRIVATE_KEY >"$SHOAL_SIGNING_KEY")
+          env -u PRIVATE_KEY make release
         env:
+          PRIVATE_KEY: ${{ secrets.RELEASE_SIGNING_KEY }}
+          SHOAL_SIGNING_KEY: ${{ runner.temp }}/signing-key.pem
           SHOAL_RELEASE_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/v{version}
       - uses: actions/upload-artifact@v4
         with:
@@ -44,15 +50,19 @@ jobs:
         with:
           name: dist
           path: dist
+      - name: Write the published key
+        run: printenv PUBLIC_KEY >release-key.pem
+        env:
+          PUBLIC_KEY: ${{ vars.RELEASE_PUBLIC_KEY }}
       - name: Install the client and load a project
         run: |
-          sh dist/get-shoal.sh --client --prefix "$PWD/client" dist
+          sh dist/get-shoal.sh --release-key release-key.pem --client --prefix "$PWD/client" dist
           echo 'services: {web: {image: nginx}}' >compose.yml
           client/bin/ctl stack config -f compose.yml
       - name: Install and start a node
         if: runner.os == 'Linux'
         run: |
-          sudo sh dist/get-shoal.sh dist
+          sudo sh dist/get-shoal.sh --release-key release-key.pem dist
           sudo systemctl start shoal
           sudo ctl node check
 

@@ -18,6 +18,7 @@ pub mod lookup;
 pub mod net;
 pub mod panic_scope;
 mod protocol;
+pub mod public_key;
 pub mod spec;
 pub mod text;
 pub mod units;

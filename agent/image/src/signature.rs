@@ -18,7 +18,7 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::json;
 use crate::oci::reference::Reference;
-use crate::oci::signature_policy::PublicKey;
+use crate::oci::signature_policy::{PublicKey, has_signed};
 use crate::registry::{RegistryError, Sources};
 use crate::store::Inner;
 use peer_sharing::Proof;
@@ -209,7 +209,7 @@ fn verify_bundle(bundle: &[u8], manifest: &Digest, keys: &[PublicKey]) -> bool {
     let signed = [head.as_bytes(), &payload].concat();
     let mut signatures = envelope.signatures.iter().take(MAX_SIGNATURES);
     let is_signed =
-        signatures.any(|signature| keys.iter().any(|key| key.has_signed(&signed, &signature.sig)));
+        signatures.any(|signature| keys.iter().any(|key| has_signed(key, &signed, &signature.sig)));
 
     let Ok(statement) = json::read::<Statement>(&payload) else { return false };
     let algorithm = manifest.algorithm().name();

@@ -5,6 +5,7 @@
 
 mod installer;
 mod release;
+mod trust;
 
 use std::fmt;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -16,6 +17,7 @@ use anyhow::{Context, bail};
 use shoal_rpc::client::SshTarget;
 
 pub(super) use self::installer::{Installer, Package};
+pub(super) use self::trust::TrustOptions;
 use crate::ui::output;
 
 /// The install script, whose functions the other scripts call.

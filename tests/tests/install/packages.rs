@@ -72,6 +72,10 @@ fn install_script_upgrades_an_archive_with_an_archive() {
     assert!(second_copy.stderr.contains("use the same format"), "{second_copy:#?}");
 }
 
+const SIGN: &str = "openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out private
+openssl pkey -in private -pubout -out key.pem
+openssl dgst -sha256 -sign private -out SHA256SUMS.sig SHA256SUMS";
+
 #[test]
 #[ignore = "make acceptance"]
 fn node_add_chooses_and_verifies_the_package() {
@@ -81,8 +85,14 @@ fn node_add_chooses_and_verifies_the_package() {
     let deb = format!("/srv/release/shoal_{VERSION}_$(dpkg --print-architecture).deb");
     manager.sh(&format!("install -D {} {deb}", System::PACKAGE));
     manager.publish("/srv/release", VERSION, "rpm");
-    manager
-        .sh("busybox httpd -p 127.0.0.1:8000 -h /srv; get-shoal.sh http://127.0.0.1:8000/release");
+    let keys = tempfile::tempdir().unwrap();
+    let checksums = manager.try_sh("cat /srv/release/SHA256SUMS").stdout;
+    std::fs::write(keys.path().join("SHA256SUMS"), checksums).unwrap();
+    let mut sign = std::process::Command::new("sh");
+    assert!(sign.args(["-ec", SIGN]).current_dir(&keys).status().unwrap().success());
+    manager.copy_in(&keys.path().join("SHA256SUMS.sig"), "/srv/release/SHA256SUMS.sig");
+    manager.sh("busybox httpd -p 127.0.0.1:8000 -h /srv");
+    manager.sh("get-shoal.sh --allow-http http://127.0.0.1:8000/release");
     manager.start_agent();
     let add = |host: &System, location| {
         host.sh("systemctl start ssh");
@@ -95,11 +105,20 @@ fn node_add_chooses_and_verifies_the_package() {
         ])
     };
 
+    let assert_refused = |reason: &str| {
+        let refused = add(&debian, "http://127.0.0.1:8000/release");
+        assert!(refused.code == 1 && refused.stderr.contains(reason), "{refused:#?}");
+        debian.sh("test ! -e /etc/shoal");
+    };
+    let write_checksums = "cd /srv/release; sha256sum shoal* >SHA256SUMS";
+
+    assert_refused("--allow-http");
+    manager.copy_in(&keys.path().join("key.pem"), "/etc/shoal/release-key.pem");
     manager.sh(&format!("truncate -s +1 {deb}"));
-    let refused = add(&debian, "http://127.0.0.1:8000/release");
-    assert!(refused.code == 1 && refused.stderr.contains("checksum"), "{refused:#?}");
-    debian.sh("test ! -e /etc/shoal");
-    manager.sh(&format!("truncate -s -1 {deb}"));
+    assert_refused("checksum");
+    manager.sh(write_checksums);
+    assert_refused("signature");
+    manager.sh(&format!("truncate -s -1 {deb}; {write_checksums}"));
 
     for (host, location, query) in [
         (&debian, "/srv/release", "dpkg -s shoal"),

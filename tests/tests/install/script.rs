@@ -36,3 +36,53 @@ fn installs_only_a_verified_client_for_the_platform() {
         assert_eq!(fs::read_to_string(dir.path().join("my tools/bin/ctl")).unwrap(), installed);
     }
 }
+
+/// Defines `publish VERSION`, which replaces the release with one that the publisher has signed.
+const PUBLISHER: &str = r#"export SHOAL_CONFIG=$PWD/config
+sums() { (cd release; sha256sum shoal* >SHA256SUMS); }
+sign() { openssl dgst -sha256 -sign $1 -out release/SHA256SUMS.sig release/SHA256SUMS; }
+pack() {
+    rm -f release/shoal*; mkdir -p release files/bin files/share
+    printf '#!/bin/sh\necho ctl %s\n' $1 >files/bin/ctl; chmod +x files/bin/ctl
+    tar -czf release/shoal-ctl-$1-linux-$(uname -m).tar.gz files; sums
+}
+publish() { pack $1; sign publisher; }"#;
+
+const CREATE_KEYS: &str = "for key in publisher attacker; do
+    openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out $key
+done
+openssl pkey -in publisher -pubout -out key.pem";
+
+#[test]
+fn known_key_admits_only_signed_releases_that_are_not_older() {
+    let dir = tempfile::tempdir().unwrap();
+    let sh = |script: &str| {
+        let installer = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/get-shoal.sh");
+        let script = format!("{PUBLISHER}\n{script}");
+        Output::of(Command::new("sh").args(["-ec", &script, installer]).current_dir(dir.path()))
+    };
+    assert_eq!(sh(CREATE_KEYS).code, 0);
+
+    for (change, arguments, error, installed) in [
+        ("pack 0.9.0", "release", "", "0.9.0"),
+        (":", "http://127.0.0.1:1", "--allow-http", "0.9.0"),
+        (":", "--allow-http http://127.0.0.1:1", "cannot download", "0.9.0"),
+        (":", "--release-key missing release", "not a file with a public key", "0.9.0"),
+        ("publish 0.10.0-rc.1", "--release-key key.pem release", "", "0.10.0-rc.1"),
+        // From here on, the saved key applies.
+        ("publish 0.10.0", "release", "", "0.10.0"),
+        ("pack 2.0.0", "release", "signature of SHA256SUMS does not match", "0.10.0"),
+        ("sign attacker", "release", "signature of SHA256SUMS does not match", "0.10.0"),
+        ("rm release/*.sig", "--allow-http release", "requires a signed release", "0.10.0"),
+        ("publish 0.10.0-rc.2", "release", "older than the installed", "0.10.0"),
+        ("publish 0.9.0", "release", "older than the installed", "0.10.0"),
+        (":", "--version 2.0.0 release", "not 2.0.0", "0.10.0"),
+        (":", "--version 0.9.0 release", "", "0.9.0"),
+        ("pack 3.0.0", "--release-key none release", "", "3.0.0"),
+    ] {
+        let output = sh(&format!(r#"{change}; "$0" --client --prefix tools {arguments}"#));
+        assert_eq!(output.code == 0, error.is_empty(), "{change}, {arguments}: {output:#?}");
+        assert!(output.stderr.contains(error), "{change}, {arguments}: {output:#?}");
+        assert_eq!(sh("tools/bin/ctl").stdout.trim(), format!("ctl {installed}"));
+    }
+}

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{BASE64, PublicKey, payload_matches, verify_bundle};
+use super::{BASE64, PublicKey, has_signed, payload_matches, verify_bundle};
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::json;
@@ -58,7 +58,7 @@ impl Proof {
         match self {
             Self::Tag { signed, signature } => BASE64.decode(signed).is_ok_and(|signed| {
                 payload_matches(&signed, manifest)
-                    && keys.iter().any(|key| key.has_signed(&signed, signature))
+                    && keys.iter().any(|key| has_signed(key, &signed, signature))
             }),
             Self::Bundle(bundle) => {
                 BASE64.decode(bundle).is_ok_and(|bundle| verify_bundle(&bundle, manifest, keys))

@@ -25,10 +25,10 @@ fn signature_is_bound_to_key_and_image() {
     let image: Digest = IMAGE.parse().unwrap();
     assert!(payload_matches(SIGNED.as_bytes(), &image));
     assert!(!payload_matches(SIGNED.as_bytes(), &Digest::of(b"other")));
-    assert!(key(KEY).has_signed(SIGNED.as_bytes(), PAYLOAD_SIGNATURE));
-    assert!(!key(OTHER).has_signed(SIGNED.as_bytes(), PAYLOAD_SIGNATURE));
-    assert!(!key(KEY).has_signed(&SIGNED.as_bytes()[1..], PAYLOAD_SIGNATURE));
-    assert!(!key(KEY).has_signed(SIGNED.as_bytes(), "?"));
+    assert!(has_signed(&key(KEY), SIGNED.as_bytes(), PAYLOAD_SIGNATURE));
+    assert!(!has_signed(&key(OTHER), SIGNED.as_bytes(), PAYLOAD_SIGNATURE));
+    assert!(!has_signed(&key(KEY), &SIGNED.as_bytes()[1..], PAYLOAD_SIGNATURE));
+    assert!(!has_signed(&key(KEY), SIGNED.as_bytes(), "?"));
 }
 
 #[test]

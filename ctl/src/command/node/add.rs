@@ -15,7 +15,7 @@ use tonic::Code;
 use super::Role;
 use super::managers::Managers;
 use crate::client::Client;
-use crate::command::provision::{Installer, Script, Shell};
+use crate::command::provision::{Installer, Script, Shell, TrustOptions};
 use crate::ui::output;
 
 const HOST_SCRIPT: &str = include_str!("add/host.sh");
@@ -45,6 +45,8 @@ pub(crate) struct Add {
     /// Install this .deb, .rpm or .tar.gz, or choose one for the host from a release's directory or URL [default: the published release, or this ctl and the agent next to it]
     #[arg(long, value_name = "FILE|DIR|URL", env = "SHOAL_DOWNLOAD_URL", hide_env_values = true)]
     package: Option<String>,
+    #[command(flatten)]
+    trust: TrustOptions,
 }
 
 pub(super) async fn run(client: &mut Client, args: Add) -> anyhow::Result<ExitCode> {
@@ -52,7 +54,7 @@ pub(super) async fn run(client: &mut Client, args: Add) -> anyhow::Result<ExitCo
         args.targets.len() == 1 || (args.name.is_none() && args.advertise.is_none()),
         "--name and --advertise apply to one host; add each host with its own command"
     );
-    let installer = Installer::find(args.package.as_deref())?;
+    let installer = Installer::find(args.package.as_deref(), &args.trust)?;
     let managers = Managers::load(client).await?;
     for target in &args.targets {
         add_host(client, &args, target, &installer).await?;

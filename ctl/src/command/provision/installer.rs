@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 
-use super::release::{ARCHITECTURES, ChecksumMismatch, Format, PackageName, Release};
+use super::release::{ARCHITECTURES, Format, PackageName, Release};
+use super::trust::{Trust, TrustOptions, Untrusted};
 use crate::ui::output;
 
 const INSTALL_SCRIPT: &str = include_str!("../../../../packaging/install.sh");
@@ -17,8 +18,14 @@ const CONFIG: &str = include_str!("../../../../packaging/agent.toml");
 /// The location of the published releases, if this is one. `{version}` stands for the version.
 const RELEASE_URL: Option<&str> = option_env!("SHOAL_RELEASE_URL");
 
+/// Provides verified packages.
+pub(crate) struct Installer {
+    source: Source,
+    trust: Trust,
+}
+
 /// The source of the files.
-pub(crate) enum Installer {
+enum Source {
     /// One package.
     File(PathBuf, Format),
     /// A package for each kind of host.
@@ -39,9 +46,9 @@ impl From<(Format, Vec<u8>)> for Package {
     }
 }
 
-impl Installer {
+impl Source {
     /// Interprets `--package`.
-    pub(crate) fn find(location: Option<&str>) -> anyhow::Result<Self> {
+    fn find(location: Option<&str>) -> anyhow::Result<Self> {
         let Some(location) = location.filter(|text| !text.is_empty()) else {
             return Ok(Self::Default);
         };
@@ -66,6 +73,19 @@ impl Installer {
         })?;
         Ok(Self::File(path, format))
     }
+}
+
+impl Installer {
+    /// Interprets `--package` and the flags that say which releases are trusted.
+    pub(crate) fn find(location: Option<&str>, options: &TrustOptions) -> anyhow::Result<Self> {
+        let source = Source::find(location)?;
+        let trust = options.load()?;
+        // Refuse the URL before any host is contacted.
+        if let Source::Release(Release::Url(url)) = &source {
+            trust.check_url(url)?;
+        }
+        Ok(Self { source, trust })
+    }
 
     /// Chooses the package for a host, which describes itself as `ARCHITECTURE FORMAT`.
     pub(crate) fn choose(&self, version: &str, host: &str) -> anyhow::Result<Package> {
@@ -74,9 +94,9 @@ impl Installer {
             Some(PackageName { version, machine, format: Format::of(format)? })
         });
         let wanted = wanted.with_context(|| format!("unsupported host {host:?}"))?;
-        match self {
-            Self::Release(release) => release.fetch(wanted).map(Package::from),
-            Self::File(path, format) => {
+        match &self.source {
+            Source::Release(release) => release.fetch(wanted, &self.trust).map(Package::from),
+            Source::File(path, format) => {
                 let name = file_name(path);
                 let named = ARCHITECTURES
                     .iter()
@@ -88,13 +108,18 @@ impl Installer {
                     );
                 }
                 let content = fs::read(path).with_context(|| format!("cannot read {name}"))?;
+                if matches!(self.trust, Trust::Key { .. }) {
+                    let directory = Release::Directory(path.with_file_name(""));
+                    directory.verify_file(&name, &content, &self.trust)?;
+                }
                 Ok((*format, content).into())
             }
-            Self::Default => {
+            Source::Default => {
                 if let Some(url) = RELEASE_URL {
-                    match Release::Url(url.replace("{version}", version)).fetch(wanted) {
+                    match Release::Url(url.replace("{version}", version)).fetch(wanted, &self.trust)
+                    {
                         Ok(package) => return Ok(package.into()),
-                        Err(error) if error.is::<ChecksumMismatch>() => return Err(error),
+                        Err(error) if error.is::<Untrusted>() => return Err(error),
                         Err(error) => output::warnings(&[format!("{error:#}")]),
                     }
                 }
@@ -145,12 +170,63 @@ mod tests {
 
     #[test]
     fn refusals_name_the_package_that_the_host_needs() {
-        let refusal =
-            |installer: Installer, host| installer.choose("1.0.0", host).err().unwrap().to_string();
-        let file = Installer::File("shoal_1.0.0_amd64.deb".into(), Format::Deb);
+        let refusal = |source: Source, host| {
+            let installer = Installer { source, trust: Trust::Location { allow_http: false } };
+            installer.choose("1.0.0", host).err().unwrap().to_string()
+        };
+        let file = Source::File("shoal_1.0.0_amd64.deb".into(), Format::Deb);
         assert!(refusal(file, "aarch64 deb").contains("use shoal_1.0.0_arm64.deb"));
-        assert!(refusal(Installer::Default, "aarch64 rpm").contains("shoal-1.0.0-1.aarch64.rpm"));
+        assert!(refusal(Source::Default, "aarch64 rpm").contains("shoal-1.0.0-1.aarch64.rpm"));
         // The host must not choose which local file is sent.
-        assert!(refusal(Installer::Default, "/../../backup tar.gz").contains("unsupported host"));
+        assert!(refusal(Source::Default, "/../../backup tar.gz").contains("unsupported host"));
+    }
+
+    /// Signs a release in the current directory, as `scripts/release.sh` does.
+    const SIGNED_RELEASE: &str = "
+        for key in publisher attacker; do
+            openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out $key
+        done
+        openssl pkey -in publisher -pubout -out key.pem
+        sums() { sha256sum shoal* >SHA256SUMS; }
+        sign() { openssl dgst -sha256 -sign $1 -out SHA256SUMS.sig SHA256SUMS; }
+        deb=shoal_1.0.0_amd64.deb
+        echo genuine >$deb; sums; sign publisher";
+
+    #[test]
+    fn known_key_admits_only_the_signed_package_of_the_version() {
+        for (attack, error) in [
+            ("", ""),
+            ("echo forged >$deb", "checksum of"),
+            ("echo forged >$deb; sums", "signature of SHA256SUMS does not match"),
+            ("echo forged >$deb; sums; sign attacker", "signature of SHA256SUMS does not match"),
+            (": >SHA256SUMS.sig", "signature of SHA256SUMS does not match"),
+            ("rm SHA256SUMS.sig", "requires a signed release"),
+            ("rm SHA256SUMS", "requires a signed release"),
+            // The publisher's signature of another version is replayed.
+            ("mv $deb shoal_0.9.0_amd64.deb; sums; sign publisher; cp shoal* $deb", "SHA256SUMS"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let script = format!("{SIGNED_RELEASE}\n{attack}");
+            let mut shell = std::process::Command::new("sh");
+            assert!(shell.args(["-ec", &script]).current_dir(&dir).status().unwrap().success());
+
+            let pem = fs::read(dir.path().join("key.pem")).unwrap();
+            for location in [dir.path().to_owned(), dir.path().join("shoal_1.0.0_amd64.deb")] {
+                let source = Source::find(location.to_str()).unwrap();
+                let trust = Trust::from_key(&pem, "the key".to_owned()).unwrap();
+                let chosen = Installer { source, trust }.choose("1.0.0", "x86_64 deb");
+                let message = chosen.err().map(|error| error.to_string()).unwrap_or_default();
+                assert_eq!(message.is_empty(), error.is_empty(), "{attack}: {message}");
+                assert!(message.contains(error), "{attack}: {message}");
+            }
+        }
+    }
+
+    #[test]
+    fn plain_http_needs_a_key_or_the_flag() {
+        let allows = |allow_http, url| Trust::Location { allow_http }.check_url(url).is_ok();
+        assert!(!allows(false, "http://example.com"));
+        assert!(allows(true, "http://example.com"));
+        assert!(allows(false, "https://example.com"));
     }
 }

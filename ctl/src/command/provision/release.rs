@@ -1,22 +1,20 @@
-//! Finds the package for a host among the files of `make release`, and verifies its checksum.
+//! Finds the package for a host among the files of `make release`, and verifies it.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::Command;
 use std::{fmt, fs};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use sha2::{Digest, Sha256};
 
+use super::trust::{Trust, Untrusted};
+
 const CHECKSUMS: &str = "SHA256SUMS";
+const SIGNATURE: &str = "SHA256SUMS.sig";
 
 /// Architectures, as `uname -m` and as Debian name them.
 pub(super) const ARCHITECTURES: [(&str, &str); 2] = [("x86_64", "amd64"), ("aarch64", "arm64")];
-
-/// A damaged or modified package, by file name.
-#[derive(Debug, thiserror::Error)]
-#[error("the checksum of {0} does not match SHA256SUMS; nothing was installed")]
-pub(super) struct ChecksumMismatch(String);
 
 /// A package format.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -74,13 +72,14 @@ pub(crate) enum Release {
 }
 
 impl Release {
-    /// Returns the wanted package, or the archive if the release lacks that format.
-    pub(super) fn fetch(&self, wanted: PackageName<'_>) -> anyhow::Result<(Format, Vec<u8>)> {
-        let checksums = match self {
-            // `make package` writes no checksums.
-            Self::Directory(dir) if !dir.join(CHECKSUMS).exists() => None,
-            _ => Some(String::from_utf8_lossy(&self.read(CHECKSUMS)?).into_owned()),
-        };
+    /// Returns the wanted package, or the archive if the release lacks that format. The checksums
+    /// name each file with its version, so those of another release cannot vouch for it.
+    pub(super) fn fetch(
+        &self,
+        wanted: PackageName<'_>,
+        trust: &Trust,
+    ) -> anyhow::Result<(Format, Vec<u8>)> {
+        let checksums = self.checksums(trust)?;
 
         for format in [wanted.format, Format::Archive] {
             let name = PackageName { format, ..wanted }.to_string();
@@ -91,15 +90,35 @@ impl Release {
             };
             if exists {
                 let content = self.read(&name)?;
-                ensure!(
-                    checksums.is_none()
-                        || expected == Some(format!("{:x}", Sha256::digest(&content)).as_str()),
-                    ChecksumMismatch(name)
-                );
+                verify(&name, &content, checksums.as_deref(), trust)?;
                 return Ok((format, content));
             }
         }
         bail!("the host needs {wanted}, which is not in {self}")
+    }
+
+    /// Checks that `content` is the release's file `name`.
+    pub(super) fn verify_file(
+        &self,
+        name: &str,
+        content: &[u8],
+        trust: &Trust,
+    ) -> anyhow::Result<()> {
+        Ok(verify(name, content, self.checksums(trust)?.as_deref(), trust)?)
+    }
+
+    /// Returns the checksums if `trust` accepts them, or `None` for a directory that has none.
+    fn checksums(&self, trust: &Trust) -> anyhow::Result<Option<String>> {
+        match self {
+            // `make package` writes no checksums.
+            Self::Directory(dir) if !dir.join(CHECKSUMS).exists() => return Ok(None),
+            Self::Directory(_) => {}
+            Self::Url(url) => trust.check_url(url)?,
+        }
+
+        let list = self.read(CHECKSUMS)?;
+        trust.check_signature(&list, || self.read(SIGNATURE))?;
+        Ok(Some(String::from_utf8_lossy(&list).into_owned()))
     }
 
     fn read(&self, name: &str) -> anyhow::Result<Vec<u8>> {
@@ -117,6 +136,21 @@ impl fmt::Display for Release {
             Self::Directory(dir) => write!(f, "{}", dir.display()),
             Self::Url(url) => f.write_str(url),
         }
+    }
+}
+
+/// Compares the file `name` with its entry in `checksums`.
+fn verify(
+    name: &str,
+    content: &[u8],
+    checksums: Option<&str>,
+    trust: &Trust,
+) -> Result<(), Untrusted> {
+    let Some(list) = checksums else { return trust.check_unlisted(name) };
+    let actual = format!("{:x}", Sha256::digest(content));
+    match checksum_of(name, list) == Some(actual.as_str()) {
+        true => Ok(()),
+        false => Err(Untrusted::Checksum(name.to_owned())),
     }
 }
 
@@ -161,7 +195,8 @@ mod tests {
         }
         let fetch = |machine, format| {
             let release = Release::Directory(dir.path().to_owned());
-            match release.fetch(PackageName { version: "1.0.0", machine, format }) {
+            let trust = Trust::Location { allow_http: false };
+            match release.fetch(PackageName { version: "1.0.0", machine, format }, &trust) {
                 Ok((_, content)) => String::from_utf8(content).unwrap(),
                 Err(error) => error.to_string(),
             }

@@ -11,7 +11,7 @@ use shoal_proto::v1::{GetInfoRequest, Node};
 use super::{VERSION, plan};
 use crate::cli::connection::ConnectionArgs;
 use crate::client::{Host, ReadConsistency, SshTarget, connect};
-use crate::command::provision::{Installer, Package, Script, Shell, SshFailed};
+use crate::command::provision::{Installer, Package, Script, Shell, SshFailed, TrustOptions};
 use crate::ui::output;
 
 const HOST_SCRIPT: &str = include_str!("host.sh");
@@ -21,6 +21,8 @@ pub(super) struct HostOptions {
     /// Install this .deb, .rpm or .tar.gz, or choose one for each host from a release's directory or URL [default: the published release, or this ctl and the agent next to it]
     #[arg(long, value_name = "FILE|DIR|URL", env = "SHOAL_DOWNLOAD_URL", hide_env_values = true)]
     package: Option<String>,
+    #[command(flatten)]
+    trust: TrustOptions,
     /// Log in to the nodes as this user, who must be root or be able to use sudo without a password [default: the user of an ssh:// context, or as in ~/.ssh/config]
     #[arg(long, value_name = "USER")]
     ssh_user: Option<String>,
@@ -61,7 +63,7 @@ impl<'a> Hosts<'a> {
             options,
             user: options.ssh_user.clone(),
             known: BTreeMap::new(),
-            installer: Installer::find(options.package.as_deref())?,
+            installer: Installer::find(options.package.as_deref(), &options.trust)?,
             packages: BTreeMap::new(),
             timeout,
         };
