@@ -19,6 +19,7 @@ pub mod lookup;
 pub mod net;
 pub mod panic_scope;
 mod protocol;
+pub mod public_key;
 pub mod spec;
 pub mod text;
 pub mod units;
