@@ -2196,6 +2196,1468 @@ impl VolumeProtection {
         }
     }
 }
+/// The user who requested a change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Author {
+    /// Local user who connected to the agent's socket, or "token:NAME".
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// Name of the node whose agent received the request.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// IP address from which that agent received the request, or "local" for a Unix socket. Empty if
+    /// unknown.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Author {
+    const NAME: &'static str = "Author";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Author".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Author".into()
+    }
+}
+/// An event concerning a cluster or node-local object.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryEntry {
+    /// Monotonically increasing sequence number.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Event time by the leader's clock, or by the node's clock for node-local events.
+    #[prost(message, optional, tag = "2")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Object type: "node", "service", "task", "network", "stack", "secret", "config", "login",
+    /// "cluster" or "image". Node-local events use "container", "volume" and "image".
+    #[prost(string, tag = "3")]
+    pub kind: ::prost::alloc::string::String,
+    /// Action: "create", "update" or "remove". Tasks use "create", "start", "die", "destroy" and
+    /// "health_status"; images use "untag" and "delete". Node-local events use Docker's actions.
+    #[prost(string, tag = "4")]
+    pub action: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "7")]
+    pub attributes: ::prost::alloc::vec::Vec<HistoryAttribute>,
+    /// User who caused the event. Unset for automatic changes.
+    #[prost(message, optional, tag = "8")]
+    pub author: ::core::option::Option<Author>,
+}
+impl ::prost::Name for HistoryEntry {
+    const NAME: &'static str = "HistoryEntry";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.HistoryEntry".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.HistoryEntry".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryAttribute {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+impl ::prost::Name for HistoryAttribute {
+    const NAME: &'static str = "HistoryAttribute";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.HistoryAttribute".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.HistoryAttribute".into()
+    }
+}
+/// The permissions of a user.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Access {
+    /// The user's role.
+    #[prost(enumeration = "UserRole", tag = "1")]
+    pub role: i32,
+    /// Names of the stacks that a deployer manages, or to which a viewer is limited. "*" matches any
+    /// sequence of characters. A viewer without patterns sees the whole cluster.
+    #[prost(string, repeated, tag = "2")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Exceptions to a deployer's limits: "host", or KIND=PATTERN such as "network=proxy". An
+    /// entry such as "constraint=node.role==worker" instead limits where the deployer's code runs.
+    #[prost(string, repeated, tag = "3")]
+    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for Access {
+    const NAME: &'static str = "Access";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Access".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Access".into()
+    }
+}
+/// An API token, without its secret.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiToken {
+    /// Unique ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Version and timestamps.
+    #[prost(message, optional, tag = "2")]
+    pub meta: ::core::option::Option<Meta>,
+    /// Unique name. Events show the token's user as "token:NAME".
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// The permissions of the token's user.
+    #[prost(message, optional, tag = "4")]
+    pub access: ::core::option::Option<Access>,
+    /// Expiry time. Unset if the token does not expire.
+    #[prost(message, optional, tag = "5")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The user who created the token.
+    #[prost(string, tag = "6")]
+    pub created_by: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ApiToken {
+    const NAME: &'static str = "ApiToken";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ApiToken".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ApiToken".into()
+    }
+}
+/// Request for Tokens.CreateToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateTokenRequest {
+    /// Unique name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The permissions. A role is required, and a deployer needs at least one stack pattern.
+    #[prost(message, optional, tag = "2")]
+    pub access: ::core::option::Option<Access>,
+    /// Time until the token expires. If unset, the token does not expire.
+    #[prost(message, optional, tag = "3")]
+    pub expires_in: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for CreateTokenRequest {
+    const NAME: &'static str = "CreateTokenRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateTokenRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateTokenRequest".into()
+    }
+}
+/// Response of Tokens.CreateToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateTokenResponse {
+    /// The new token.
+    #[prost(message, optional, tag = "1")]
+    pub token: ::core::option::Option<ApiToken>,
+    /// The bearer token, as SHOALAPI-1-DIGEST-SECRET. DIGEST is the hex SHA-256 digest of the
+    /// cluster's root certificate in DER format.
+    #[prost(string, tag = "2")]
+    pub secret: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateTokenResponse {
+    const NAME: &'static str = "CreateTokenResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateTokenResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateTokenResponse".into()
+    }
+}
+/// Request for Tokens.ListTokens.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTokensRequest {}
+impl ::prost::Name for ListTokensRequest {
+    const NAME: &'static str = "ListTokensRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListTokensRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListTokensRequest".into()
+    }
+}
+/// Response of Tokens.ListTokens.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTokensResponse {
+    /// The tokens, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub tokens: ::prost::alloc::vec::Vec<ApiToken>,
+}
+impl ::prost::Name for ListTokensResponse {
+    const NAME: &'static str = "ListTokensResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListTokensResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListTokensResponse".into()
+    }
+}
+/// Request for Tokens.UpdateToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateTokenRequest {
+    /// Token name or ID.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// Grants to add.
+    #[prost(string, repeated, tag = "2")]
+    pub add_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Grants to remove. The token must have them.
+    #[prost(string, repeated, tag = "3")]
+    pub remove_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Replaces the token's permissions, before grants are added and removed.
+    #[prost(message, optional, tag = "175")]
+    pub access: ::core::option::Option<Access>,
+    /// If set, the call fails unless the token still has these permissions.
+    #[prost(message, optional, tag = "176")]
+    pub previous_access: ::core::option::Option<Access>,
+}
+impl ::prost::Name for UpdateTokenRequest {
+    const NAME: &'static str = "UpdateTokenRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateTokenRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateTokenRequest".into()
+    }
+}
+/// Response of Tokens.UpdateToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateTokenResponse {
+    /// The updated token.
+    #[prost(message, optional, tag = "1")]
+    pub token: ::core::option::Option<ApiToken>,
+    /// If the token was an admin and no longer is, the stacks whose Git source it set up. They keep syncing.
+    #[prost(string, repeated, tag = "40")]
+    pub git_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for UpdateTokenResponse {
+    const NAME: &'static str = "UpdateTokenResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateTokenResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateTokenResponse".into()
+    }
+}
+/// Request for Tokens.RevokeToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeTokenRequest {
+    /// Token name or ID.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RevokeTokenRequest {
+    const NAME: &'static str = "RevokeTokenRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RevokeTokenRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RevokeTokenRequest".into()
+    }
+}
+/// Response of Tokens.RevokeToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeTokenResponse {
+    /// If the token was an admin and no longer is, the stacks whose Git source it set up. They keep syncing.
+    #[prost(string, repeated, tag = "40")]
+    pub git_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for RevokeTokenResponse {
+    const NAME: &'static str = "RevokeTokenResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RevokeTokenResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RevokeTokenResponse".into()
+    }
+}
+/// Request for Tokens.WhoAmI.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WhoAmIRequest {}
+impl ::prost::Name for WhoAmIRequest {
+    const NAME: &'static str = "WhoAmIRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.WhoAmIRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.WhoAmIRequest".into()
+    }
+}
+/// Response of Tokens.WhoAmI.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WhoAmIResponse {
+    /// A local user name, "token:NAME" or "user:NAME".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The caller's permissions.
+    #[prost(message, optional, tag = "2")]
+    pub access: ::core::option::Option<Access>,
+    /// Expiry time of the caller's token or dashboard session, if any.
+    #[prost(message, optional, tag = "3")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// How the caller logged in.
+    #[prost(enumeration = "LoginMethod", tag = "175")]
+    pub method: i32,
+}
+impl ::prost::Name for WhoAmIResponse {
+    const NAME: &'static str = "WhoAmIResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.WhoAmIResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.WhoAmIResponse".into()
+    }
+}
+/// Request for Audit.RecordAuditEvents.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordAuditEventsRequest {
+    /// Events of the kind "api", with their times and authors.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<HistoryEntry>,
+}
+impl ::prost::Name for RecordAuditEventsRequest {
+    const NAME: &'static str = "RecordAuditEventsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordAuditEventsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordAuditEventsRequest".into()
+    }
+}
+/// Response of Audit.RecordAuditEvents.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordAuditEventsResponse {}
+impl ::prost::Name for RecordAuditEventsResponse {
+    const NAME: &'static str = "RecordAuditEventsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordAuditEventsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordAuditEventsResponse".into()
+    }
+}
+/// A session: an additional key of an API token or a user, with their current permissions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenSession {
+    /// SHA-256 digest of the session's key.
+    #[prost(bytes = "vec", tag = "1")]
+    pub hash: ::prost::alloc::vec::Vec<u8>,
+    /// Expiry time, which is never after the token's.
+    #[prost(message, optional, tag = "2")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time of the login.
+    #[prost(message, optional, tag = "175")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time of the latest recorded use.
+    #[prost(message, optional, tag = "176")]
+    pub used_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The client's description of itself.
+    #[prost(string, tag = "177")]
+    pub device: ::prost::alloc::string::String,
+    /// The client's IP address at `used_at`.
+    #[prost(string, tag = "178")]
+    pub address: ::prost::alloc::string::String,
+}
+impl ::prost::Name for TokenSession {
+    const NAME: &'static str = "TokenSession";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TokenSession".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TokenSession".into()
+    }
+}
+/// Request for Audit.RecordLogin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLoginRequest {
+    /// ID of the token with which the user logged in.
+    #[prost(string, tag = "1")]
+    pub token_id: ::prost::alloc::string::String,
+    /// The new session.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordLoginRequest {
+    const NAME: &'static str = "RecordLoginRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLoginRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLoginRequest".into()
+    }
+}
+/// Response of Audit.RecordLogin.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLoginResponse {}
+impl ::prost::Name for RecordLoginResponse {
+    const NAME: &'static str = "RecordLoginResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLoginResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLoginResponse".into()
+    }
+}
+/// Request for Audit.RecordLogout.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLogoutRequest {
+    /// ID of the session's token.
+    #[prost(string, tag = "1")]
+    pub token_id: ::prost::alloc::string::String,
+    /// The session to end.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordLogoutRequest {
+    const NAME: &'static str = "RecordLogoutRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLogoutRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLogoutRequest".into()
+    }
+}
+/// Response of Audit.RecordLogout.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLogoutResponse {}
+impl ::prost::Name for RecordLogoutResponse {
+    const NAME: &'static str = "RecordLogoutResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLogoutResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLogoutResponse".into()
+    }
+}
+/// Request for Audit.RecordLinkLogin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLinkLoginRequest {
+    /// The secret part of the link.
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// The new session. The leader sets its times.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordLinkLoginRequest {
+    const NAME: &'static str = "RecordLinkLoginRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLinkLoginRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLinkLoginRequest".into()
+    }
+}
+/// Response of Audit.RecordLinkLogin.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLinkLoginResponse {}
+impl ::prost::Name for RecordLinkLoginResponse {
+    const NAME: &'static str = "RecordLinkLoginResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLinkLoginResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLinkLoginResponse".into()
+    }
+}
+/// A user as the OIDC provider described them at their latest login.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OidcIdentity {
+    /// The provider's issuer URL.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    /// The user's ID at the provider.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// The claims that the rules name, as CLAIM=VALUE.
+    #[prost(string, repeated, tag = "3")]
+    pub claims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for OidcIdentity {
+    const NAME: &'static str = "OidcIdentity";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OidcIdentity".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OidcIdentity".into()
+    }
+}
+/// Request for Audit.RecordOidcLogin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordOidcLoginRequest {
+    /// The verified identity.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<OidcIdentity>,
+    /// The client ID for which the identity was verified.
+    #[prost(string, tag = "2")]
+    pub client_id: ::prost::alloc::string::String,
+    /// The preferred name for a new user.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// The new session. The leader sets its times.
+    #[prost(message, optional, tag = "4")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordOidcLoginRequest {
+    const NAME: &'static str = "RecordOidcLoginRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordOidcLoginRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordOidcLoginRequest".into()
+    }
+}
+/// Response of Audit.RecordOidcLogin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordOidcLoginResponse {
+    /// ID of the user's record. Empty if no rule matches.
+    #[prost(string, tag = "1")]
+    pub token_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RecordOidcLoginResponse {
+    const NAME: &'static str = "RecordOidcLoginResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordOidcLoginResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordOidcLoginResponse".into()
+    }
+}
+/// Request for Audit.RecordSessionUse.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordSessionUseRequest {
+    /// ID of the session's token or user.
+    #[prost(string, tag = "1")]
+    pub token_id: ::prost::alloc::string::String,
+    /// The session, with the client's current address.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordSessionUseRequest {
+    const NAME: &'static str = "RecordSessionUseRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordSessionUseRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordSessionUseRequest".into()
+    }
+}
+/// Response of Audit.RecordSessionUse.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordSessionUseResponse {}
+impl ::prost::Name for RecordSessionUseResponse {
+    const NAME: &'static str = "RecordSessionUseResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordSessionUseResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordSessionUseResponse".into()
+    }
+}
+/// A user's role, in order of increasing privilege.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UserRole {
+    /// May call nothing.
+    Unspecified = 0,
+    /// Reads state and logs. Fields marked debug_redact are masked or omitted.
+    Viewer = 1,
+    /// Manages certain stacks, without access to the hosts.
+    Deployer = 2,
+    /// May do everything. Equivalent to root on every node.
+    Admin = 3,
+}
+impl UserRole {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "USER_ROLE_UNSPECIFIED",
+            Self::Viewer => "USER_ROLE_VIEWER",
+            Self::Deployer => "USER_ROLE_DEPLOYER",
+            Self::Admin => "USER_ROLE_ADMIN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "USER_ROLE_UNSPECIFIED" => Some(Self::Unspecified),
+            "USER_ROLE_VIEWER" => Some(Self::Viewer),
+            "USER_ROLE_DEPLOYER" => Some(Self::Deployer),
+            "USER_ROLE_ADMIN" => Some(Self::Admin),
+            _ => None,
+        }
+    }
+}
+/// How a user proves their identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LoginMethod {
+    /// Through the Unix socket or SSH.
+    Unspecified = 0,
+    /// With an API token.
+    Token = 1,
+    /// With a device that a link has enrolled.
+    Invitation = 2,
+    /// Through the OIDC provider.
+    Oidc = 3,
+}
+impl LoginMethod {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "LOGIN_METHOD_UNSPECIFIED",
+            Self::Token => "LOGIN_METHOD_TOKEN",
+            Self::Invitation => "LOGIN_METHOD_INVITATION",
+            Self::Oidc => "LOGIN_METHOD_OIDC",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOGIN_METHOD_UNSPECIFIED" => Some(Self::Unspecified),
+            "LOGIN_METHOD_TOKEN" => Some(Self::Token),
+            "LOGIN_METHOD_INVITATION" => Some(Self::Invitation),
+            "LOGIN_METHOD_OIDC" => Some(Self::Oidc),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod tokens_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Manages API tokens. A client sends its token as "authorization: Bearer TOKEN".
+    #[derive(Debug, Clone)]
+    pub struct TokensClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> TokensClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TokensClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TokensClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates a token. The cluster stores only its hash, so it cannot be shown again.
+        pub fn create_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateTokenRequest>,
+        ) -> crate::grpc::Reply<'_, super::CreateTokenResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/CreateToken",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists all tokens, including expired tokens.
+        pub fn list_tokens(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTokensRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListTokensResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/ListTokens",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Changes the permissions of a token and ends the token's open calls.
+        pub fn update_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateTokenRequest>,
+        ) -> crate::grpc::Reply<'_, super::UpdateTokenResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/UpdateToken",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Deletes a token and ends its open calls.
+        pub fn revoke_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
+        ) -> crate::grpc::Reply<'_, super::RevokeTokenResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/RevokeToken",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns the caller's name and permissions.
+        pub fn who_am_i(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WhoAmIRequest>,
+        ) -> crate::grpc::Reply<'_, super::WhoAmIResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/WhoAmI",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod tokens_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with TokensServer.
+    #[async_trait]
+    pub trait Tokens: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates a token. The cluster stores only its hash, so it cannot be shown again.
+        async fn create_token(
+            &self,
+            request: tonic::Request<super::CreateTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        >;
+        /// Lists all tokens, including expired tokens.
+        async fn list_tokens(
+            &self,
+            request: tonic::Request<super::ListTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        >;
+        /// Changes the permissions of a token and ends the token's open calls.
+        async fn update_token(
+            &self,
+            request: tonic::Request<super::UpdateTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateTokenResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a token and ends its open calls.
+        async fn revoke_token(
+            &self,
+            request: tonic::Request<super::RevokeTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        >;
+        /// Returns the caller's name and permissions.
+        async fn who_am_i(
+            &self,
+            request: tonic::Request<super::WhoAmIRequest>,
+        ) -> std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status>;
+    }
+    /// Manages API tokens. A client sends its token as "authorization: Bearer TOKEN".
+    #[derive(Debug)]
+    pub struct TokensServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> TokensServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for TokensServer<T>
+    where
+        T: Tokens,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.Tokens/CreateToken" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_token(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Tokens/ListTokens" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_tokens(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Tokens/UpdateToken" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_token(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Tokens/RevokeToken" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::revoke_token(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Tokens/WhoAmI" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::who_am_i(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for TokensServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Tokens";
+    impl<T> tonic::server::NamedService for TokensServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(CreateTokenRequest);
+crate::grpc::wire_message!(CreateTokenResponse);
+crate::grpc::wire_message!(ListTokensRequest);
+crate::grpc::wire_message!(ListTokensResponse);
+crate::grpc::wire_message!(UpdateTokenRequest);
+crate::grpc::wire_message!(UpdateTokenResponse);
+crate::grpc::wire_message!(RevokeTokenRequest);
+crate::grpc::wire_message!(RevokeTokenResponse);
+crate::grpc::wire_message!(WhoAmIRequest);
+crate::grpc::wire_message!(WhoAmIResponse);
+/// Generated client implementations.
+pub mod audit_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Collects audit events, logins and logouts on the leader. Only managers may call it.
+    #[derive(Debug, Clone)]
+    pub struct AuditClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> AuditClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AuditClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            AuditClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Appends events to the cluster's history.
+        pub fn record_audit_events(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordAuditEventsRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordAuditEventsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordAuditEvents",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Adds a session to a token, and removes the token's expired and excess sessions.
+        pub fn record_login(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordLoginRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordLoginResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordLogin",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Removes a session from a token, if both still exist.
+        pub fn record_logout(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordLogoutRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordLogoutResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordLogout",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Exchanges a user's link for a session.
+        pub fn record_link_login(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordLinkLoginRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordLinkLoginResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordLinkLogin",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Applies the OIDC rules to a verified identity, and starts a session if a rule matches.
+        pub fn record_oidc_login(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordOidcLoginRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordOidcLoginResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordOidcLogin",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Records that a session is in use, which extends the session of an invited user.
+        pub fn record_session_use(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordSessionUseRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordSessionUseResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordSessionUse",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod audit_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with AuditServer.
+    #[async_trait]
+    pub trait Audit: std::marker::Send + std::marker::Sync + 'static {
+        /// Appends events to the cluster's history.
+        async fn record_audit_events(
+            &self,
+            request: tonic::Request<super::RecordAuditEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordAuditEventsResponse>,
+            tonic::Status,
+        >;
+        /// Adds a session to a token, and removes the token's expired and excess sessions.
+        async fn record_login(
+            &self,
+            request: tonic::Request<super::RecordLoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLoginResponse>,
+            tonic::Status,
+        >;
+        /// Removes a session from a token, if both still exist.
+        async fn record_logout(
+            &self,
+            request: tonic::Request<super::RecordLogoutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLogoutResponse>,
+            tonic::Status,
+        >;
+        /// Exchanges a user's link for a session.
+        async fn record_link_login(
+            &self,
+            request: tonic::Request<super::RecordLinkLoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLinkLoginResponse>,
+            tonic::Status,
+        >;
+        /// Applies the OIDC rules to a verified identity, and starts a session if a rule matches.
+        async fn record_oidc_login(
+            &self,
+            request: tonic::Request<super::RecordOidcLoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordOidcLoginResponse>,
+            tonic::Status,
+        >;
+        /// Records that a session is in use, which extends the session of an invited user.
+        async fn record_session_use(
+            &self,
+            request: tonic::Request<super::RecordSessionUseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordSessionUseResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Collects audit events, logins and logouts on the leader. Only managers may call it.
+    #[derive(Debug)]
+    pub struct AuditServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> AuditServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for AuditServer<T>
+    where
+        T: Audit,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.Audit/RecordAuditEvents" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_audit_events(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Audit/RecordLogin" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_login(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Audit/RecordLogout" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_logout(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Audit/RecordLinkLogin" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_link_login(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Audit/RecordOidcLogin" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_oidc_login(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Audit/RecordSessionUse" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_session_use(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for AuditServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Audit";
+    impl<T> tonic::server::NamedService for AuditServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(RecordAuditEventsRequest);
+crate::grpc::wire_message!(RecordAuditEventsResponse);
+crate::grpc::wire_message!(RecordLoginRequest);
+crate::grpc::wire_message!(RecordLoginResponse);
+crate::grpc::wire_message!(RecordLogoutRequest);
+crate::grpc::wire_message!(RecordLogoutResponse);
+crate::grpc::wire_message!(RecordLinkLoginRequest);
+crate::grpc::wire_message!(RecordLinkLoginResponse);
+crate::grpc::wire_message!(RecordOidcLoginRequest);
+crate::grpc::wire_message!(RecordOidcLoginResponse);
+crate::grpc::wire_message!(RecordSessionUseRequest);
+crate::grpc::wire_message!(RecordSessionUseResponse);
 /// Selects a backup and supplies its keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -2215,6 +3677,10 @@ pub struct RestoreClusterRequest {
     /// Selects the newest backup that is not later than this time.
     #[prost(message, optional, tag = "5")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Deletes the API tokens and the users, and replaces the root CA, the join tokens, the unlock key
+    /// and the webhook secrets. Sessions and links end in any case.
+    #[prost(bool, tag = "70")]
+    pub revoke_access: bool,
 }
 impl ::prost::Name for RestoreClusterRequest {
     const NAME: &'static str = "RestoreClusterRequest";
@@ -2235,6 +3701,10 @@ pub struct RestoreClusterResponse {
     /// Facts that the operator must know, such as images that could not be loaded.
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The API tokens and the users in the backup, named "token:NAME" and "user:NAME". They have access
+    /// again, unless the request revokes it.
+    #[prost(message, repeated, tag = "70")]
+    pub accounts: ::prost::alloc::vec::Vec<ApiToken>,
 }
 impl ::prost::Name for RestoreClusterResponse {
     const NAME: &'static str = "RestoreClusterResponse";
@@ -14577,84 +16047,6 @@ impl CommitResult {
         }
     }
 }
-/// The user who requested a change.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Author {
-    /// Local user who connected to the agent's socket, or "token:NAME".
-    #[prost(string, tag = "1")]
-    pub user: ::prost::alloc::string::String,
-    /// Name of the node whose agent received the request.
-    #[prost(string, tag = "2")]
-    pub node: ::prost::alloc::string::String,
-    /// IP address from which that agent received the request, or "local" for a Unix socket. Empty if
-    /// unknown.
-    #[prost(string, tag = "3")]
-    pub address: ::prost::alloc::string::String,
-}
-impl ::prost::Name for Author {
-    const NAME: &'static str = "Author";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.Author".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.Author".into()
-    }
-}
-/// An event concerning a cluster or node-local object.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct HistoryEntry {
-    /// Monotonically increasing sequence number.
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    /// Event time by the leader's clock, or by the node's clock for node-local events.
-    #[prost(message, optional, tag = "2")]
-    pub time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Object type: "node", "service", "task", "network", "stack", "secret", "config", "login",
-    /// "cluster" or "image". Node-local events use "container", "volume" and "image".
-    #[prost(string, tag = "3")]
-    pub kind: ::prost::alloc::string::String,
-    /// Action: "create", "update" or "remove". Tasks use "create", "start", "die", "destroy" and
-    /// "health_status"; images use "untag" and "delete". Node-local events use Docker's actions.
-    #[prost(string, tag = "4")]
-    pub action: ::prost::alloc::string::String,
-    #[prost(string, tag = "5")]
-    pub id: ::prost::alloc::string::String,
-    #[prost(string, tag = "6")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "7")]
-    pub attributes: ::prost::alloc::vec::Vec<HistoryAttribute>,
-    /// User who caused the event. Unset for automatic changes.
-    #[prost(message, optional, tag = "8")]
-    pub author: ::core::option::Option<Author>,
-}
-impl ::prost::Name for HistoryEntry {
-    const NAME: &'static str = "HistoryEntry";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.HistoryEntry".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.HistoryEntry".into()
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HistoryAttribute {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub value: ::prost::alloc::string::String,
-}
-impl ::prost::Name for HistoryAttribute {
-    const NAME: &'static str = "HistoryAttribute";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.HistoryAttribute".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.HistoryAttribute".into()
-    }
-}
 /// How a service of a stack follows the tag of its image.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageUpdatePolicy {
@@ -15020,1390 +16412,6 @@ impl ImageUpdateState {
         }
     }
 }
-/// The permissions of a user.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Access {
-    /// The user's role.
-    #[prost(enumeration = "UserRole", tag = "1")]
-    pub role: i32,
-    /// Names of the stacks that a deployer manages, or to which a viewer is limited. "*" matches any
-    /// sequence of characters. A viewer without patterns sees the whole cluster.
-    #[prost(string, repeated, tag = "2")]
-    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Exceptions to a deployer's limits: "host", or KIND=PATTERN such as "network=proxy". An
-    /// entry such as "constraint=node.role==worker" instead limits where the deployer's code runs.
-    #[prost(string, repeated, tag = "3")]
-    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for Access {
-    const NAME: &'static str = "Access";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.Access".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.Access".into()
-    }
-}
-/// An API token, without its secret.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ApiToken {
-    /// Unique ID.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    /// Version and timestamps.
-    #[prost(message, optional, tag = "2")]
-    pub meta: ::core::option::Option<Meta>,
-    /// Unique name. Events show the token's user as "token:NAME".
-    #[prost(string, tag = "3")]
-    pub name: ::prost::alloc::string::String,
-    /// The permissions of the token's user.
-    #[prost(message, optional, tag = "4")]
-    pub access: ::core::option::Option<Access>,
-    /// Expiry time. Unset if the token does not expire.
-    #[prost(message, optional, tag = "5")]
-    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// The user who created the token.
-    #[prost(string, tag = "6")]
-    pub created_by: ::prost::alloc::string::String,
-}
-impl ::prost::Name for ApiToken {
-    const NAME: &'static str = "ApiToken";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ApiToken".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ApiToken".into()
-    }
-}
-/// Request for Tokens.CreateToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateTokenRequest {
-    /// Unique name.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The permissions. A role is required, and a deployer needs at least one stack pattern.
-    #[prost(message, optional, tag = "2")]
-    pub access: ::core::option::Option<Access>,
-    /// Time until the token expires. If unset, the token does not expire.
-    #[prost(message, optional, tag = "3")]
-    pub expires_in: ::core::option::Option<::prost_types::Duration>,
-}
-impl ::prost::Name for CreateTokenRequest {
-    const NAME: &'static str = "CreateTokenRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.CreateTokenRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.CreateTokenRequest".into()
-    }
-}
-/// Response of Tokens.CreateToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateTokenResponse {
-    /// The new token.
-    #[prost(message, optional, tag = "1")]
-    pub token: ::core::option::Option<ApiToken>,
-    /// The bearer token, as SHOALAPI-1-DIGEST-SECRET. DIGEST is the hex SHA-256 digest of the
-    /// cluster's root certificate in DER format.
-    #[prost(string, tag = "2")]
-    pub secret: ::prost::alloc::string::String,
-}
-impl ::prost::Name for CreateTokenResponse {
-    const NAME: &'static str = "CreateTokenResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.CreateTokenResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.CreateTokenResponse".into()
-    }
-}
-/// Request for Tokens.ListTokens.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListTokensRequest {}
-impl ::prost::Name for ListTokensRequest {
-    const NAME: &'static str = "ListTokensRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ListTokensRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ListTokensRequest".into()
-    }
-}
-/// Response of Tokens.ListTokens.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListTokensResponse {
-    /// The tokens, ordered by name.
-    #[prost(message, repeated, tag = "1")]
-    pub tokens: ::prost::alloc::vec::Vec<ApiToken>,
-}
-impl ::prost::Name for ListTokensResponse {
-    const NAME: &'static str = "ListTokensResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ListTokensResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ListTokensResponse".into()
-    }
-}
-/// Request for Tokens.UpdateToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UpdateTokenRequest {
-    /// Token name or ID.
-    #[prost(string, tag = "1")]
-    pub token: ::prost::alloc::string::String,
-    /// Grants to add.
-    #[prost(string, repeated, tag = "2")]
-    pub add_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Grants to remove. The token must have them.
-    #[prost(string, repeated, tag = "3")]
-    pub remove_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Replaces the token's permissions, before grants are added and removed.
-    #[prost(message, optional, tag = "175")]
-    pub access: ::core::option::Option<Access>,
-    /// If set, the call fails unless the token still has these permissions.
-    #[prost(message, optional, tag = "176")]
-    pub previous_access: ::core::option::Option<Access>,
-}
-impl ::prost::Name for UpdateTokenRequest {
-    const NAME: &'static str = "UpdateTokenRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.UpdateTokenRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.UpdateTokenRequest".into()
-    }
-}
-/// Response of Tokens.UpdateToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UpdateTokenResponse {
-    /// The updated token.
-    #[prost(message, optional, tag = "1")]
-    pub token: ::core::option::Option<ApiToken>,
-    /// If the token was an admin and no longer is, the stacks whose Git source it set up. They keep syncing.
-    #[prost(string, repeated, tag = "40")]
-    pub git_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for UpdateTokenResponse {
-    const NAME: &'static str = "UpdateTokenResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.UpdateTokenResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.UpdateTokenResponse".into()
-    }
-}
-/// Request for Tokens.RevokeToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevokeTokenRequest {
-    /// Token name or ID.
-    #[prost(string, tag = "1")]
-    pub token: ::prost::alloc::string::String,
-}
-impl ::prost::Name for RevokeTokenRequest {
-    const NAME: &'static str = "RevokeTokenRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RevokeTokenRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RevokeTokenRequest".into()
-    }
-}
-/// Response of Tokens.RevokeToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevokeTokenResponse {
-    /// If the token was an admin and no longer is, the stacks whose Git source it set up. They keep syncing.
-    #[prost(string, repeated, tag = "40")]
-    pub git_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for RevokeTokenResponse {
-    const NAME: &'static str = "RevokeTokenResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RevokeTokenResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RevokeTokenResponse".into()
-    }
-}
-/// Request for Tokens.WhoAmI.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WhoAmIRequest {}
-impl ::prost::Name for WhoAmIRequest {
-    const NAME: &'static str = "WhoAmIRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.WhoAmIRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.WhoAmIRequest".into()
-    }
-}
-/// Response of Tokens.WhoAmI.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WhoAmIResponse {
-    /// A local user name, "token:NAME" or "user:NAME".
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The caller's permissions.
-    #[prost(message, optional, tag = "2")]
-    pub access: ::core::option::Option<Access>,
-    /// Expiry time of the caller's token or dashboard session, if any.
-    #[prost(message, optional, tag = "3")]
-    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// How the caller logged in.
-    #[prost(enumeration = "LoginMethod", tag = "175")]
-    pub method: i32,
-}
-impl ::prost::Name for WhoAmIResponse {
-    const NAME: &'static str = "WhoAmIResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.WhoAmIResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.WhoAmIResponse".into()
-    }
-}
-/// Request for Audit.RecordAuditEvents.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RecordAuditEventsRequest {
-    /// Events of the kind "api", with their times and authors.
-    #[prost(message, repeated, tag = "1")]
-    pub events: ::prost::alloc::vec::Vec<HistoryEntry>,
-}
-impl ::prost::Name for RecordAuditEventsRequest {
-    const NAME: &'static str = "RecordAuditEventsRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordAuditEventsRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordAuditEventsRequest".into()
-    }
-}
-/// Response of Audit.RecordAuditEvents.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordAuditEventsResponse {}
-impl ::prost::Name for RecordAuditEventsResponse {
-    const NAME: &'static str = "RecordAuditEventsResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordAuditEventsResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordAuditEventsResponse".into()
-    }
-}
-/// A session: an additional key of an API token or a user, with their current permissions.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TokenSession {
-    /// SHA-256 digest of the session's key.
-    #[prost(bytes = "vec", tag = "1")]
-    pub hash: ::prost::alloc::vec::Vec<u8>,
-    /// Expiry time, which is never after the token's.
-    #[prost(message, optional, tag = "2")]
-    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Time of the login.
-    #[prost(message, optional, tag = "175")]
-    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Time of the latest recorded use.
-    #[prost(message, optional, tag = "176")]
-    pub used_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// The client's description of itself.
-    #[prost(string, tag = "177")]
-    pub device: ::prost::alloc::string::String,
-    /// The client's IP address at `used_at`.
-    #[prost(string, tag = "178")]
-    pub address: ::prost::alloc::string::String,
-}
-impl ::prost::Name for TokenSession {
-    const NAME: &'static str = "TokenSession";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.TokenSession".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.TokenSession".into()
-    }
-}
-/// Request for Audit.RecordLogin.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordLoginRequest {
-    /// ID of the token with which the user logged in.
-    #[prost(string, tag = "1")]
-    pub token_id: ::prost::alloc::string::String,
-    /// The new session.
-    #[prost(message, optional, tag = "2")]
-    pub session: ::core::option::Option<TokenSession>,
-}
-impl ::prost::Name for RecordLoginRequest {
-    const NAME: &'static str = "RecordLoginRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordLoginRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordLoginRequest".into()
-    }
-}
-/// Response of Audit.RecordLogin.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordLoginResponse {}
-impl ::prost::Name for RecordLoginResponse {
-    const NAME: &'static str = "RecordLoginResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordLoginResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordLoginResponse".into()
-    }
-}
-/// Request for Audit.RecordLogout.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordLogoutRequest {
-    /// ID of the session's token.
-    #[prost(string, tag = "1")]
-    pub token_id: ::prost::alloc::string::String,
-    /// The session to end.
-    #[prost(message, optional, tag = "2")]
-    pub session: ::core::option::Option<TokenSession>,
-}
-impl ::prost::Name for RecordLogoutRequest {
-    const NAME: &'static str = "RecordLogoutRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordLogoutRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordLogoutRequest".into()
-    }
-}
-/// Response of Audit.RecordLogout.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordLogoutResponse {}
-impl ::prost::Name for RecordLogoutResponse {
-    const NAME: &'static str = "RecordLogoutResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordLogoutResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordLogoutResponse".into()
-    }
-}
-/// Request for Audit.RecordLinkLogin.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordLinkLoginRequest {
-    /// The secret part of the link.
-    #[prost(string, tag = "1")]
-    pub code: ::prost::alloc::string::String,
-    /// The new session. The leader sets its times.
-    #[prost(message, optional, tag = "2")]
-    pub session: ::core::option::Option<TokenSession>,
-}
-impl ::prost::Name for RecordLinkLoginRequest {
-    const NAME: &'static str = "RecordLinkLoginRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordLinkLoginRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordLinkLoginRequest".into()
-    }
-}
-/// Response of Audit.RecordLinkLogin.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordLinkLoginResponse {}
-impl ::prost::Name for RecordLinkLoginResponse {
-    const NAME: &'static str = "RecordLinkLoginResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordLinkLoginResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordLinkLoginResponse".into()
-    }
-}
-/// A user as the OIDC provider described them at their latest login.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct OidcIdentity {
-    /// The provider's issuer URL.
-    #[prost(string, tag = "1")]
-    pub issuer: ::prost::alloc::string::String,
-    /// The user's ID at the provider.
-    #[prost(string, tag = "2")]
-    pub subject: ::prost::alloc::string::String,
-    /// The claims that the rules name, as CLAIM=VALUE.
-    #[prost(string, repeated, tag = "3")]
-    pub claims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for OidcIdentity {
-    const NAME: &'static str = "OidcIdentity";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.OidcIdentity".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.OidcIdentity".into()
-    }
-}
-/// Request for Audit.RecordOidcLogin.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordOidcLoginRequest {
-    /// The verified identity.
-    #[prost(message, optional, tag = "1")]
-    pub identity: ::core::option::Option<OidcIdentity>,
-    /// The client ID for which the identity was verified.
-    #[prost(string, tag = "2")]
-    pub client_id: ::prost::alloc::string::String,
-    /// The preferred name for a new user.
-    #[prost(string, tag = "3")]
-    pub name: ::prost::alloc::string::String,
-    /// The new session. The leader sets its times.
-    #[prost(message, optional, tag = "4")]
-    pub session: ::core::option::Option<TokenSession>,
-}
-impl ::prost::Name for RecordOidcLoginRequest {
-    const NAME: &'static str = "RecordOidcLoginRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordOidcLoginRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordOidcLoginRequest".into()
-    }
-}
-/// Response of Audit.RecordOidcLogin.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordOidcLoginResponse {
-    /// ID of the user's record. Empty if no rule matches.
-    #[prost(string, tag = "1")]
-    pub token_id: ::prost::alloc::string::String,
-}
-impl ::prost::Name for RecordOidcLoginResponse {
-    const NAME: &'static str = "RecordOidcLoginResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordOidcLoginResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordOidcLoginResponse".into()
-    }
-}
-/// Request for Audit.RecordSessionUse.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordSessionUseRequest {
-    /// ID of the session's token or user.
-    #[prost(string, tag = "1")]
-    pub token_id: ::prost::alloc::string::String,
-    /// The session, with the client's current address.
-    #[prost(message, optional, tag = "2")]
-    pub session: ::core::option::Option<TokenSession>,
-}
-impl ::prost::Name for RecordSessionUseRequest {
-    const NAME: &'static str = "RecordSessionUseRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordSessionUseRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordSessionUseRequest".into()
-    }
-}
-/// Response of Audit.RecordSessionUse.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordSessionUseResponse {}
-impl ::prost::Name for RecordSessionUseResponse {
-    const NAME: &'static str = "RecordSessionUseResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordSessionUseResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordSessionUseResponse".into()
-    }
-}
-/// A user's role, in order of increasing privilege.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum UserRole {
-    /// May call nothing.
-    Unspecified = 0,
-    /// Reads state and logs. Fields marked debug_redact are masked or omitted.
-    Viewer = 1,
-    /// Manages certain stacks, without access to the hosts.
-    Deployer = 2,
-    /// May do everything. Equivalent to root on every node.
-    Admin = 3,
-}
-impl UserRole {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "USER_ROLE_UNSPECIFIED",
-            Self::Viewer => "USER_ROLE_VIEWER",
-            Self::Deployer => "USER_ROLE_DEPLOYER",
-            Self::Admin => "USER_ROLE_ADMIN",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "USER_ROLE_UNSPECIFIED" => Some(Self::Unspecified),
-            "USER_ROLE_VIEWER" => Some(Self::Viewer),
-            "USER_ROLE_DEPLOYER" => Some(Self::Deployer),
-            "USER_ROLE_ADMIN" => Some(Self::Admin),
-            _ => None,
-        }
-    }
-}
-/// How a user proves their identity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum LoginMethod {
-    /// Through the Unix socket or SSH.
-    Unspecified = 0,
-    /// With an API token.
-    Token = 1,
-    /// With a device that a link has enrolled.
-    Invitation = 2,
-    /// Through the OIDC provider.
-    Oidc = 3,
-}
-impl LoginMethod {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "LOGIN_METHOD_UNSPECIFIED",
-            Self::Token => "LOGIN_METHOD_TOKEN",
-            Self::Invitation => "LOGIN_METHOD_INVITATION",
-            Self::Oidc => "LOGIN_METHOD_OIDC",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "LOGIN_METHOD_UNSPECIFIED" => Some(Self::Unspecified),
-            "LOGIN_METHOD_TOKEN" => Some(Self::Token),
-            "LOGIN_METHOD_INVITATION" => Some(Self::Invitation),
-            "LOGIN_METHOD_OIDC" => Some(Self::Oidc),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod tokens_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Manages API tokens. A client sends its token as "authorization: Bearer TOKEN".
-    #[derive(Debug, Clone)]
-    pub struct TokensClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> TokensClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> TokensClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            TokensClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Creates a token. The cluster stores only its hash, so it cannot be shown again.
-        pub fn create_token(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> crate::grpc::Reply<'_, super::CreateTokenResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Tokens/CreateToken",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Lists all tokens, including expired tokens.
-        pub fn list_tokens(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListTokensRequest>,
-        ) -> crate::grpc::Reply<'_, super::ListTokensResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Tokens/ListTokens",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Changes the permissions of a token and ends the token's open calls.
-        pub fn update_token(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UpdateTokenRequest>,
-        ) -> crate::grpc::Reply<'_, super::UpdateTokenResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Tokens/UpdateToken",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Deletes a token and ends its open calls.
-        pub fn revoke_token(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
-        ) -> crate::grpc::Reply<'_, super::RevokeTokenResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Tokens/RevokeToken",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Returns the caller's name and permissions.
-        pub fn who_am_i(
-            &mut self,
-            request: impl tonic::IntoRequest<super::WhoAmIRequest>,
-        ) -> crate::grpc::Reply<'_, super::WhoAmIResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Tokens/WhoAmI",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-    }
-}
-/// Generated server implementations.
-pub mod tokens_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with TokensServer.
-    #[async_trait]
-    pub trait Tokens: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates a token. The cluster stores only its hash, so it cannot be shown again.
-        async fn create_token(
-            &self,
-            request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTokenResponse>,
-            tonic::Status,
-        >;
-        /// Lists all tokens, including expired tokens.
-        async fn list_tokens(
-            &self,
-            request: tonic::Request<super::ListTokensRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTokensResponse>,
-            tonic::Status,
-        >;
-        /// Changes the permissions of a token and ends the token's open calls.
-        async fn update_token(
-            &self,
-            request: tonic::Request<super::UpdateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateTokenResponse>,
-            tonic::Status,
-        >;
-        /// Deletes a token and ends its open calls.
-        async fn revoke_token(
-            &self,
-            request: tonic::Request<super::RevokeTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RevokeTokenResponse>,
-            tonic::Status,
-        >;
-        /// Returns the caller's name and permissions.
-        async fn who_am_i(
-            &self,
-            request: tonic::Request<super::WhoAmIRequest>,
-        ) -> std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status>;
-    }
-    /// Manages API tokens. A client sends its token as "authorization: Bearer TOKEN".
-    #[derive(Debug)]
-    pub struct TokensServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> TokensServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for TokensServer<T>
-    where
-        T: Tokens,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-        B: Body<Data = Bytes>,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            use crate::grpc::server::{Call, Responses};
-            let inner = Arc::clone(&self.inner);
-            let call = Call {
-                request: req.map(tonic::body::Body::new),
-                accept_compression: self.accept_compression_encodings,
-                send_compression: self.send_compression_encodings,
-                max_request_bytes: self.max_decoding_message_size,
-                max_response_bytes: self.max_encoding_message_size,
-            };
-            match call.request.uri().path() {
-                "/shoal.v1.Tokens/CreateToken" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::create_token(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Tokens/ListTokens" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::list_tokens(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Tokens/UpdateToken" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::update_token(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Tokens/RevokeToken" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::revoke_token(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Tokens/WhoAmI" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::who_am_i(s, r),
-                        Responses::message,
-                    )
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for TokensServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "shoal.v1.Tokens";
-    impl<T> tonic::server::NamedService for TokensServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-crate::grpc::wire_message!(CreateTokenRequest);
-crate::grpc::wire_message!(CreateTokenResponse);
-crate::grpc::wire_message!(ListTokensRequest);
-crate::grpc::wire_message!(ListTokensResponse);
-crate::grpc::wire_message!(UpdateTokenRequest);
-crate::grpc::wire_message!(UpdateTokenResponse);
-crate::grpc::wire_message!(RevokeTokenRequest);
-crate::grpc::wire_message!(RevokeTokenResponse);
-crate::grpc::wire_message!(WhoAmIRequest);
-crate::grpc::wire_message!(WhoAmIResponse);
-/// Generated client implementations.
-pub mod audit_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Collects audit events, logins and logouts on the leader. Only managers may call it.
-    #[derive(Debug, Clone)]
-    pub struct AuditClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> AuditClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> AuditClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            AuditClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Appends events to the cluster's history.
-        pub fn record_audit_events(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RecordAuditEventsRequest>,
-        ) -> crate::grpc::Reply<'_, super::RecordAuditEventsResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Audit/RecordAuditEvents",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Adds a session to a token, and removes the token's expired and excess sessions.
-        pub fn record_login(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RecordLoginRequest>,
-        ) -> crate::grpc::Reply<'_, super::RecordLoginResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Audit/RecordLogin",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Removes a session from a token, if both still exist.
-        pub fn record_logout(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RecordLogoutRequest>,
-        ) -> crate::grpc::Reply<'_, super::RecordLogoutResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Audit/RecordLogout",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Exchanges a user's link for a session.
-        pub fn record_link_login(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RecordLinkLoginRequest>,
-        ) -> crate::grpc::Reply<'_, super::RecordLinkLoginResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Audit/RecordLinkLogin",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Applies the OIDC rules to a verified identity, and starts a session if a rule matches.
-        pub fn record_oidc_login(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RecordOidcLoginRequest>,
-        ) -> crate::grpc::Reply<'_, super::RecordOidcLoginResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Audit/RecordOidcLogin",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Records that a session is in use, which extends the session of an invited user.
-        pub fn record_session_use(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RecordSessionUseRequest>,
-        ) -> crate::grpc::Reply<'_, super::RecordSessionUseResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Audit/RecordSessionUse",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-    }
-}
-/// Generated server implementations.
-pub mod audit_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with AuditServer.
-    #[async_trait]
-    pub trait Audit: std::marker::Send + std::marker::Sync + 'static {
-        /// Appends events to the cluster's history.
-        async fn record_audit_events(
-            &self,
-            request: tonic::Request<super::RecordAuditEventsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordAuditEventsResponse>,
-            tonic::Status,
-        >;
-        /// Adds a session to a token, and removes the token's expired and excess sessions.
-        async fn record_login(
-            &self,
-            request: tonic::Request<super::RecordLoginRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordLoginResponse>,
-            tonic::Status,
-        >;
-        /// Removes a session from a token, if both still exist.
-        async fn record_logout(
-            &self,
-            request: tonic::Request<super::RecordLogoutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordLogoutResponse>,
-            tonic::Status,
-        >;
-        /// Exchanges a user's link for a session.
-        async fn record_link_login(
-            &self,
-            request: tonic::Request<super::RecordLinkLoginRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordLinkLoginResponse>,
-            tonic::Status,
-        >;
-        /// Applies the OIDC rules to a verified identity, and starts a session if a rule matches.
-        async fn record_oidc_login(
-            &self,
-            request: tonic::Request<super::RecordOidcLoginRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordOidcLoginResponse>,
-            tonic::Status,
-        >;
-        /// Records that a session is in use, which extends the session of an invited user.
-        async fn record_session_use(
-            &self,
-            request: tonic::Request<super::RecordSessionUseRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordSessionUseResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Collects audit events, logins and logouts on the leader. Only managers may call it.
-    #[derive(Debug)]
-    pub struct AuditServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> AuditServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for AuditServer<T>
-    where
-        T: Audit,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-        B: Body<Data = Bytes>,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            use crate::grpc::server::{Call, Responses};
-            let inner = Arc::clone(&self.inner);
-            let call = Call {
-                request: req.map(tonic::body::Body::new),
-                accept_compression: self.accept_compression_encodings,
-                send_compression: self.send_compression_encodings,
-                max_request_bytes: self.max_decoding_message_size,
-                max_response_bytes: self.max_encoding_message_size,
-            };
-            match call.request.uri().path() {
-                "/shoal.v1.Audit/RecordAuditEvents" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::record_audit_events(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Audit/RecordLogin" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::record_login(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Audit/RecordLogout" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::record_logout(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Audit/RecordLinkLogin" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::record_link_login(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Audit/RecordOidcLogin" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::record_oidc_login(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Audit/RecordSessionUse" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::record_session_use(s, r),
-                        Responses::message,
-                    )
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for AuditServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "shoal.v1.Audit";
-    impl<T> tonic::server::NamedService for AuditServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-crate::grpc::wire_message!(RecordAuditEventsRequest);
-crate::grpc::wire_message!(RecordAuditEventsResponse);
-crate::grpc::wire_message!(RecordLoginRequest);
-crate::grpc::wire_message!(RecordLoginResponse);
-crate::grpc::wire_message!(RecordLogoutRequest);
-crate::grpc::wire_message!(RecordLogoutResponse);
-crate::grpc::wire_message!(RecordLinkLoginRequest);
-crate::grpc::wire_message!(RecordLinkLoginResponse);
-crate::grpc::wire_message!(RecordOidcLoginRequest);
-crate::grpc::wire_message!(RecordOidcLoginResponse);
-crate::grpc::wire_message!(RecordSessionUseRequest);
-crate::grpc::wire_message!(RecordSessionUseResponse);
 /// How the leader judges a deploy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutOptions {
