@@ -7,7 +7,7 @@ use shoal_proto::ByteSize;
 use shoal_proto::text::suggest::{edit_distance, nearest};
 use shoal_proto::units::duration;
 
-use crate::diagnostic::Log;
+use crate::diagnostic::{Log, MissingInput};
 use crate::shellwords::{self, SplitCommand};
 use crate::spec::{self, Attribute, EXTENSIONS, Kind};
 use crate::syntax_tree::{Map, Node, SourceLocation, Tag, Value};
@@ -301,8 +301,14 @@ impl Reader<'_> {
         Ok(Value::List(words.into_iter().map(|word| Node::text(place, word)).collect()))
     }
 
-    pub(crate) fn absolute(&self, text: &str) -> Result<String, ValueError> {
-        Ok(path::absolute(self.dir, self.home.as_deref(), text)?)
+    /// Resolves a host path. If it needs an unknown home directory, records `HOME` as missing.
+    pub(crate) fn absolute(&mut self, text: &str) -> Result<String, ValueError> {
+        let resolved = path::absolute(self.dir, self.home.as_deref(), text);
+        if resolved.is_err() {
+            let hint = "an absolute path that replaces ~".to_owned();
+            self.log.record_missing(MissingInput::RequiredVariable { name: "HOME".into(), hint });
+        }
+        Ok(resolved?)
     }
 
     /// Parses a boolean. The YAML 1.1 forms such as `yes` and `off` are accepted with a warning.

@@ -21,6 +21,11 @@ pub enum Event {
         /// The absolute path.
         path: String,
     },
+    /// A read-only path is not in a commit, so tasks get an empty directory.
+    PathEmpty {
+        /// The absolute path.
+        path: String,
+    },
     /// A stored path was deleted from a copy of the project, but is still mounted.
     PathOmitted {
         /// The absolute path.
@@ -205,6 +210,11 @@ impl fmt::Display for Event {
             Self::PathDeleted { path } => {
                 write!(f, "warning: {path} no longer exists and will be created empty")
             }
+            Self::PathEmpty { path } => write!(
+                f,
+                "warning: {path} is not in the repository, so it is mounted as an empty directory; \
+                 to fill it, commit files or store them with the source (--secret-file PATH=FILE)"
+            ),
             Self::PathOmitted { path } => write!(
                 f,
                 "warning: {path} is mounted but not in the project, so it keeps its deployed files"

@@ -319,6 +319,9 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
         let mut files = None;
         match (delivery, &cluster.project_node) {
             (Delivery::Copy(tree), _) => {
+                if source.is_dir(&path.path).is_err() {
+                    self.notices.push(Event::PathEmpty { path: path.path.clone() });
+                }
                 mount.digest = tree_digest(&tree);
                 let data = tree.encode_to_vec();
                 // A task can write only to a copy from a payload.

@@ -43,13 +43,17 @@ fn files_of_every_type_arrive_and_those_of_a_task_are_protected() {
     let compose = format!(
         "services:
           web: {{{SERVICE}, user: '1000', deploy: {{{FAST}}}, volumes: [./conf:/conf, ./data:/data]}}
-          all: {{{SERVICE}, deploy: {{mode: global, {FAST}}}, volumes: ['./photo:/photo:ro']}}"
+          all: {{{SERVICE}, deploy: {{mode: global, {FAST}}}, volumes: ['./photo:/photo:ro']}}
+          home: {{{SERVICE}, deploy: {{{FAST}}}, volumes: ['~/.app:/app', '~/.keys:/keys:ro']}}"
     );
     write_large_dir(&repository, 1);
     let photo = "x".repeat(1_500_000);
     repository
         .commit("Start", &[("compose.yml", &compose), ("conf/app.conf", "one"), ("photo", &photo)]);
-    deploy(agent, &repository, 0);
+    let result = deploy(agent, &repository, 0);
+
+    assert!(result.contains("~/.keys is not in the repository"), "{result}");
+    assert_eq!(in_task(agent, "t_home", "touch /app/x; find /app /keys"), "/app /app/x /keys\n");
 
     let script = "cd /conf; touch /data/x many/own && ./run; cat link; stat -c%s photo empty";
     assert_eq!(in_task(agent, "t_web", script), "ran one1500000 0\n");

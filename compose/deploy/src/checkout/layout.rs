@@ -1,6 +1,6 @@
 //! Finds the compose files, the directory and the variables of the project in a commit.
 
-use shoal_compose::{ReadFile, SourceFile, Stack};
+use shoal_compose::{MissingInput, ReadFile, SourceFile, Stack};
 use shoal_proto::v1::ComposeProject;
 
 use super::additions::Additions;
@@ -9,6 +9,8 @@ use super::tree::Tree;
 use crate::default_files::{COMPOSE_FILES, DOCKERFILES, OVERRIDE_FILES, files_from_env};
 use crate::upload::{Environment, limits};
 use crate::{DeployError, absolute};
+
+const HOME: &str = "HOME";
 
 /// What is needed to load a project.
 pub(super) struct Layout {
@@ -81,6 +83,29 @@ impl Layout {
         shoal_compose::load_stack(self.compose_files.clone(), &options, read)
             .map_err(|errors| DeployError::InvalidProject { errors })
     }
+
+    /// Works like [`Self::load`], and gives a home directory to a project that is invalid without one.
+    ///
+    /// A commit has no user, so `~` is a directory of that name in the project. Its paths then become
+    /// volumes and take secret files like any others, and never refer to a node's files.
+    pub(super) fn load_with_home(
+        &mut self,
+        name: &str,
+        read: ReadFile<'_>,
+    ) -> Result<Stack, DeployError> {
+        match self.load(name, read) {
+            Err(DeployError::InvalidProject { errors }) if errors.missing().iter().any(is_home) => {
+                let home = absolute(&self.dir, "~");
+                self.environment.variables.entry(HOME.to_owned()).or_insert(home);
+                self.load(name, read)
+            }
+            loaded => loaded,
+        }
+    }
+}
+
+fn is_home(input: &MissingInput) -> bool {
+    matches!(input, MissingInput::RequiredVariable { name, .. } if name == HOME)
 }
 
 fn project_dir(base: &str, compose_files: &[String]) -> String {

@@ -82,7 +82,7 @@ impl Checkout {
             .then(|| layout.load(name, &|path| read_text(&tree, path)).ok());
 
         let mut layout = layout.with_own_env_file(&tree, &base, &project)?;
-        let mut stack = layout.load(name, &read)?;
+        let mut stack = layout.load_with_home(name, &read)?;
         limits::check_stack(&stack)?;
         let differences = earlier
             .map(|earlier| findings::rule_differences(earlier.as_ref(), &stack, &variables.values));

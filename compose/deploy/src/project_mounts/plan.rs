@@ -6,7 +6,9 @@
 use shoal_compose::{ProjectPath, Stack};
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::service_mode::Mode;
-use shoal_proto::v1::{ClusterVolume, FileTree, Mount, ServiceSpec, SourceMount, VolumeReplicas};
+use shoal_proto::v1::{
+    ClusterVolume, FileEntry, FileTree, Mount, ServiceSpec, SourceMount, VolumeReplicas,
+};
 
 use super::{Cluster, is_global, mode_of, mount_of, service_of};
 use crate::stored_source::{below, mounted, relative};
@@ -111,8 +113,13 @@ fn read_copy(
         .or_else(|| source.writing_service(stack, path));
     match writer {
         Some(name) => Err(TreeError::WrittenByService { name }),
+        None if mount.is_dir.is_none() => Ok(empty_directory()),
         None => source.read_tree(stack, path),
     }
+}
+
+fn empty_directory() -> FileTree {
+    FileTree { entries: vec![FileEntry { mode: 0o755, ..FileEntry::default() }] }
 }
 
 impl<'a> ProjectMount<'a> {
@@ -201,7 +208,11 @@ impl<'a> ProjectMount<'a> {
         source: &impl ProjectSource,
         cluster: &Cluster<'_>,
     ) -> Option<TreeError> {
-        let Some(is_dir) = self.is_dir else { return Some(TreeError::Missing) };
+        let Some(is_dir) = self.is_dir else {
+            // Git cannot store an empty directory, which Compose would create in the checkout.
+            let stays_empty = self.mount.read_only && source.git_sync().is_some();
+            return (!stays_empty).then_some(TreeError::Missing);
+        };
         if self.path.live {
             return Some(TreeError::Live);
         }

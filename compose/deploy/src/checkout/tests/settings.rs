@@ -215,3 +215,23 @@ fn override_file_is_merged_over_the_files_of_the_commit() {
     assert_eq!(routes(&stack), ["web:8000"]);
     assert!(stack.spec.services[0].spec.as_ref().unwrap().ports.is_empty());
 }
+
+#[test]
+fn home_directory_is_in_the_project_and_set_only_if_needed() {
+    for (variables, source, path, expected) in [
+        ("", "~/.app", "/repository/deploy/~/.app", "HOME=/repository/deploy/~"),
+        ("DATA=~/.app", "${DATA}/db", "/repository/deploy/~/.app/db", "HOME=/repository/deploy/~"),
+        ("HOME=/repository/home", "~/.app", "/repository/home/.app", "HOME=/repository/home"),
+        ("", "./data", "/repository/deploy/data", "HOME=none"),
+    ] {
+        let compose = format!(
+            "services: {{web: {{image: a, volumes: ['{source}:/data'], \
+             environment: ['HOME=${{HOME:-none}}']}}}}"
+        );
+        let (checkout, stack) = load(variables, &[(COMPOSE, &compose)]);
+
+        checkout.check_mounts(&stack).unwrap();
+        assert_eq!(stack.paths[0].path, path, "{source}");
+        assert_eq!(environment(&stack), expected, "{source}");
+    }
+}
