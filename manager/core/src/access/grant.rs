@@ -55,7 +55,7 @@ pub enum GrantKind {
     Constraint,
 }
 
-const KINDS: [(GrantKind, &str); 19] = [
+const KINDS: [(GrantKind, &str); 20] = [
     (GrantKind::Host, "host"),
     (GrantKind::Bind, "bind"),
     (GrantKind::DockerSocket, DOCKER_SOCKET),

@@ -1,5 +1,7 @@
 //! Tests of which submodules and LFS files a project fetches.
 
+#![expect(clippy::disallowed_types, reason = "the stand-in appends to the archive of a checkout")]
+
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 

@@ -106,8 +106,8 @@ export function EditAccessDialog({ name, access, save }: EditAccessProps) {
     >
       <AccessFields access={access} />
       <p class="muted">
-        The change applies at once and closes their open terminals. Running services are
-        affected only by a changed constraint.
+        The change applies at once and closes their open terminals. Running services are affected
+        only by a changed constraint.
       </p>
       {user.value?.name === name && (
         <Notice tone="warning">

@@ -1,1 +1,0 @@
-import{a as o,b as r}from"/assets/chunk-7N6RK7WH.js";import"/assets/chunk-XERTQE7Y.js";import"/assets/chunk-AGZ7MRWW.js";import"/assets/chunk-TB6TUUCQ.js";import"/assets/chunk-OZOYCI6H.js";import"/assets/chunk-BZ4JCEXD.js";import"/assets/chunk-2PBETHXF.js";import"/assets/chunk-PLOHJGVZ.js";import"/assets/chunk-DKTJVKXP.js";export{o as AddDomainDialog,r as RemoveDomainDialog};
