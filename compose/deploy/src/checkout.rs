@@ -67,7 +67,7 @@ pub struct CommitDeploy {
     pub directory: String,
     /// The source's settings. Its `files` are secret files, which are added to the commit's files.
     pub project: ComposeProject,
-    /// What the source adds to the project.
+    /// The source's additions to the project.
     pub additions: Additions,
     /// Decisions about mounted files that a task has changed.
     pub choices: FileChoices,

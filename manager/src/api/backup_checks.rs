@@ -62,7 +62,7 @@ impl Api {
     }
 
     async fn acknowledge_loss(&self, store: &Store, source: &BackupSource) -> Result<(), Status> {
-        // Include what has vanished since the last listing. The repository may be gone for good.
+        // Include what has vanished since the last listing. The repository may be gone permanently.
         let (credentials, raft) = (&self.shared.credentials, &self.shared.raft);
         let _ = snapshot_records::audit(credentials, raft, store, source).await;
 

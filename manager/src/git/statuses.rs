@@ -26,7 +26,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 /// commits are dropped. Such a commit may no longer exist.
 const MAX_BACKLOG_FAILURES: u32 = 12;
 
-/// What an attempt depends on. A change ends the wait for a retry.
+/// The inputs of an attempt. A change ends the wait for a retry.
 #[derive(PartialEq)]
 struct Subject {
     api: ForgeApi,

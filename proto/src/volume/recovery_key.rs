@@ -3,7 +3,7 @@
 //! Existing backups depend on the text form and on the derivation, so neither may ever change.
 //!
 //! A cluster's first key has its repositories directly below the policy's location. A key that
-//! replaces another has new repositories in a directory of its own, because whoever has opened a
+//! replaces another has new repositories in a directory of its own, because a client that has opened a
 //! restic repository knows its master key, which a new password does not change.
 
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What a restore does with the credentials in a backup.
+//! Tests of how a restore treats the credentials in a backup.
 
 use shoal_tests::{Agent, Host, skip};
 

@@ -1,4 +1,4 @@
-//! What a commit needs, and what it may do, before it is built.
+//! Tests of a commit's questions and effects before it is built.
 
 use std::io::Write;
 use std::process::{Command, Stdio};

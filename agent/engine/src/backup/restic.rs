@@ -67,7 +67,7 @@ pub(super) struct Restic<'a> {
     secrets: Vec<(String, String)>,
     pub(super) scratch: Scratch,
     pub(super) local: Arc<LocalLocks>,
-    /// The same volume's repositories under replaced recovery keys, oldest first.
+    /// Repositories of this volume under replaced recovery keys, oldest first.
     pub(super) earlier: Vec<Self>,
 }
 

@@ -23,7 +23,7 @@ const MAX_CACHED_FILES: u64 = 150;
 /// Asks for the whole history, also in a shallow repository (git-fetch(1), `--unshallow`).
 const FULL_DEPTH: &str = "--depth=2147483647";
 
-/// What a repository is to its source.
+/// The role of a repository in its source.
 #[derive(Clone, Copy)]
 pub(super) enum Role<'a> {
     /// The source's own repository, with its branch or tag.

@@ -363,7 +363,7 @@ impl<'a> Merge<'a> {
             written += 1;
         }
 
-        // The records must not claim contents that a power loss could still take away.
+        // The records must not claim contents that a power loss could still erase.
         let written = &changes[..written];
         disk::sync(&self.root, &Vec::from_iter(written.iter().map(|(path, _)| path.as_path())))?;
         for (path, file) in written {

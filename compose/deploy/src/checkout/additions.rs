@@ -1,4 +1,4 @@
-//! What a Git source adds to the compose files of a commit: a file for a lone Dockerfile, an override
+//! A Git source's additions to a commit's compose files: a file for a lone Dockerfile, an override
 //! file and domains.
 
 use std::collections::BTreeMap;

@@ -12,7 +12,7 @@ use crate::{DeployError, absolute};
 
 const HOME: &str = "HOME";
 
-/// What is needed to load a project.
+/// The inputs for loading a project.
 pub(super) struct Layout {
     /// The project directory. As in Compose, it is that of the first compose file.
     pub(super) dir: String,

@@ -48,7 +48,7 @@ pub(super) enum Untrusted {
     PlainHttp(String),
 }
 
-/// What vouches for a release.
+/// The means of authenticating a release.
 pub(crate) enum Trust {
     /// A signature by the publisher's key. `name` identifies the key in errors.
     Key { key: PublicKey, name: String },

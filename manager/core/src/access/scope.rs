@@ -1,4 +1,4 @@
-//! What a viewer who is limited to stacks may see.
+//! Visibility rules for a viewer who is limited to stacks.
 //!
 //! The manager that receives a call [checks its request](StackScope::authorize_request) and
 //! [filters its responses](StackScope::filter_response), so other nodes need not know the limit. A

@@ -9,7 +9,7 @@ use shoal_proto::{BackupId, v1};
 
 use super::{ConvertError, Meta, Store};
 
-/// What the cluster knows to be in one backup repository.
+/// The cluster's record of the snapshots in one backup repository.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SnapshotRecord {
     /// Derived from the location.

@@ -1,4 +1,4 @@
-//! What the variables, domains and override file of a source make of a commit.
+//! Tests of how a source's variables, domains and override file change a commit's project.
 
 use shoal_proto::v1::{GitDomain, StackSource};
 

@@ -32,7 +32,7 @@ pub struct Draft {
     pub changes: Changes,
 }
 
-/// What a user must decide before a commit is built.
+/// The decisions that a user must make before a commit is built.
 #[derive(Debug, Clone, Default)]
 pub struct Question {
     missing: Option<GitMissingInputs>,

@@ -1,7 +1,7 @@
 //! The cluster's record of each backup repository, which outranks what the repository says
 //! (docs/internals/decisions/0138).
 //!
-//! Whoever can write to a repository can delete snapshots, and with its password also add some of
+//! A client that can write to a repository can delete snapshots, and with its password also add some of
 //! any date. The record therefore names the snapshots that the cluster has created. Every backup and
 //! every check compares it with a listing, and a snapshot is released before Shoal deletes it.
 

@@ -1,4 +1,4 @@
-//! What a commit is asked before it is built, and which answers count.
+//! Tests of the questions before a commit is built, and of which answers count.
 
 use shoal_proto::v1::{
     BuildSpec, GitMissingInputs, GitSyncPreview, MissingVariable, Mount, MountType,

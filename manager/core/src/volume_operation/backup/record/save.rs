@@ -24,7 +24,7 @@ pub enum RecordError {
     NotListed,
 }
 
-/// What the retention rules make of a repository after a backup.
+/// The result of applying the retention rules to a repository after a backup.
 #[derive(Debug, Default)]
 pub struct Expiry {
     /// The snapshots to delete once the changes have been committed.
