@@ -108,6 +108,9 @@ fn admin_grants_the_docker_socket_by_name_and_is_revoked() {
 
     let approve = format!("stack source approve proxy --commit {commit} --accept-grants");
     ctl(agent, 1, &approve);
+    let abbreviated = approve.replace(&commit, &commit[..12]);
+    let refused = ctl(agent, 1, &format!("{abbreviated} --grant docker-socket"));
+    assert!(refused.contains("needs the full commit ID"), "{refused}");
     ctl(agent, 0, &format!("{approve} --grant docker-socket"));
     ctl(agent, 0, "exec proxy_web test -S /var/run/docker.sock");
 

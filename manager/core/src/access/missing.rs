@@ -3,6 +3,8 @@
 //! The checks stop at the first denial. Repeating them with each denied grant added keeps the list
 //! exact, whichever check asks for a grant.
 
+use std::path::{Component, Path};
+
 use shoal_proto::v1::{BuildSpec, MissingGrant};
 
 use super::{Denied, Grant, GrantKind, Policy};
@@ -12,6 +14,8 @@ use crate::store::{Changes, GitSource, Store};
 const MAX_LISTED: usize = 128;
 /// Maximum length in bytes of a listed grant, which a repository chooses.
 const MAX_GRANT_LEN: usize = 512;
+/// The paths of a node's run directory, which has the Docker socket and the agent's own.
+const RUN_DIRS: [&str; 2] = ["/run/shoal", "/var/run/shoal"];
 
 /// Returns the grants that `source` needs to run `builds` and to make `changes`.
 ///
@@ -43,13 +47,28 @@ pub(crate) fn missing_grants(
             return Err(Denied::Grant { subject, grant });
         }
         access.grants.push(text.clone());
+
+        let exposes_socket = grant.kind == GrantKind::Bind && may_expose_socket(&grant.pattern);
+        let warning = if exposes_socket { ", which can expose the Docker socket" } else { "" };
         missing.push(MissingGrant {
             grant: text,
-            reason: subject.trim_end_matches(',').to_owned(),
-            must_be_named: grant.kind == GrantKind::DockerSocket,
+            reason: format!("{}{warning}", subject.trim_end_matches(',')),
+            must_be_named: exposes_socket || grant.kind == GrantKind::DockerSocket,
         });
     }
     Ok(missing)
+}
+
+/// Returns whether a bind mount of `source` can reach the sockets of a node. A read-only mount does not
+/// keep a task from connecting to them.
+fn may_expose_socket(source: &str) -> bool {
+    let source = Path::new(source);
+    let overlaps = |dir: &str| Path::new(dir).starts_with(source) || source.starts_with(dir);
+
+    // Only the node knows where ".." and the symlinks in /proc lead.
+    let has_parent_dir = source.components().any(|part| part == Component::ParentDir);
+    let is_in_proc = source.parent().is_some_and(|parent| parent.starts_with("/proc"));
+    has_parent_dir || is_in_proc || RUN_DIRS.into_iter().any(overlaps)
 }
 
 impl Policy<'_> {

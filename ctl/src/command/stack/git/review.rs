@@ -31,8 +31,8 @@ pub(crate) struct Approve {
     /// Approve whichever commit is waiting, without a prompt
     #[arg(short, long)]
     force: bool,
-    /// Add the grants that the commit needs to the source, except for the Docker socket; only for
-    /// admins
+    /// Add the grants that the commit needs to the source, except for the Docker socket; needs the
+    /// full ID in --commit; only for admins
     #[arg(long, requires = "commit")]
     accept_grants: bool,
     /// Add this grant to the source, such as docker-socket; only for admins
@@ -97,6 +97,15 @@ impl WaitingCommit {
 impl Approve {
     pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
         let (source, sync, plan) = self.waiting.load(client).await?;
+        // Anyone who can push can make two commits whose short IDs are equal.
+        let is_exact = self.waiting.commit.as_deref() == Some(sync.commit_id());
+        ensure!(
+            is_exact || !self.accept_grants,
+            "--accept-grants needs the full commit ID, because another commit can have the same \
+             prefix; review the waiting commit with \"ctl stack source inspect {}\"",
+            self.waiting.stack
+        );
+
         let decision = ReviewGitSyncRequest {
             approve: true,
             accept_grants: self.accept_grants,

@@ -122,7 +122,7 @@ pub(super) fn explain(source: &GitSource) -> String {
         }
         GitSourceState::AwaitingApproval => match &sync.missing {
             Some(missing) => {
-                let advice = approve_advice(stack, short_id(sync.commit.as_ref()), missing);
+                let advice = approve_advice(stack, sync.commit_id(), missing);
                 format!("commit {commit} {}\n{advice}", missing.describe(stack))
             }
             None => format!("commit {commit} waits for \"ctl stack source approve {stack}\""),
@@ -166,7 +166,9 @@ fn approve_advice(stack: &str, id: &str, missing: &GitMissingInputs) -> String {
     }
 
     let named = missing.grants.iter().filter(|needed| needed.must_be_named);
-    let flags: Vec<String> = named.map(|needed| format!(" --grant {}", needed.grant)).collect();
+    // The commit chooses the path of a grant, and an admin pastes the command into a shell.
+    let words = named.filter_map(|needed| shlex::try_quote(&needed.grant).ok());
+    let flags: Vec<String> = words.map(|word| format!(" --grant {word}")).collect();
     format!(
         "To accept this list, run \"{command} --commit {id} --accept-grants{}\"",
         flags.concat()

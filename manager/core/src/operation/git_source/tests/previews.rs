@@ -135,6 +135,29 @@ fn docker_socket_must_be_named_and_reserves_the_source_for_admins() {
 }
 
 #[test]
+fn accepting_the_list_omits_paths_that_expose_the_docker_socket() {
+    for (source, is_accepted) in [
+        ("/", false),
+        ("/var/run", false),
+        ("/run/shoal/shoal.sock", false),
+        ("/proc/1/root/run", false),
+        ("/proc", true),
+        ("/run/udev", true),
+        ("/etc/localtime", true),
+    ] {
+        let mut spec = with_socket();
+        source.clone_into(&mut container(&mut spec, "web").mounts.last_mut().unwrap().source);
+        let mut site = Site::new();
+        site.preview("first", &spec, &GitSyncPreview::default());
+
+        let accepted = site.clone().answer(ADMIN, &site.acceptance());
+        assert_eq!(accepted.is_ok(), is_accepted, "{source}");
+        let add_grants = vec![format!("bind={source}")];
+        site.answer(ADMIN, &ReviewGitSyncRequest { add_grants, ..site.acceptance() }).unwrap();
+    }
+}
+
+#[test]
 fn values_are_required_and_are_no_approval() {
     let mut site = Site::new();
     site.set(ADMIN, &requiring_approval(true)).unwrap();
