@@ -11,6 +11,7 @@ use shoal_proto::api::git_source;
 use shoal_proto::spec::image_name::{self, CLUSTER, STACK_SEPARATORS, local_path};
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::{BuildSpec, ImageOrigin, MountType, ServiceSpec, TaskSpec};
+use shoal_proto::volume::file_image;
 
 use super::{Denied, GrantKind, Policy};
 use crate::store::Service;
@@ -114,14 +115,20 @@ impl Policy<'_> {
             let stack = self.stack_name(service.stack)?;
             Some(is_local && path.strip_prefix(&stack)?.starts_with(STACK_SEPARATORS))
         };
-        self.store
-            .services()
-            .filter(|service| !self.manages_id(service.stack))
-            .map(|service| (service, image_name::repository(service.image())))
-            .filter(|(service, repository)| is_built_for_stack(service, repository) == Some(true))
-            .map(|(_, repository)| repository)
-            .filter(|repository| self.require_shared(GrantKind::Image, repository).is_err())
-            .collect()
+
+        let mut repositories = BTreeSet::new();
+        for service in self.store.services().filter(|service| !self.manages_id(service.stack)) {
+            let repository = image_name::repository(service.image());
+            if is_built_for_stack(service, &repository) == Some(true) {
+                repositories.insert(repository);
+            }
+            if service.spec.task().container().file_images().next().is_some() {
+                let stack = self.stack_name(service.stack);
+                repositories.extend(stack.map(|stack| file_image::repository(&stack)));
+            }
+        }
+        repositories.retain(|name| self.require_shared(GrantKind::Image, name).is_err());
+        repositories
     }
 
     /// Checks a build, and separates its caches from those of users with other stacks.

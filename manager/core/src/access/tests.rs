@@ -127,6 +127,24 @@ fn deployer_cannot_feed_an_image_to_a_privileged_service() {
 }
 
 #[test]
+fn stack_with_a_similar_name_cannot_read_the_project_files_of_another() {
+    let mut cluster = ownership::cluster_at(shoal_proto::PROTOCOL_VERSION);
+    deploy_as_admin(&mut cluster, stack_spec("bank-project", &["web"]));
+    deploy_as_admin(&mut cluster, stack_spec("bank", &["web"]));
+    let mut web = crate::store::Service::clone(cluster.store.service_by_name("bank_web").unwrap());
+    let task = std::sync::Arc::make_mut(&mut web.spec).task.get_or_insert_default();
+    let image = "bank-project-files:1@sha256:1".to_owned();
+    let files = v1::PayloadReference { image, ..Default::default() };
+    task.container.get_or_insert_default().payloads.push(files);
+    cluster.put(web);
+
+    let access = Access { stacks: vec!["bank-*".to_owned()], ..deployer(&[]) };
+    let policy = Policy::new(&cluster.store, &access);
+    assert_eq!(verdict(policy.check_image_use("bank-project-files:1")), "image=bank-project-files");
+    assert!(policy.image_reader().other_repositories.contains(&"bank-project-files".to_owned()));
+}
+
+#[test]
 fn no_grant_opens_a_service_with_the_docker_socket() {
     for source in ["/var/run/docker.sock", shoal_proto::spec::docker_socket::VIEWER_SOURCE] {
         let (mut cluster, plain) = (Cluster::default(), stack_spec("a", &["web"]));
