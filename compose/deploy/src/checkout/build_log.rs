@@ -9,6 +9,8 @@ use super::LogSink;
 
 /// The length in bytes at which a line of output is cut off.
 const MAX_LINE_BYTES: usize = 8 << 10;
+/// Maximum number of running steps that are tracked. A compromised build node can report any number.
+const MAX_RUNNING_STEPS: usize = 1024;
 
 pub(super) struct BuildLog {
     log: LogSink,
@@ -24,6 +26,10 @@ impl BuildLog {
 
     /// Logs an event of the build `job`, whose name is empty if it is the only build.
     pub(super) fn add(&mut self, job: &str, progress: Progress) {
+        if self.running.len() >= MAX_RUNNING_STEPS {
+            self.running.pop_first();
+        }
+
         let write = |label: &str, line: &[u8]| {
             (self.log)(&format!("{label} {}", plain(&String::from_utf8_lossy(line))));
         };
@@ -76,4 +82,22 @@ fn plain(line: &str) -> String {
     let first = parts.next();
     let rest = parts.filter_map(|part| Some(part.split_once(|end| ('@'..='~').contains(&end))?.1));
     first.into_iter().chain(rest).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use shoal_proto::v1::BuildStep;
+
+    use super::*;
+
+    #[test]
+    fn steps_that_never_end_use_bounded_memory() {
+        let mut log = BuildLog::new(Arc::new(|_: &str| {}));
+        for number in 0..5000 {
+            log.add("web", Progress::Step(BuildStep { number, ..BuildStep::default() }));
+        }
+        assert_eq!(log.running.len(), MAX_RUNNING_STEPS);
+    }
 }

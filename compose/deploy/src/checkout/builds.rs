@@ -213,7 +213,8 @@ impl Builder {
         progress: ProgressSender,
     ) -> Result<BuildDone, Status> {
         let (request_sender, request_receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        let (cached_sender, cached_receiver) = std::sync::mpsc::channel();
+        // Each file list has one response. A compromised build node can send more, which are dropped.
+        let (cached_sender, cached_receiver) = std::sync::mpsc::sync_channel(1);
 
         // The upload gets a clone, because the stream must stay open until the build has finished.
         let sender = request_sender.clone();
@@ -234,7 +235,7 @@ impl Builder {
             while let Some(update) = updates.message().await? {
                 match update.progress {
                     Some(Progress::Done(done)) => return Ok(done),
-                    Some(Progress::CachedFiles(files)) => drop(cached_sender.send(files)),
+                    Some(Progress::CachedFiles(files)) => drop(cached_sender.try_send(files)),
                     Some(other) => drop(progress.send((index, other)).await),
                     None => {}
                 }
