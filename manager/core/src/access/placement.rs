@@ -29,7 +29,9 @@ impl Policy<'_> {
     /// Adds the user's constraints to those that `service` already has.
     pub(super) fn impose_on_service(&self, service: &mut Arc<Service>) {
         let stored = self.store.service(service.id).map(|old| old.imposed_constraints.clone());
-        let all = union(&stored.unwrap_or_default(), &self.constraints());
+        // A rollback or a restore may have given constraints to a service that it creates.
+        let kept = stored.unwrap_or_else(|| service.imposed_constraints.clone());
+        let all = union(&kept, &self.constraints());
         if all != service.imposed_constraints {
             Arc::make_mut(service).imposed_constraints = all;
         }

@@ -9,6 +9,7 @@ mod diff;
 pub mod drift;
 mod expired_volumes;
 mod fields;
+pub(crate) mod imposed;
 mod plan;
 mod revert;
 mod rollback;

@@ -8,6 +8,7 @@ use shoal_proto::{PROTOCOL_VERSION, TokenId};
 use super::ownership::cluster_at;
 use super::*;
 use crate::rules::placement::PlacementRules;
+use crate::stack::history::{self, RollbackOptions};
 use crate::store::{Node, Token};
 
 const WORKERS: &str = "constraint=node.role==worker";
@@ -78,6 +79,19 @@ fn constraint_outlasts_other_deploys_until_an_admin_lifts_it() {
         placement::follow_grants(store, context, changes).unwrap();
     });
     assert!(imposed(&cluster).is_empty());
+}
+
+#[test]
+fn service_that_an_admins_rollback_creates_has_the_constraints_of_its_stack() {
+    let mut cluster = mixed_cluster();
+    deploy_with(&mut cluster, stack_spec("a", &["db"]), &[WORKERS]);
+    let mut revision = history::as_running(&cluster.store, "a").unwrap();
+    revision.snapshot = stack_spec("a", &["db", "web"]);
+
+    cluster.commit(|store, context, changes| {
+        history::roll_back(store, &revision, RollbackOptions::default(), context, changes).unwrap();
+    });
+    assert_eq!(imposed(&cluster), ["node.role==worker"]);
 }
 
 #[test]

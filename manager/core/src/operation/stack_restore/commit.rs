@@ -18,6 +18,7 @@ use crate::operation::git_source;
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::rules::lookup;
+use crate::stack::history::imposed;
 use crate::stack::{self, Action, Commit, history, rollout};
 use crate::store::{Changes, Object, Restore, Stack, Store};
 use crate::volume_operation::Batch;
@@ -25,6 +26,9 @@ use crate::volume_operation::Batch;
 /// Marks the services in a plan that had completed when the backup was taken. Its value is the time
 /// of the completion. It is never deployed.
 pub(super) const COMPLETE_LABEL: &str = "shoal.restore.complete";
+/// Carries the imposed constraints of the backup's stack in a plan's services, one per line. It is
+/// never deployed.
+pub(super) const IMPOSED_LABEL: &str = "shoal.restore.imposed-constraints";
 
 /// Returns the changes that end a restore, except those to its volumes.
 pub(super) fn finish(
@@ -181,7 +185,14 @@ fn deploy_revision(
         .filter_map(|service| Some((service.name.clone(), service.labels.remove(COMPLETE_LABEL)?)))
         .collect();
 
+    let mut constraints = imposed::of_stack(store, store, &spec.name);
+    for service in unmarked.services.iter_mut().flat_map(|service| &mut service.spec) {
+        let lines = service.labels.remove(IMPOSED_LABEL).unwrap_or_default();
+        constraints.extend(lines.lines().map(str::to_owned));
+    }
+
     let summary = deploy_stack(store, unmarked, true, context, changes)?;
+    imposed::apply(&constraints, &summary.created, changes);
     for (name, completed_at) in complete {
         let Some(new) = changes.service_mut(&name) else { continue };
         let unchanged = store.service(new.id).filter(|old| old.spec_version == new.spec_version);

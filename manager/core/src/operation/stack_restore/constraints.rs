@@ -1,14 +1,45 @@
-//! Adapts the placement constraints of a backup whose nodes are gone.
+//! Adapts the placement constraints of a backup whose nodes are gone, and keeps the imposed ones.
 
 use std::slice;
 
+use shoal_proto::api::grant::imposed_constraints;
 use shoal_proto::v1::{NodeState, StackSpec, service_mode::Mode};
 
+use super::commit::IMPOSED_LABEL;
 use crate::rules::placement::PlacementRules;
+use crate::stack::history::imposed;
 use crate::store::{Node, Store};
 
 fn meets(node: &Node, constraints: &[String]) -> bool {
     PlacementRules::from_constraints(constraints).violation(node).is_none()
+}
+
+/// Records in `stack` the constraints that were imposed on it in `backup`. Leaves out those that no
+/// node meets and nobody has any more, because no command could lift them, and returns warnings.
+pub(super) fn mark_imposed(store: &Store, backup: &Store, stack: &mut StackSpec) -> Vec<String> {
+    let (mut kept, mut warnings) = (Vec::new(), Vec::new());
+    for constraint in imposed::of_stack(store, backup, &stack.name) {
+        let rules = PlacementRules::from_imposed(slice::from_ref(&constraint));
+        let is_met = store.nodes().any(|node| rules.violation(node).is_none());
+        let is_held = store
+            .tokens()
+            .any(|token| imposed_constraints(&token.access.grants).contains(&constraint));
+        if is_met || is_held {
+            kept.push(constraint);
+        } else {
+            warnings.push(format!(
+                "no node meets the backup's imposed constraint {constraint}, so it is not restored"
+            ));
+        }
+    }
+
+    for service in stack.services.iter_mut().flat_map(|service| &mut service.spec) {
+        service.labels.remove(IMPOSED_LABEL);
+        if !kept.is_empty() {
+            service.labels.insert(IMPOSED_LABEL.to_owned(), kept.join("\n"));
+        }
+    }
+    warnings
 }
 
 /// Replaces the constraints that no reachable node meets with the service's current constraints, or

@@ -261,6 +261,7 @@ fn plan(
         true => present_data::has(store, point, source),
         false => point.has(source),
     });
+    status.warnings.extend(constraints::mark_imposed(store, &point.store, &mut spec));
 
     let logins = services(&point.store, &status.stack).filter_map(|service| {
         Some((

@@ -277,6 +277,23 @@ fn removed_stack_returns_without_the_node_of_its_database() {
 }
 
 #[test]
+fn removed_stack_returns_with_the_imposed_constraints_that_can_be_met() {
+    let (mut site, mut point) = Site::new();
+    let mut web = store::Service::clone(site.0.store.service_by_name("app_web").unwrap());
+    web.imposed_constraints = vec!["node.labels.a!=1".to_owned(), "node.labels.b==1".to_owned()];
+    site.0.put(web);
+    point.store = site.0.store.clone();
+
+    site.remove();
+    let warnings = site.start(&point).unwrap().warnings;
+    assert!(warnings.iter().any(|warning| warning.contains("node.labels.b==1")), "{warnings:?}");
+    site.run(MAX_STEPS);
+    let web = site.0.store.service_by_name("app_web").unwrap();
+    assert_eq!(web.imposed_constraints, ["node.labels.a!=1"]);
+    assert!(!web.spec.labels.contains_key(super::commit::IMPOSED_LABEL));
+}
+
+#[test]
 fn later_deploy_or_removal_abandons_the_restore() {
     let (mut site, point) = Site::new();
     let old = site.copies();

@@ -9,7 +9,7 @@ use shoal_proto::v1::{
     PayloadKind, ProjectFile, StackPayload, StackSource, StackSpec, UpdateState, UpdateStatus,
 };
 
-use super::{diff, keep_access_rules, revert, snapshot};
+use super::{diff, imposed, keep_access_rules, revert, snapshot};
 use crate::clock_random::Context;
 use crate::deploy::variables::{self, ChangedVariable};
 use crate::deploy::{
@@ -48,6 +48,7 @@ pub fn roll_back(
 
     let mut summary = deploy_stack(store, spec.clone(), true, context, changes)?;
     mark_as_rolling_back(&summary.updated, revision, options, context, changes);
+    imposed::apply(&imposed::of_stack(store, store, &spec.name), &summary.created, changes);
 
     if options.skip_jobs || options.after_failure {
         let status = rollback_status(UpdateState::RolledBack, revision, options, context);
