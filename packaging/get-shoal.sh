@@ -164,12 +164,20 @@ install_client() {
     case :$PATH: in *:"$prefix/bin":*) ;; *) echo "$prefix/bin is not in your PATH" ;; esac
 }
 
+# download_with_wget NAME: wget cannot be told to stay on HTTPS, so its redirects are checked afterwards.
+download_with_wget() {
+    wget -q -S -O "$work/$1" "$location/$1" 2>"$work/headers" || return
+    if [ "${location%%:*}" = https ] && grep -Eiq '^ *location:[[:space:]]*(http|ftp):' "$work/headers"; then
+        fail "$location/$1 redirects to an unencrypted URL; nothing was installed"
+    fi
+}
+
 # download NAME [CONSEQUENCE]: copies a file of the release into $work.
 download() {
     case $location in
     http://* | https://*)
         if has curl; then curl -fsSL --connect-timeout 20 --proto-redir "=https,${location%%:*}" -o "$work/$1" "$location/$1"
-        elif has wget; then wget -q -O "$work/$1" "$location/$1"
+        elif has wget; then download_with_wget "$1"
         else fail "install curl or wget first"
         fi
         ;;

@@ -37,6 +37,21 @@ fn installs_only_a_verified_client_for_the_platform() {
     }
 }
 
+/// Runs the script on a host that has only a wget, which reports a redirect as GNU's and BusyBox's do.
+const REDIRECTED_INSTALL: &str = r#"mkdir bin
+for tool in uname mktemp id grep rm; do ln -s "$(command -v $tool)" bin; done
+printf '#!/bin/sh\necho "  Location: http://localhost/SHA256SUMS" >&2\n' >bin/wget; chmod +x bin/wget
+PATH=$PWD/bin /bin/sh "$0" --client --release-key none https://localhost"#;
+
+#[test]
+fn wget_must_not_leave_https() {
+    let dir = tempfile::tempdir().unwrap();
+    let installer = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/get-shoal.sh");
+    let mut shell = Command::new("sh");
+    let output = Output::of(shell.args(["-ec", REDIRECTED_INSTALL, installer]).current_dir(&dir));
+    assert!(output.stderr.contains("redirects to an unencrypted URL"), "{output:#?}");
+}
+
 /// Defines `publish VERSION`, which replaces the release with one that the publisher has signed.
 const PUBLISHER: &str = r#"export SHOAL_CONFIG=$PWD/config
 sums() { (cd release; sha256sum shoal* >SHA256SUMS); }

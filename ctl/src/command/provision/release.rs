@@ -165,15 +165,22 @@ fn checksum_of<'a>(name: &str, list: &'a str) -> Option<&'a str> {
 fn download(url: &str) -> anyhow::Result<Vec<u8>> {
     let redirects = if url.starts_with("https:") { "=https" } else { "=http,https" };
     let curl = ["-fsSL", "--connect-timeout", "20", "--proto-redir", redirects];
-    for (program, options) in [("curl", &curl[..]), ("wget", &["-q", "-O", "-"][..])] {
+    for (program, options) in [("curl", &curl[..]), ("wget", &["-q", "-S", "-O", "-"][..])] {
         let output = match Command::new(program).args(options).arg(url).output() {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             output => output.with_context(|| format!("cannot run {program}"))?,
         };
+        let log = String::from_utf8_lossy(&output.stderr);
+        if url.starts_with("https:") && log.lines().any(is_unencrypted_redirect) {
+            bail!("the server redirects to an unencrypted URL");
+        }
         if output.status.success() {
             return Ok(output.stdout);
         }
-        match String::from_utf8_lossy(&output.stderr).trim() {
+
+        // wget prints only the headers of the responses.
+        let message = if program == "wget" { "" } else { log.trim() };
+        match message {
             "" => bail!("{program} failed ({})", output.status),
             message => bail!("{message}"),
         }
@@ -181,9 +188,29 @@ fn download(url: &str) -> anyhow::Result<Vec<u8>> {
     bail!("install curl or wget, or download the release and use --package DIR")
 }
 
+/// Tests a header that `wget -S` prints. Unlike curl, wget cannot be told to stay on HTTPS.
+fn is_unencrypted_redirect(header: &str) -> bool {
+    let header = header.to_ascii_lowercase();
+    let target = header.trim_start().strip_prefix("location:").unwrap_or_default().trim_start();
+    target.starts_with("http:") || target.starts_with("ftp:")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn redirect_must_stay_on_https() {
+        for (header, is_refused) in [
+            ("  Location: http://example.com/a", true),
+            ("  location:HTTP://example.com/a", true),
+            ("  Location: https://example.com/a", false),
+            ("  Location: /a", false),
+            ("  HTTP/1.1 302 Found", false),
+        ] {
+            assert_eq!(is_unencrypted_redirect(header), is_refused, "{header}");
+        }
+    }
 
     #[test]
     fn package_matches_the_host_and_its_checksum() {
