@@ -123,8 +123,12 @@ pub(super) async fn info(
     let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
     let request = ListContainersRequest { all: true, sizes: false, ..Default::default() };
     let containers = client.containers.list_containers(request).await?.into_inner().containers;
-    let images = client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
-    let shown = docker_info(&info, &containers, images.len());
+    let images = match client.images.list_images(ListImagesRequest::default()).await {
+        // A viewer who is limited to stacks sees no images.
+        Err(status) if status.code() == tonic::Code::PermissionDenied => 0,
+        listed => listed?.into_inner().images.len(),
+    };
+    let shown = docker_info(&info, &containers, images);
     match output_format.is_default() {
         true => output::lines(&render(&shown, &info))?,
         false => output_format.print_one(&Inspected::new(shown, &info))?,

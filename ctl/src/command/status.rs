@@ -109,10 +109,10 @@ async fn print(
         false => status.backup_coverage.iter().try_for_each(super::backup::policy::print_status)?,
     }
 
-    output::line(format!(
-        "Notifiers: {}",
-        describe_notifiers(status.notifiers.unwrap_or_default())
-    ))?;
+    // A viewer who is limited to stacks is not told about notifiers.
+    if let Some(notifiers) = status.notifiers {
+        output::line(format!("Notifiers: {}", describe_notifiers(notifiers)))?;
+    }
     for silence in &status.silences {
         output::line(format!("Silenced:  {}", super::notify::silence::describe(silence)))?;
     }

@@ -3,7 +3,7 @@ import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { RouteStatus } from "@/generated";
 import { cluster } from "@/state/cluster";
-import { canManage } from "@/state/user";
+import { canManage, isLimitedViewer } from "@/state/user";
 import { Button } from "@/ui/Button";
 import { DialogButton } from "@/ui/Dialog";
 import { saveText } from "@/ui/download";
@@ -22,9 +22,11 @@ const RouteCheckCard = lazy(async () => (await import("./RouteCheck")).RouteChec
 export function RouteActions({ status }: { status: RouteStatus }) {
   return (
     <div class="row">
-      <DialogButton variant="quiet" dialog={<RouteCheckDialog url={status.url} />}>
-        Check
-      </DialogButton>
+      {!isLimitedViewer() && (
+        <DialogButton variant="quiet" dialog={<RouteCheckDialog url={status.url} />}>
+          Check
+        </DialogButton>
+      )}
       {status.stack && canManage(status.stack) && (
         <DialogButton variant="quiet" dialog={<MaintenanceDialog status={status} />}>
           Maintenance

@@ -3,7 +3,7 @@ import { formatResources } from "@/model/format";
 import { paths } from "@/model/paths";
 import { cluster, tasksOfNode } from "@/state/cluster";
 import { nodeRole, nodeStatus } from "@/state/status";
-import { isAdmin } from "@/state/user";
+import { isAdmin, isLimitedViewer } from "@/state/user";
 import { Labels } from "@/ui/Badge";
 import { Properties, Property } from "@/ui/Card";
 import { NotFound, Page } from "@/ui/Page";
@@ -22,7 +22,7 @@ import { NodeVolumes } from "./NodeVolumes";
 export function NodePage({ name, tab }: { name: string; tab?: string }) {
   const node = cluster.nodes.named(name);
   if (!node) return <NotFound what={`Node ${name}`} />;
-  const isReady = node.status?.state === NodeState.READY;
+  const hasUsage = node.status?.state === NodeState.READY && !isLimitedViewer();
   const conflicts =
     node.status?.portConflicts.map(
       ({ port, holder }) => `Published port ${port} is in use by ${holder || "another process"}.`,
@@ -40,9 +40,9 @@ export function NodePage({ name, tab }: { name: string; tab?: string }) {
         ]}
       />
       <NodeProperties node={node} />
-      {isReady && <Capacity node={node.id} />}
+      {hasUsage && <Capacity node={node.id} />}
       <TaskTable tasks={tasksOfNode(node.id)} />
-      {isReady && <UsageCharts node={node.id} />}
+      {hasUsage && <UsageCharts node={node.id} />}
     </>
   );
   return (

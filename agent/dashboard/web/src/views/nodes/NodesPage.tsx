@@ -4,7 +4,7 @@ import { formatResources } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { cluster, tasksOfNode } from "@/state/cluster";
 import { isRunning, nodeRole, nodeStatus } from "@/state/status";
-import { isAdmin } from "@/state/user";
+import { isAdmin, isLimitedViewer } from "@/state/user";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
@@ -73,7 +73,7 @@ export function NodesPage() {
           }
         />
       </Card>
-      <UsageCharts />
+      {!isLimitedViewer() && <UsageCharts />}
     </Page>
   );
 }

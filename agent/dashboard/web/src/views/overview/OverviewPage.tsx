@@ -12,6 +12,7 @@ import {
   stackStatus,
   taskStatus,
 } from "@/state/status";
+import { isLimitedViewer } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
 import { AlertList } from "@/views/alerts/AlertList";
@@ -66,7 +67,7 @@ export function OverviewPage() {
           <NodeMap />
         </div>
         <div class="column">
-          <Capacity />
+          {!isLimitedViewer() && <Capacity />}
           <RecentDeploys />
         </div>
       </div>
