@@ -140,6 +140,15 @@ fn packed_list_counts_its_elements() {
 }
 
 #[test]
+fn checksums_of_all_file_groups_fit() {
+    let group_checksums = shoal_proto::volume::file_image::group_checksums(std::iter::empty());
+    let request =
+        shoal_proto::v1::CompareVolumeFilesRequest { group_checksums, ..Default::default() };
+    let kind = MessageType::request("/shoal.v1.Volumes/CompareVolumeFiles");
+    assert_eq!(check(kind, &request.encode_to_vec()), Ok(()));
+}
+
+#[test]
 fn nesting_is_limited() {
     let (kind, request) = (MessageType::request(DEPLOY), deploy_request(1, preferences(1)));
     assert_eq!(check_element(kind, &request, 6, &mut Totals::new()), Ok(()));
