@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::process::Stdio;
 
 use shoal_tests::{Agent, Output, images_missing, serial_guard, skip};
@@ -66,7 +67,9 @@ services:
     fn assert_served_by(&self, versions: &[u32], work: impl FnOnce()) {
         let mut client = self.agent.host.command("python3");
         client.args(["-c", include_str!("django_client.py"), &self.ca, self.agent.host.address()]);
-        let client = client.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut client = client.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        // A deploy can fail sooner than Python starts.
+        client.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
 
         work();
 

@@ -1,6 +1,7 @@
 """Usage: django_client.py CA NODE
 
-Sends GET and POST requests on four connections until its input ends. Then prints the number of each outcome as JSON."""
+Sends GET and POST requests on four connections until its input ends. Prints an empty line after the first
+outcome, and at the end the number of each outcome as JSON."""
 
 import collections
 import http.client
@@ -30,12 +31,15 @@ def run(method):
         except (OSError, http.client.HTTPException) as error:
             outcomes.append(f"{method}: {error!r}")
             connection.close()
+        started.set()
 
 
-outcomes, done = [], threading.Event()
+outcomes, started, done = [], threading.Event(), threading.Event()
 threads = [threading.Thread(target=run, args=[method]) for method in ["GET", "POST"] * 2]
 for thread in threads:
     thread.start()
+started.wait()
+print(flush=True)
 sys.stdin.read()
 done.set()
 for thread in threads:
