@@ -18,6 +18,7 @@ use shoal_rpc::client::Client;
 
 use crate::stored_source::fingerprint;
 use crate::{DeployError, ProjectSource};
+pub(crate) use base_image_order::referenced_images;
 pub use context_writer::{ContextWriter, is_cached};
 pub use job::{BuildContext, Job, MAX_SECRET_BYTES, SshSocket, is_supported_cache, is_url, jobs};
 pub use schedule::{BuildError, ProgressSender, run};

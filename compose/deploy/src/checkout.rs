@@ -15,6 +15,7 @@ mod copied_paths;
 mod draft;
 mod fetcher;
 mod findings;
+mod image_grants;
 mod inputs;
 mod layout;
 mod preview;

@@ -65,6 +65,11 @@ impl PinTarget<'_> {
         (*current == name || image_name::without_digest(current) == name).then_some(current)
     }
 
+    /// Returns the requested image name, unless the service already has that image.
+    pub(crate) fn new_image(&self) -> Option<String> {
+        self.requested_image().filter(|_| self.current_pin().is_none())
+    }
+
     /// Returns the deployed digest of the requested tag, if that image was created in the cluster.
     fn deployed_local_digest(&self) -> Option<&str> {
         let is_local = self.current.as_ref()?.origin == ImageOrigin::Local;

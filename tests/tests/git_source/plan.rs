@@ -42,14 +42,19 @@ fn commit_is_built_only_after_one_round_of_answers_and_its_approval() {
         "services: {{web: {{{SERVICE}, build: ., ports: ['8001:80', '8002:81'], env_file: web.env, \
          environment: ['TEXT=${{FIRST:?}} ${{SECOND:?}}']}}}}"
     );
-    let dockerfile = |version: u32| format!("FROM busybox\nRUN echo {version} >/version");
+
+    // An admin's image needs a grant that only the node knows of.
+    let base = tempfile::tempdir().unwrap();
+    std::fs::write(base.path().join("Dockerfile"), "FROM busybox\nRUN touch /base").unwrap();
+    agent.must(&["build", "-t", "base", base.path().to_str().unwrap()]);
+    let dockerfile = |version: u32| format!("FROM base\nRUN echo {version} >/version");
     repository.commit("Add", &[("compose.yaml", &compose), ("Dockerfile", &dockerfile(1))]);
 
     let deploy =
         format!("stack deploy shop --poll-interval 0 --monitor 1ms --git {}", repository.url);
     let answer = ctl(agent, 1, &deploy);
-    let flags = "--grant port=8001 --grant port=8002 --var FIRST=VALUE --var SECOND=VALUE \
-                 --secret-file web.env=FILE";
+    let flags = "--grant port=8001 --grant port=8002 --grant image=base --var FIRST=VALUE \
+                 --var SECOND=VALUE --secret-file web.env=FILE";
     assert!(answer.contains(flags) && !answer.contains("Building"), "{answer}");
 
     let file = agent.file("web.env", "THIRD=three");

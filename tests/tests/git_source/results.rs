@@ -62,6 +62,18 @@ fn sync_waits_for_an_image_and_ignores_an_unrelated_commit() {
     expect(agent, 2, "stack sync shop", "undoes a change");
 }
 
+#[test]
+#[ignore = "make acceptance"]
+fn command_stops_waiting_for_a_mistyped_image() {
+    let GitFixture { agent, server, .. } = &GitFixture::start();
+    let repository = server.repository("shop");
+    let commit = repository.commit("Start", &[("compose.yaml", &compose("127.0.0.1:1/typo"))]);
+
+    let deploy = format!("stack deploy shop --git {}", repository.url);
+    expect(agent, 1, &deploy, "The cluster keeps trying");
+    await_state(agent, &commit, "retrying");
+}
+
 fn dockerfile(text: &str) -> String {
     format!(
         "FROM busybox\nRUN mkdir /site && echo {text} >/site/index.html\nSTOPSIGNAL SIGKILL\n\

@@ -43,7 +43,7 @@ fn depends_on<C>(jobs: &[Job<C>], start: usize, other: usize) -> bool {
 
 /// Returns the images that the Dockerfile's target needs. Errors are ignored because the agent
 /// reports them.
-fn referenced_images<C>(job: &Job<C>) -> BTreeSet<String> {
+pub(crate) fn referenced_images<C>(job: &Job<C>) -> BTreeSet<String> {
     let spec = &job.spec;
     let Some(text) = &spec.dockerfile else { return BTreeSet::new() };
     let Ok(file) = Dockerfile::parse(&spec.dockerfile_name, text) else { return BTreeSet::new() };

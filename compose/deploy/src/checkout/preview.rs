@@ -12,7 +12,7 @@ use shoal_rpc::client::Client;
 use tonic::Status;
 
 use super::draft::Draft;
-use super::{Checkout, builds, sync_options};
+use super::{Checkout, builds, image_grants, sync_options};
 use crate::build::BuildPolicy;
 use crate::pin_images::{ResolvePolicy, require_new_images};
 use crate::{DeployError, DeployOptions, DeployState, submit};
@@ -33,11 +33,15 @@ impl Preview<'_> {
     /// # Errors
     /// Fails if the project is invalid, or if the leader has made the sync wait for a user.
     pub(super) async fn admit(&mut self, draft: Draft) -> Result<(Checkout, Stack), DeployError> {
-        let Draft { project, missing } = draft;
+        let Draft { project, mut missing } = draft;
         let Some((mut checkout, mut stack)) = project else {
             return Err(self.ask_for_values(None, missing).await);
         };
         checkout.sync = self.sync.clone();
+        if !self.requires_approval {
+            let state = DeployState::fetch(self.client.clone(), self.stack.to_owned()).await?;
+            missing.grants = image_grants::find(&self.client, &checkout, &stack, &state).await;
+        }
 
         let files =
             checkout.check_mounts(&stack).and_then(|()| crate::read_files(&checkout, &mut stack));
@@ -51,7 +55,8 @@ impl Preview<'_> {
         files?;
 
         // Otherwise, the leader's review of the deploy itself comes before any effect.
-        if self.requires_approval || !stack.builds.is_empty() || !missing.variables.is_empty() {
+        let has_questions = !missing.variables.is_empty() || !missing.grants.is_empty();
+        if self.requires_approval || !stack.builds.is_empty() || has_questions {
             let (deploy, preview) = self.describe(&checkout, stack.clone()).await?;
             let answer = self.send(deploy, preview, missing).await;
             answer.map_err(|status| submit::deploy_error(&stack, status))?;

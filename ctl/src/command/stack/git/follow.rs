@@ -23,6 +23,9 @@ pub(super) const EXIT_CODES_HELP: &str = "Exits with 0 once the commit is deploy
 const EXIT_AWAITING_APPROVAL: u8 = 2;
 /// Delay before reopening a stream that has ended without a result.
 const REOPEN_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of failed attempts, about a minute's worth, after which a command stops waiting. A mistyped
+/// image name looks like an image that is not pushed yet, for which the leader waits much longer.
+const MAX_AWAITED_ATTEMPTS: u32 = 5;
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct FollowArgs {
@@ -85,6 +88,13 @@ impl FollowArgs {
                         // The source has the result, even if the progress cannot be shown.
                         _ => {}
                     }
+                }
+                (GitSourceState::Retrying, _) if sync.attempts >= MAX_AWAITED_ATTEMPTS => {
+                    return Err(anyhow!(
+                        "{}\nThe cluster keeps trying. Push a fix, or follow the sync with \"ctl \
+                         stack source logs --follow {stack}\".",
+                        show::explain(&source)
+                    ));
                 }
                 (GitSourceState::Retrying, _) if is_new => {
                     output::note(format!("warning: {}", show::explain(&source)));
@@ -180,7 +190,9 @@ pub(super) async fn print_log(client: &Client, stack: String, follow: bool) -> a
             // A failure before the rollout is already in the log. The log ends before the rollout,
             // so print any other result from the source.
             let failed_before_rollout = source.sync.as_ref().is_some_and(|sync| {
-                sync.state() == GitSourceState::Failed && sync.rollout_number == 0
+                sync.state() == GitSourceState::Failed
+                    && sync.rollout_number == 0
+                    && !sync.unchanged
             });
             if !failed_before_rollout {
                 output::lines(&output::capitalized(&show::explain(&source)))?;

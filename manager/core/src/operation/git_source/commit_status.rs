@@ -5,7 +5,7 @@
 
 mod settings;
 
-use shoal_proto::v1::{CommitResult, CommitStatus, GitSourceState};
+use shoal_proto::v1::{CommitResult, CommitStatus, GitMissingInputs, GitSourceState};
 
 pub(super) use settings::{configure, turn_off};
 
@@ -20,6 +20,7 @@ pub fn current(source: &GitSource) -> Option<CommitStatus> {
     use GitSourceState as State;
     let sync = source.status.sync.as_ref().filter(|sync| !sync.commit_id().is_empty())?;
     let is_deployed = source.status.deployed.as_ref().is_some_and(|old| old.id == sync.commit_id());
+    let lacks_values = sync.missing.as_ref().is_some_and(GitMissingInputs::lacks_values);
 
     let result = match sync.state() {
         State::Synced if sync.unchanged => CommitResult::Unchanged,
@@ -30,6 +31,8 @@ pub fn current(source: &GitSource) -> Option<CommitStatus> {
         State::Rejected | State::Canceled if is_deployed => CommitResult::Deployed,
         State::Rejected => CommitResult::Rejected,
         State::Canceled => CommitResult::Canceled,
+        // No approval can deploy this commit, whose author may have mistyped a name.
+        State::AwaitingApproval if lacks_values => CommitResult::Failed,
         State::AwaitingApproval => CommitResult::AwaitingApproval,
         State::Retrying => CommitResult::Retrying,
         State::Pending if sync.attempts > 0 => CommitResult::Retrying,

@@ -2,7 +2,8 @@
 //!
 //! The job of a sync hashes everything that it reads. If the stack has those inputs, the job ends
 //! without a deploy. That is ruled out while a user's request is open, and whenever the stack's
-//! inputs are uncertain.
+//! inputs are uncertain. Inputs that were rolled back count too, because each repetition of their
+//! rollout would interrupt the services.
 
 use shoal_proto::Feature;
 use shoal_proto::v1::GitInputs;
@@ -39,8 +40,17 @@ pub(super) fn carry_over(source: &mut GitSource) {
 
     if sync.state() == Synced {
         inputs.deployed = latest;
+        inputs.failure.clear();
+    } else if sync.state() == Failed && sync.rolled_back {
+        let commit = sync.commit.as_ref().map_or("", |commit| commit.short_id());
+        inputs.deployed = latest;
+        inputs.failure = format!(
+            "it has the inputs of commit {commit}, which was rolled back; to try them again, run \
+             \"ctl stack sync {}\"\n{}",
+            source.status.stack, sync.error
+        );
     } else if sync.rollout_number > 0 {
-        // A rollout that has not succeeded may have left a part of its commit behind.
+        // A rollout that was not undone may have left a part of its commit behind.
         inputs.deployed.clear();
     }
 

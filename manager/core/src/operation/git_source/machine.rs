@@ -277,8 +277,16 @@ fn supervise(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Cont
     enter(source, next, context).error = printable(error);
 }
 
-/// Ends the sync of a commit that has the deployed inputs.
+/// Ends the sync of a commit that has the inputs of the last rollout, with that rollout's result.
 fn keep_stack(store: &Store, source: &mut GitSource, context: &Context<'_>) {
+    let failure = printable(&source.inputs.failure);
+    if !failure.is_empty() {
+        let sync = enter(source, Failed, context);
+        sync.unchanged = true;
+        sync.error = failure;
+        return;
+    }
+
     let stack = store.stack_by_name(&source.status.stack);
     let sync = enter(source, Synced, context);
     sync.unchanged = true;

@@ -95,7 +95,7 @@ pub fn review(
     Ok((needs_answers || has_effect).then_some(question))
 }
 
-/// Adds the missing grants to the variables and files that the sync has reported.
+/// Adds the missing grants to the variables, files and image grants that the sync has reported.
 fn find_missing(
     store: &Store,
     source: &GitSource,
@@ -103,6 +103,7 @@ fn find_missing(
     draft: Option<&mut Draft>,
 ) -> Result<GitMissingInputs, SourceError> {
     let mut missing = preview.missing.clone().unwrap_or_default();
+    let reported = std::mem::take(&mut missing.grants);
     missing.grants = match draft {
         None => Vec::new(),
         Some(draft) => match missing_grants(store, source, &preview.builds, &mut draft.changes) {
@@ -111,12 +112,29 @@ fn find_missing(
             found => found?,
         },
     };
+    add_image_grants(source, reported, &mut missing.grants);
     if missing.lacks_values() {
         missing.grants.retain(|grant| !may_depend_on_placeholder(grant));
     }
 
     limit_size(&mut missing);
     Ok(missing)
+}
+
+/// Adds the `reported` grants for images to `grants`. Only a node knows whose image a name refers to.
+fn add_image_grants(
+    source: &GitSource,
+    reported: Vec<MissingGrant>,
+    grants: &mut Vec<MissingGrant>,
+) {
+    for needed in reported.into_iter().take(MAX_LISTED) {
+        let is_for_image = needed.grant.starts_with("image=") && needed.grant.len() <= MAX_ITEM_LEN;
+        let is_known = source.status.grants.contains(&needed.grant)
+            || grants.iter().any(|known| known.grant == needed.grant);
+        if is_for_image && !is_known {
+            grants.push(needed);
+        }
+    }
 }
 
 fn may_depend_on_placeholder(needed: &MissingGrant) -> bool {

@@ -1,8 +1,8 @@
 //! Tests of the questions before a commit is built, and of which answers count.
 
 use shoal_proto::v1::{
-    BuildSpec, GitMissingInputs, GitSyncPreview, MissingVariable, Mount, MountType,
-    ReviewGitSyncRequest, UserRole,
+    BuildSpec, CommitResult, GitMissingInputs, GitSyncPreview, MissingGrant, MissingVariable,
+    Mount, MountType, ReviewGitSyncRequest, UserRole,
 };
 
 use super::*;
@@ -172,6 +172,35 @@ fn values_are_required_and_are_no_approval() {
     site.answer(ADMIN, &ReviewGitSyncRequest { set_variables, ..site.acceptance() }).unwrap();
     let state = site.preview("first", &with_ports(&[8001]), &GitSyncPreview::default());
     assert_eq!((state, site.sync().missing), (AwaitingApproval, None));
+}
+
+#[test]
+fn commit_is_red_if_it_lacks_values_and_pending_if_it_lacks_only_grants() {
+    for (files, expected) in [
+        (vec!["typo.env".to_owned()], CommitResult::Failed),
+        (Vec::new(), CommitResult::AwaitingApproval),
+    ] {
+        let mut site = Site::new();
+        let missing = Some(GitMissingInputs { files, ..Default::default() });
+        let sent = GitSyncPreview { missing, ..GitSyncPreview::default() };
+        site.preview("first", &with_ports(&[8001]), &sent);
+        assert_eq!(commit_status::current(&site.source()).unwrap().result(), expected);
+    }
+}
+
+#[test]
+fn sync_adds_only_grants_for_images_to_the_list() {
+    let needed = |grant: &str| MissingGrant { grant: grant.to_owned(), ..MissingGrant::default() };
+    let grants = ["image=base", "image=base", "host"].map(needed).to_vec();
+    let missing = Some(GitMissingInputs { grants, ..Default::default() });
+    let sent = GitSyncPreview { missing, ..GitSyncPreview::default() };
+
+    let mut site = Site::new();
+    site.preview("first", &with_ports(&[8001]), &sent);
+    assert_eq!(site.missing_grants(), ["port=8001", "image=base"]);
+
+    site.answer(ADMIN, &site.acceptance()).unwrap();
+    assert_eq!(site.preview("first", &with_ports(&[8001]), &sent), Building);
 }
 
 #[test]

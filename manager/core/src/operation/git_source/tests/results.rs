@@ -85,12 +85,21 @@ fn requested_sync_passes_to_the_commit_that_replaces_it() {
 }
 
 #[test]
-fn failed_rollout_makes_the_inputs_unknown() {
+fn inputs_that_were_rolled_back_are_deployed_again_only_on_request() {
     let mut site = Site::with_inputs();
     assert!(site.push_inputs("broken", "2", &app("broken")));
-    assert_eq!(site.source().state(), Failed);
+    for commit in ["license", "notes"] {
+        assert!(!site.push_inputs(commit, "2", &app("broken")));
+        assert_eq!(site.source().state(), Failed);
+        assert!(site.sync().error.contains("inputs of commit broken"), "{}", site.sync().error);
+        assert_eq!(site.source().status.deployed.as_ref().unwrap().id, "first");
+    }
+
+    site.request_sync(false).unwrap();
+    assert!(site.push_inputs("notes", "2", &app("broken")));
     assert!(site.push_inputs("revert", "1", &app("1")));
     assert!(!site.push_inputs("readme", "1", &app("1")));
+    assert_eq!(site.source().state(), Synced);
 }
 
 #[test]
