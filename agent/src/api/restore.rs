@@ -14,8 +14,8 @@ use shoal_engine::{Node, StateRepository};
 use shoal_manager::keys::UnlockKey;
 use shoal_manager::state_file::{self, Backup, BackupError};
 use shoal_proto::v1::{
-    ApiToken, ClusterRecovery, RecoveryMode, RestoreClusterRequest, RestoreClusterResponse,
-    cluster_restore_server,
+    ApiToken, BackupSummary, ClusterRecovery, RecoveryMode, RestoreClusterRequest,
+    RestoreClusterResponse, cluster_restore_server,
 };
 use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey};
 use tokio::sync::Semaphore;
@@ -99,14 +99,16 @@ impl RestoreApi {
     ) -> Result<(Backup, Vec<String>), Status> {
         let location = request.location.trim_end_matches('/');
         let key = self.check_repository_request(location, &request)?;
-        let earlier_keys = self.earlier_keys(location, &key, &request.credentials).await?;
+        let (earlier_keys, own_backups) =
+            self.key_history(location, &key, &request.credentials).await?;
         let secrets =
             key.secrets(location, CLUSTER_REPOSITORY, &request.credentials, &earlier_keys);
         let state_location = key.repository(location, CLUSTER_REPOSITORY);
         let repository = StateRepository::new(&self.node, &state_location, &secrets);
 
         // An empty host has no record, so only the dates tell against a backup.
-        let listed = repository.list().await.map_err(failed)?;
+        let mut listed = repository.list().await.map_err(failed)?;
+        record::drop_late_backups_of_replaced_keys(&mut listed, &own_backups);
         let snapshots =
             record::mark_backups(&Store::default(), &state_location, listed, SystemTime::now());
         let (base, mut warnings) =
@@ -154,28 +156,31 @@ impl RestoreApi {
         Ok((backup, warnings))
     }
 
-    /// Returns the keys that `key` has replaced. Each of its backups has them in its state.
-    async fn earlier_keys(
+    /// Returns the keys that `key` has replaced, and its own backups, each of which has those keys in
+    /// its state. Both are empty for a cluster's first key.
+    async fn key_history(
         &self,
         location: &str,
         key: &RecoveryKey,
         credentials: &[u8],
-    ) -> Result<Vec<RecoveryKey>, Status> {
+    ) -> Result<(Vec<RecoveryKey>, Vec<BackupSummary>), Status> {
         if !key.is_replacement() {
-            return Ok(Vec::new());
+            return Ok((Vec::new(), Vec::new()));
         }
         let secrets = key.secrets(location, CLUSTER_REPOSITORY, credentials, &[]);
         let state_location = key.repository(location, CLUSTER_REPOSITORY);
         let repository = StateRepository::new(&self.node, &state_location, &secrets);
 
         let mut problem = failed("this key has no backup yet; use the key that it has replaced");
-        for summary in repository.list().await.map_err(failed)? {
+        let own_backups = repository.list().await.map_err(failed)?;
+        for summary in &own_backups {
             let file = repository.read_state(&summary.snapshot_id).await.map_err(failed);
             match file.and_then(|file| Backup::open_saved(&file, &secrets).map_err(failed)) {
                 Ok(backup) => {
                     let config = policy::config(&backup.store);
                     let current = config.and_then(|config| config.repositories.last());
-                    return Ok(current.map(policy::earlier_keys).unwrap_or_default());
+                    let keys = current.map(policy::earlier_keys).unwrap_or_default();
+                    return Ok((keys, own_backups));
                 }
                 Err(status) => problem = status,
             }

@@ -1,6 +1,7 @@
-//! Follows the guide "Recover from a breach" with MinIO, rclone, the current restic and PostgreSQL.
+//! Follows the guide "Recover from a breach" with MinIO, nginx, rclone, the current restic and PostgreSQL.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use shoal_tests::{
@@ -24,9 +25,38 @@ fn path() -> String {
     format!("{}:{}", test_artifact("minio/bin").display(), std::env::var("PATH").unwrap())
 }
 
+/// Returns the guide's first code block in `language`.
+fn code_block(language: &str) -> &'static str {
+    let (_, rest) = GUIDE.split_once(&format!("```{language}")).unwrap();
+    rest.split_once("```").unwrap().0
+}
+
+/// Starts the guide's proxy on port 9001, from the files of the nginx image.
+fn start_proxy(host: &Host, root: &Path) -> BackgroundProcess {
+    fs::create_dir_all(root.join("tmp")).unwrap();
+    let root_path = root.to_str().unwrap();
+    let mut tar = Command::new("tar");
+    assert_eq!(
+        Output::of(tar.arg("-xf").arg(test_artifact("nginx.tar")).arg("-C").arg(root)).code,
+        0
+    );
+
+    let temporary_paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path /tmp;"))
+        .concat();
+    let config = format!(
+        "user root; daemon off; master_process off; pid /tmp/pid; error_log stderr; events {{}}
+         http {{ access_log off; {temporary_paths} server {{ listen 9001; {} }} }}",
+        code_block("nginx")
+    );
+    fs::write(root.join("proxy.conf"), config).unwrap();
+    host.start("chroot", &[root_path, "/usr/sbin/nginx", "-e", "stderr", "-c", "/proxy.conf"])
+}
+
 /// A MinIO server, whose admin is the user `admin`.
 struct Minio {
     _process: BackgroundProcess,
+    _proxy: BackgroundProcess,
     host: Host,
     dir: tempfile::TempDir,
 }
@@ -40,13 +70,18 @@ impl Minio {
             dir.path().display()
         );
         let process = host.start("env", &Vec::from_iter(line.split(' ')));
-        let server = Self { _process: process, host, dir };
+        let proxy = start_proxy(&host, &dir.path().join("nginx"));
+        let server = Self { _process: process, _proxy: proxy, host, dir };
         until("MinIO answers", || server.run("admin", "mc ls s3"), |done| done.code == 0);
         server
     }
 
     fn url(&self) -> String {
         format!("http://{}:9000", self.host.address())
+    }
+
+    fn proxy_url(&self) -> String {
+        format!("http://{}:9001", self.host.address())
     }
 
     /// Returns a shell in which `mc`, rclone, restic and curl act as `user`.
@@ -74,9 +109,7 @@ impl Minio {
 
     /// Creates a bucket without a default retention period, and a user with the guide's policy.
     fn create_bucket(&self, bucket: &str, user: &str) {
-        let (_, rest) = GUIDE.split_once("```json").unwrap();
-        let (policy, _) = rest.split_once("```").unwrap();
-        let policy = policy.replace(":::backups", &format!(":::{bucket}"));
+        let policy = code_block("json").replace(":::backups", &format!(":::{bucket}"));
         fs::write(self.dir.path().join("policy.json"), policy).unwrap();
 
         let script = format!(
@@ -101,7 +134,7 @@ impl Minio {
     fn repository(&self, agent: &Agent, bucket: &str, user: &str) -> String {
         let credentials = format!("AWS_ACCESS_KEY_ID={user}\nAWS_SECRET_ACCESS_KEY={SECRET}\n");
         let file = agent.file("s3.env", &credentials);
-        format!("s3:{}/{bucket} --credentials-file {file}", self.url())
+        format!("s3:{}/{bucket} --credentials-file {file}", self.proxy_url())
     }
 
     /// Does all the damage to the bucket `backups` that the credentials of `user` permit.
@@ -116,6 +149,22 @@ impl Minio {
                  \"$URL/backups/_cluster/config?versionId={version}\""
             );
             assert!(self.must(user, &request).contains("AccessDenied"), "{method}");
+        }
+
+        // MinIO itself accepts each of these requests.
+        self.must(user, "echo junk >config; tar -cf junk.tar config");
+        for (options, target) in [
+            ("-d junk", format!("config?Versionid=&versionId={version}")),
+            ("-d junk -H 'X-Minio-Source-Mtime: 2020-01-01T00:00:00Z'", "config".to_owned()),
+            ("-T junk.tar -H 'X-Amz-Meta-Snowball-Auto-Extract: true'", "junk.tar".to_owned()),
+        ] {
+            let request = format!(
+                "curl -s -o /dev/null -w '%{{http_code}}' -X PUT {options} -u {user}:{SECRET} \
+                 --aws-sigv4 aws:amz:us-east-1:s3 -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
+                 '{}/backups/_cluster/{target}'",
+                self.proxy_url()
+            );
+            assert!(self.must(user, &request).starts_with('4'), "{request}");
         }
 
         for script in [
@@ -146,17 +195,16 @@ fn query(agent: &Agent, sql: &str) -> String {
     until("the database responds", run, |done| done.code == 0).stdout.trim().to_owned()
 }
 
-/// Returns the node's key and certificate.
+/// Returns the node's certificate, followed by the root CAs that it trusts.
 fn identity(agent: &Agent) -> String {
     fs::read_to_string(agent.dir().join("data/node/node.pem")).unwrap()
 }
 
-/// Returns whether the cluster port of `agent` accepts a client with the key and certificate `pem`.
+/// Returns whether a root CA of `agent` has signed the first certificate in `pem`.
 fn accepts(agent: &Agent, pem: &str) -> bool {
-    let url = format!("https://{}:2377/", agent.host.address());
-    let mut curl = agent.host.command("curl");
-    curl.args(["-sk", "--http2", "--noproxy", "*", "--cert", &agent.file("client.pem", pem), &url]);
-    Output::of(&mut curl).code == 0
+    let (roots, client) =
+        (agent.file("roots.pem", &identity(agent)), agent.file("client.pem", pem));
+    Output::of(Command::new("openssl").args(["verify", "-CAfile", &roots, &client])).code == 0
 }
 
 /// Sets the policy, and backs up 2,000 rows. Returns the recovery key.
@@ -191,7 +239,7 @@ fn back_up_shop(agent: &Agent, storage: &Minio) -> String {
 #[ignore = "make acceptance"]
 fn emptied_bucket_is_restored_and_stolen_secrets_give_no_access() {
     let _turn = serial_guard();
-    if skip() || images_missing(["postgres"]) {
+    if skip() || images_missing(["postgres", "nginx"]) {
         return;
     }
     let switch = Switch::new();
@@ -224,7 +272,7 @@ fn emptied_bucket_is_restored_and_stolen_secrets_give_no_access() {
         &format!("cluster restore {repository} --revoke-access --recovery-key-file {key}"),
     );
     let new_key = ctl(&agent, 0, "backup policy set --rotate-key").stdout;
-    ctl(&agent, 0, "cluster resume");
+    ctl(&agent, 0, "cluster resume --snapshots newest");
     assert_eq!(query(&agent, "select count(distinct id) from orders"), "2000");
     query(&agent, "insert into orders values (2001)");
     ctl(&agent, 0, "backup run");

@@ -18,7 +18,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 
 const REVOKED: &str = "\
 Replaced the root CA and the join tokens. No old node can connect, and a resume cannot tell whether
-one still runs, so switch them off first.";
+one still runs, so switch them off first. Routes with internal TLS get a new CA too.";
 const REVIVED: &str = "\
 The backup's join tokens and node certificates are valid again. To revoke all access, repeat this
 command with --revoke-access now.";

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::ClusterState;
+use shoal_proto::v1::{ClusterState, RouteTls};
 
 use crate::access::source_access::record_former_deployers;
 use crate::clock_random::Context;
@@ -32,8 +32,9 @@ pub(super) fn end_logins(
 }
 
 /// Deletes all API tokens and users, and replaces the secrets with which the cluster recognizes
-/// webhooks, proxies and the holders of floating addresses. Stores `cluster`, in which the caller has
-/// replaced the managers' own keys.
+/// webhooks, proxies and the holders of floating addresses. Discards the ingress's internal CA, which
+/// is created again on first use. Stores `cluster`, in which the caller has replaced the managers' own
+/// keys.
 pub fn revoke_access(
     store: &Store,
     mut cluster: Cluster,
@@ -54,15 +55,24 @@ pub fn revoke_access(
         changes.update(context, source);
     }
     cancel_readmissions(store, changes);
+    delete_internal_certificates(store, changes);
 }
 
 fn replace_ingress_keys(state: &mut ClusterState, context: &mut Context<'_>) {
     let Some(ingress) = &mut state.ingress else { return };
+    ingress.internal_ca = None;
     for domain in ingress.dashboard.iter_mut().chain(&mut ingress.next_dashboard) {
         domain.passthrough_key = format!("{:032x}", context.bits());
     }
     for address in &mut ingress.addresses {
         address.key = format!("{:032x}", context.bits());
+    }
+}
+
+/// Deletes the certificates of the internal CA, so that the new CA issues them again.
+fn delete_internal_certificates(store: &Store, changes: &mut Changes) {
+    for record in store.certificates().filter(|record| record.status.tls() == RouteTls::Internal) {
+        changes.delete(&Object::Certificate(Arc::clone(record)));
     }
 }
 
@@ -80,7 +90,8 @@ fn cancel_readmissions(store: &Store, changes: &mut Changes) {
 #[cfg(test)]
 mod tests {
     use shoal_proto::v1::{
-        Access, ClusterRecovery, DashboardDomain, StoredOidcProvider, TokenSession, UserRole,
+        Access, ClusterRecovery, DashboardDomain, KeyPairPem, StoredOidcProvider, TokenSession,
+        UserRole,
     };
 
     use super::*;
@@ -94,6 +105,7 @@ mod tests {
         let mut settings = edge_cluster(&[]);
         settings.state.oidc = Some(StoredOidcProvider::default());
         settings.state.ingress.get_or_insert_default().dashboard = Some(DashboardDomain::default());
+        settings.state.ingress.get_or_insert_default().internal_ca = Some(KeyPairPem::default());
         cluster.put(settings);
 
         let mut worker = node(1);
@@ -140,6 +152,7 @@ mod tests {
         let state = &cluster.store.cluster().unwrap().state;
         let domain = state.ingress.as_ref().unwrap().dashboard.as_ref().unwrap();
         assert!(!domain.passthrough_key.is_empty());
+        assert_eq!(state.ingress.as_ref().unwrap().internal_ca, None);
         assert_eq!(state.former_deployers["shop"], "user:ann");
     }
 }

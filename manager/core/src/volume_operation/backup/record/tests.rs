@@ -366,3 +366,21 @@ fn future_copy_of_a_backup_does_not_hide_it_on_an_empty_host() {
         Vec::from_iter(marked.iter().map(|backup| (backup.snapshot_id.as_str(), backup.doubt())));
     assert_eq!(found, [("real", SnapshotDoubt::Unspecified), ("forged", SnapshotDoubt::Future)]);
 }
+
+#[test]
+fn replaced_key_cannot_add_a_backup_after_the_first_of_its_successor() {
+    let backup = |id: &str, seconds: i64| shoal_proto::v1::BackupSummary {
+        snapshot_id: id.to_owned(),
+        created_at: Some(shoal_proto::Timestamp { seconds, nanos: 0 }),
+        ..Default::default()
+    };
+    let own = [backup("first", 20), backup("second", 40)];
+    let all = [backup("old", 10), own[0].clone(), backup("a", 30), own[1].clone(), backup("b", 50)];
+
+    for (own, expected) in [(&own[..], "old first second"), (&[][..], "old first a second b")] {
+        let mut listed = all.to_vec();
+        super::drop_late_backups_of_replaced_keys(&mut listed, own);
+        let ids: Vec<&str> = listed.iter().map(|backup| backup.snapshot_id.as_str()).collect();
+        assert_eq!(ids.join(" "), expected);
+    }
+}

@@ -122,6 +122,18 @@ pub fn mark_snapshots(
     record.is_some()
 }
 
+/// Removes the backups from `listed` that a replaced recovery key has made since the first backup of
+/// the current key, whose backups are `own`. Only someone who has stolen that key creates those.
+pub fn drop_late_backups_of_replaced_keys(listed: &mut Vec<BackupSummary>, own: &[BackupSummary]) {
+    let Some(replaced_at) = own.iter().map(|backup| time_of(backup.created_at)).min() else {
+        return;
+    };
+    let own_ids: BTreeSet<&str> = own.iter().map(|backup| backup.snapshot_id.as_str()).collect();
+    listed.retain(|backup| {
+        own_ids.contains(backup.snapshot_id.as_str()) || time_of(backup.created_at) < replaced_at
+    });
+}
+
 /// Returns the backups in the repository at `location` with their marks, oldest first. Of several
 /// snapshots that claim to be the same backup, the last trusted snapshot counts.
 #[must_use]
