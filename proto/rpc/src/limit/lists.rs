@@ -82,6 +82,8 @@ const EXCEPTIONS: &[(&str, ListLimit)] = &[
     ("StackSource.file_variables", LONG),
     ("StackSource.mounts", LONG),
     ("VolumeFiles.files", LONG),
+    // Each of the 256 checksums counts as its eight bytes.
+    ("CompareVolumeFilesRequest.group_checksums", limit(2048, 2048)),
     ("ContainerConfig.exposed", INVENTORY),
     ("ContainerConfig.ports", INVENTORY),
     ("ContainerStatsRequest.containers", INVENTORY),
