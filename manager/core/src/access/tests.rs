@@ -98,6 +98,30 @@ fn git_source_shares_no_build_cache_with_the_deployers_of_its_stack() {
 }
 
 #[test]
+fn git_source_compares_the_checkout_that_its_stack_mounts_without_a_grant() {
+    let mut cluster = ownership::cluster_at(shoal_proto::PROTOCOL_VERSION);
+    deploy_as_admin(&mut cluster, stack_spec("a", &["web"]));
+    let mut web = crate::store::Service::clone(cluster.store.service_by_name("a_web").unwrap());
+    let task = std::sync::Arc::make_mut(&mut web.spec).task.get_or_insert_default();
+    let mounts = &mut task.container.get_or_insert_default().mounts;
+    *mounts = [mount(MountType::Bind, "/srv/a/conf"), mount(MountType::Bind, "/etc")].concat();
+    mounts[0].node_id = "n1".to_owned();
+    cluster.put(web);
+
+    let access = deployer(&[]);
+    for (user, path, expected) in [
+        ("git:a", "/srv/a/conf", "ok"),
+        ("git:a", "/srv/a", "bind=/srv/a"),
+        ("git:a", "/etc", "bind=/etc"),
+        ("git:b", "/srv/a/conf", "bind=/srv/a/conf"),
+        ("token:ci", "/srv/a/conf", "bind=/srv/a/conf"),
+    ] {
+        let policy = Policy::new(&cluster.store, &access).for_user(user);
+        assert_eq!(verdict(policy.check_compared(path)), expected, "{user} {path}");
+    }
+}
+
+#[test]
 fn allowlist_names_only_existing_fields() {
     for (name, fields) in allowlist::ALLOWED {
         let message = DESCRIPTORS.all_messages().find(|message| message.name() == *name).unwrap();

@@ -5,6 +5,7 @@
 //! the label that the nodes keep with the data decides.
 
 use shoal_proto::Feature;
+use shoal_proto::api::git_source::USER_PREFIX;
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{
     BackupRepository, BackupSource, Mount, MountType, PayloadKind, StackSpec, StackVolume,
@@ -46,9 +47,27 @@ impl Policy<'_> {
     /// Checks that the user may compare project files with a volume or with a path on a node.
     pub(super) fn check_compared(&self, name: &str) -> Result<(), Denied> {
         match name.starts_with('/') {
+            true if self.is_mounted_for_source(name) => Ok(()),
             true => self.require_grant(GrantKind::Bind, name, "a bind mount"),
             false => self.check_volume(name),
         }
+    }
+
+    /// Returns whether the user is a Git source whose stack mounts `path` from a checkout on a node.
+    /// A sync compares that path before it can list the grants that it lacks, and needs none for a
+    /// service that it leaves unchanged.
+    fn is_mounted_for_source(&self, path: &str) -> bool {
+        let name = self.user.strip_prefix(USER_PREFIX);
+        let Some(stack) = name.and_then(|name| self.store.stack_by_name(name)) else {
+            return false;
+        };
+
+        let services = self.store.stack_services(stack.id);
+        let mut mounts = services.flat_map(|service| mounts::of_service(service));
+        // Only a project path names its node.
+        mounts.any(|mount| {
+            mount.r#type() == MountType::Bind && !mount.node_id.is_empty() && mount.source == path
+        })
     }
 
     /// Checks a volume that a stack declares, and its backup policy.
