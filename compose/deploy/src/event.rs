@@ -59,6 +59,13 @@ pub enum Event {
         /// The size of the contents that the cluster lacks.
         bytes: u64,
     },
+    /// A commit's directory is mounted from a checkout on a node, where deletions are not noticed.
+    DeletionsUnchecked {
+        /// The absolute project path.
+        path: String,
+        /// The path on the node.
+        host_path: String,
+    },
     /// A project path is being copied into a new volume.
     Seeding {
         /// The absolute path.
@@ -223,6 +230,11 @@ impl fmt::Display for Event {
                 f,
                 "warning: cannot deliver changes to {path}: {reason}; add \":ro\" to the mount if \
                  services only read it"
+            ),
+            Self::DeletionsUnchecked { path, host_path } => write!(
+                f,
+                "warning: files that commits delete from {path} stay in {host_path} on its node; \
+                 delete them there, or add \":ro\" to the mount if services only read it"
             ),
             Self::FilesChanged { files, volume } => {
                 write!(f, "Changed files for volume {volume}: {files}")

@@ -33,6 +33,8 @@ pub enum ProjectEntry<'a> {
         mode: u32,
         /// The size in bytes.
         size: u64,
+        /// The SHA-256 of the contents, if the source already knows it.
+        digest: Option<[u8; 32]>,
         /// The contents.
         reader: &'a mut dyn io::Read,
     },

@@ -63,7 +63,9 @@ impl ProjectSource for MemoryProject {
                 let (size, reader) = (text.len() as u64, &mut text.as_bytes());
                 match text.strip_prefix("-> ") {
                     Some(target) => visit(name, ProjectEntry::Symlink(Path::new(target)))?,
-                    None => visit(name, ProjectEntry::File { mode: 0o644, size, reader })?,
+                    None => {
+                        visit(name, ProjectEntry::File { mode: 0o644, size, digest: None, reader })?
+                    }
                 }
             }
             Ok(())

@@ -118,4 +118,8 @@ fn commit_stops_if_a_checkout_on_a_node_lacks_its_files() {
         output.code == 1 && all.contains("cannot deliver the changes to conf/app.conf"),
         "{all}"
     );
+
+    fs::write(format!("{clone}/conf/app.conf"), "two").unwrap();
+    let result = deploy(agent, &repository, 0);
+    assert!(result.contains("files that commits delete from ./conf stay in"), "{result}");
 }

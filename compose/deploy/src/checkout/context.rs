@@ -6,7 +6,6 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest, Sha256};
 use shoal_compose::ServiceBuild;
 use shoal_dockerfile::{Ignore, Matches};
 use shoal_proto::v1::{BuildSecret, BuildSpec, ListedFile};
@@ -16,7 +15,6 @@ use super::source::{MAX_TEXT_BYTES, first_existing, suggest_secret_file};
 use super::tree::{Node, ROOT, Tree, Unfetched};
 use crate::build::{BuildContext, Job, MAX_SECRET_BYTES, is_supported_cache, is_url};
 use crate::default_files::DOCKERFILES;
-use crate::project_mounts::HashWriter;
 use crate::{absolute, relative};
 
 /// Maximum size of ignore rules, each of which is matched against every path.
@@ -208,17 +206,7 @@ fn describe(tree: &Tree, name: &Path, node: &Node) -> io::Result<ListedFile> {
     let path = name.as_os_str().as_bytes().to_vec();
     Ok(ListedFile {
         path,
-        version: version(tree, node)?,
+        version: tree.hash(&node.mode().to_be_bytes(), node)?.to_vec(),
         is_dir: matches!(node, Node::Dir | Node::Submodule),
     })
-}
-
-/// Hashes the mode of an entry, and its contents or its target.
-pub(super) fn version(tree: &Tree, node: &Node) -> io::Result<Vec<u8>> {
-    let mut hasher = HashWriter(Sha256::new_with_prefix(node.mode().to_be_bytes()));
-    io::copy(&mut tree.reader(node)?, &mut hasher)?;
-    if let Node::Symlink(target) = node {
-        hasher.0.update(target.as_os_str().as_bytes());
-    }
-    Ok(hasher.0.finalize().to_vec())
 }

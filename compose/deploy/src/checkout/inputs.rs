@@ -69,7 +69,8 @@ impl Inputs {
         let (top, _) = tree.find(path)?;
         for (name, node) in tree.walk(top) {
             self.add(name.as_os_str().as_bytes());
-            self.add(context::version(tree, node)?);
+            self.add(node.mode().to_be_bytes());
+            self.add(tree.hash(&[], node)?);
         }
         Ok(())
     }

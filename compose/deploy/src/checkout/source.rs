@@ -312,9 +312,13 @@ impl ProjectSource for Checkout {
                 match (node, node.size()) {
                     (Node::Symlink(target), _) => visit(name, ProjectEntry::Symlink(target))?,
                     (_, Some(size)) => {
+                        let digest = Some(tree.hash(&[], node)?);
                         let mut reader = tree.reader(node)?;
                         let mode = node.mode();
-                        visit(name, ProjectEntry::File { mode, size, reader: &mut reader })?;
+                        visit(
+                            name,
+                            ProjectEntry::File { mode, size, digest, reader: &mut reader },
+                        )?;
                     }
                     _ if name.as_os_str().is_empty() => {}
                     _ => visit(name, ProjectEntry::Dir)?,

@@ -185,6 +185,19 @@ fn stack_inputs_change_only_with_what_the_project_reads() {
 }
 
 #[test]
+fn file_is_hashed_only_once() {
+    let file = archive(&[("a", "one"), ("b", "two")]);
+    let tree = tree::Tree::open(file.try_clone().unwrap(), None).unwrap();
+    let hash = |path: &str| tree.hash(&[], tree.find(path).unwrap().1).unwrap();
+    let first = hash("/repository/a");
+    assert_ne!(first, hash("/repository/b"));
+
+    // The contents of the first file follow its header.
+    rustix::io::pwrite(&file, b"new", 512).unwrap();
+    assert_eq!(hash("/repository/a"), first);
+}
+
+#[test]
 fn commit_id_is_an_input_only_if_the_project_refers_to_it() {
     for (keys, is_input) in [
         ("image: web", false),

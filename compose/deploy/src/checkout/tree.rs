@@ -13,10 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
 use shoal_proto::api::git_source::DEFAULT_FETCH_LIMIT;
 use shoal_proto::git_lfs::{LfsFile, LfsObject, MAX_POINTER_BYTES, POINTER_PREFIX};
 
 pub(super) use self::observer::{Observer, Unfetched};
+use crate::project_mounts::HashWriter;
 
 /// The path of the repository's root in a project. It is never accessed.
 pub(super) const ROOT: &str = "/repository";
@@ -64,6 +67,9 @@ impl Node {
     }
 }
 
+/// A file's offset in the archive, and the bytes that were hashed before its contents.
+type HashKey = (u64, Vec<u8>);
+
 pub(super) struct Tree {
     archive: OwnedFd,
     /// The entries by absolute path. The contents of a directory follow it directly.
@@ -76,6 +82,8 @@ pub(super) struct Tree {
     /// The bytes counted toward [`MAX_STREAMED_BYTES`].
     streamed: AtomicU64,
     max_streamed: u64,
+    /// The results of [`Self::hash`]. A sync needs each for its inputs, its plan and its deploy.
+    hashes: Mutex<BTreeMap<HashKey, [u8; 32]>>,
     observer: Option<Observer>,
 }
 
@@ -97,6 +105,7 @@ impl Tree {
             loaded: 0.into(),
             streamed: 0.into(),
             max_streamed,
+            hashes: Mutex::default(),
             observer,
         })
     }
@@ -247,6 +256,31 @@ impl Tree {
             Node::Secret(data) => Box::new(data.as_slice()),
             Node::Dir | Node::Symlink(_) | Node::Submodule => Box::new(io::empty()),
         })
+    }
+
+    /// Returns the SHA-256 of `prefix` followed by the contents or the target of an entry. A committed
+    /// file is read only for the first call.
+    pub(super) fn hash(&self, prefix: &[u8], node: &Node) -> io::Result<[u8; 32]> {
+        let Node::File { offset, size, .. } = node else { return self.read_hash(prefix, node) };
+        let key = (*offset, prefix.to_vec());
+        let known = self.hashes.lock().get(&key).copied();
+        if let Some(hash) = known {
+            self.charge(&self.streamed, VISIT_BYTES.min(*size), self.max_streamed)?;
+            return Ok(hash);
+        }
+
+        let hash = self.read_hash(prefix, node)?;
+        self.hashes.lock().insert(key, hash);
+        Ok(hash)
+    }
+
+    fn read_hash(&self, prefix: &[u8], node: &Node) -> io::Result<[u8; 32]> {
+        let mut hasher = HashWriter(Sha256::new_with_prefix(prefix));
+        io::copy(&mut self.reader(node)?, &mut hasher)?;
+        if let Node::Symlink(target) = node {
+            hasher.0.update(target.as_os_str().as_encoded_bytes());
+        }
+        Ok(hasher.0.finalize().into())
     }
 
     /// Reads a regular file of at most `limit` bytes.

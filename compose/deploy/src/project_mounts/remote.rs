@@ -84,14 +84,29 @@ pub(super) fn store_paths(
     Ok(seeds)
 }
 
-/// Returns the paths that services write to, except for copies and shared storage.
+/// Returns the paths that services write to, except for copies and shared storage. A read-only
+/// directory around such a path counts too, because its tasks must see those writes.
 fn written_paths(stack: &Stack, plan: &[(ProjectPath, Delivery)]) -> Vec<ProjectPath> {
     let written = plan.iter().filter(|(path, delivery)| {
         let mount = mount_of(&stack.spec, path);
         mount.is_some_and(|mount| !mount.read_only && !mount.shared_storage)
             && !matches!(delivery, Delivery::Copy(_))
     });
-    written.map(|(path, _)| path.clone()).collect()
+    let mut written: Vec<ProjectPath> = written.map(|(path, _)| path.clone()).collect();
+
+    let mut enclosing = Vec::new();
+    for (path, delivery) in plan {
+        let sees_writes = matches!(
+            delivery,
+            Delivery::Direct { copy_obstacle: Some(TreeError::WrittenByService { .. }) }
+        );
+        let contains_written = written.iter().any(|inner| below(&path.path, &inner.path).is_some());
+        if sees_writes && contains_written && outermost(&written, &path.path).is_none() {
+            enclosing.push(path.clone());
+        }
+    }
+    written.extend(enclosing);
+    written
 }
 
 /// Returns the outermost of `roots` that contains `path`.
@@ -185,13 +200,13 @@ impl<S: ProjectSource> Finder<'_, S> {
         found
     }
 
-    /// Returns whether services write to `path` in a node's checkout, and must continue to do so.
+    /// Returns whether `path` overlaps a path that services must keep writing to in a node's checkout.
     fn stays_on_node(&self, path: &str) -> bool {
         let mut written = self.cluster.previous.iter().filter(|old| !old.read_only);
+        let overlaps = |other: &str| below(other, path).or(below(path, other)).is_some();
         !self.cluster.relocates
-            && written.any(|old| {
-                !old.node_id.is_empty() && below(&absolute(self.dir, &old.path), path).is_some()
-            })
+            && written
+                .any(|old| !old.node_id.is_empty() && overlaps(&absolute(self.dir, &old.path)))
     }
 
     /// Returns the writable mount that the same service has at the same target.

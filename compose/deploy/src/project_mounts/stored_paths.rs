@@ -11,8 +11,8 @@ use super::merge::{Merge, Unlisted};
 use super::remote::is_in_use;
 use super::volume_files::Purpose;
 use super::{MountBuilder, is_global, service_of};
-use crate::ProjectSource;
 use crate::stored_source::{below, mounted};
+use crate::{Event, ProjectSource};
 
 impl<S: ProjectSource> MountBuilder<'_, S> {
     /// Adds a path that a volume holds to the paths to check, and sets the digest of `mount`. Returns
@@ -147,6 +147,16 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
                     is_accepted: false,
                 }),
             }
+        }
+
+        // Only the node's users can tell a deleted file from one that a task has created.
+        let notice = Event::DeletionsUnchecked {
+            path: path.path.clone(),
+            host_path: mount.host_path.clone(),
+        };
+        let has_visible_files = files.files.iter().any(|file| !file.path.starts_with('.'));
+        if has_visible_files && !mount.is_file && !self.notices.contains(&notice) {
+            self.notices.push(notice);
         }
 
         let is_changed = match old.filter(|old| !old.stored_digest.is_empty()) {

@@ -111,6 +111,24 @@ fn writable_paths_from_another_host_become_volumes() {
 }
 
 #[test]
+fn read_only_directory_shares_a_volume_with_the_writable_paths_in_it() {
+    let mounts = ["./dir/uploads:/u", "./dir:/d:ro", "./dir/file:/f"];
+    let expected = ["shop_project-dir:uploads", "shop_project-dir:", "shop_project-dir:file"];
+    let remote = Cluster { project_node: None, ..cluster() };
+    assert_eq!(sources(&remote, &mounts), expected);
+
+    let volumes = |name: &str| {
+        let state = VolumeState::Ready.into();
+        vec![ClusterVolume { name: name.to_owned(), state, ..ClusterVolume::default() }]
+    };
+    let node = Cluster { volumes: volumes("shop_project-dir"), ..cluster() };
+    assert_eq!(sources(&node, &mounts), expected);
+
+    let remote = Cluster { volumes: volumes("shop_project-dir"), ..remote };
+    assert_eq!(sources(&remote, &mounts[..1]), &expected[..1], "data stays without the reader");
+}
+
+#[test]
 fn existing_data_is_used_wherever_the_project_is_deployed_from() {
     let (service, target) = ("shop_s0".to_owned(), "/d".to_owned());
     let record = |name: &str| ClusterVolume {
@@ -175,6 +193,9 @@ fn data_in_use_is_left_behind_only_on_request() {
     let node = Cluster { previous: &previous, volumes: vec![unused], ..cluster() };
     let (same, renamed) = ([("", "./dir:/t")], [("", "./other:/t")]);
     assert_eq!(outcomes(&node, &same), ["pinned"]);
+    let inner = [SourceMount { path: "dir/file".to_owned(), ..previous[0].clone() }];
+    let enclosed = Cluster { previous: &inner, volumes: node.volumes.clone(), ..cluster() };
+    assert_eq!(outcomes(&enclosed, &[("", "./dir/file:/t"), ("", "./dir:/d:ro")]), ["pinned"; 2]);
     let laptop = Cluster { project_node: None, ..node };
     assert_eq!(outcomes(&laptop, &same), ["pinned"]);
     assert!(run(&laptop, &renamed).is_err());

@@ -53,6 +53,17 @@ struct Lister {
 }
 
 impl Lister {
+    fn new(purpose: Purpose, max_bytes: u64) -> Self {
+        Self {
+            purpose,
+            files: Vec::new(),
+            by_size: BinaryHeap::new(),
+            payload_bytes: 0,
+            list_bytes: 0,
+            remaining_bytes: max_bytes,
+        }
+    }
+
     fn add(&mut self, path: &Path, entry: ProjectEntry<'_>) -> io::Result<()> {
         if self.purpose == Purpose::Merge && path.iter().any(|part| part == ".git") {
             return Ok(());
@@ -66,7 +77,12 @@ impl Lister {
                 let digest = format!("{LINK_PREFIX}{}", hex(&Sha256::digest(&link)));
                 VolumeFile { digest, link, ..VolumeFile::default() }
             }
-            ProjectEntry::File { mode, size, reader } => self.read_file(mode, size, reader)?,
+            ProjectEntry::File { mode, size, digest: Some(digest), .. }
+                if self.would_omit_contents(size) =>
+            {
+                VolumeFile { digest: hex(&digest), mode, size, ..VolumeFile::default() }
+            }
+            ProjectEntry::File { mode, size, reader, .. } => self.read_file(mode, size, reader)?,
         };
         file.path = text_of(path)?;
 
@@ -87,6 +103,13 @@ impl Lister {
             self.payload_bytes -= size;
         }
         Ok(())
+    }
+
+    /// Returns whether a further file of `size` bytes would be the first to lose its contents.
+    fn would_omit_contents(&self, size: u64) -> bool {
+        let largest = self.by_size.peek().map_or(0, |(largest, _)| *largest);
+        let total = size.saturating_add(self.payload_bytes as u64);
+        size >= largest as u64 && total > MAX_TREE_SIZE as u64
     }
 
     fn read_file(&mut self, mode: u32, size: u64, reader: &mut dyn Read) -> io::Result<VolumeFile> {
@@ -119,14 +142,8 @@ impl Listing {
     ) -> io::Result<Self> {
         // A commit has already passed the limits of its source.
         let is_limited = purpose == Purpose::Merge && source.git_sync().is_none();
-        let mut lister = Lister {
-            purpose,
-            files: Vec::new(),
-            by_size: BinaryHeap::new(),
-            payload_bytes: 0,
-            list_bytes: 0,
-            remaining_bytes: if is_limited { MAX_WRITABLE_BYTES } else { u64::MAX },
-        };
+        let max_bytes = if is_limited { MAX_WRITABLE_BYTES } else { u64::MAX };
+        let mut lister = Lister::new(purpose, max_bytes);
         let walk = source.walk_files(stack, path)?;
         walk(&mut |path, entry| lister.add(path, entry))?;
 
@@ -197,4 +214,35 @@ fn digest(prefix: &str, files: &VolumeFiles) -> String {
         hasher.update(version.encode_length_delimited_to_vec());
     }
     hex(&hasher.finalize())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lists files of these sizes in kB. Also returns the number of files that were read.
+    fn list(sizes: &[usize], knows_digests: bool) -> (Vec<VolumeFile>, usize) {
+        let mut lister = Lister::new(Purpose::Merge, u64::MAX);
+        let mut reads = 0;
+        for (number, kilobytes) in sizes.iter().enumerate() {
+            let data = vec![1_u8; kilobytes * 1000];
+            let hash: [u8; 32] = Sha256::digest(&data).into();
+            let digest = knows_digests.then_some(hash);
+            let size = data.len() as u64;
+
+            let mut reader = data.as_slice();
+            let entry = ProjectEntry::File { mode: 0o644, size, digest, reader: &mut reader };
+            lister.add(Path::new(&number.to_string()), entry).unwrap();
+            reads += usize::from(reader.is_empty());
+        }
+        (lister.files, reads)
+    }
+
+    #[test]
+    fn file_with_known_digest_is_read_only_if_a_payload_can_hold_it() {
+        let sizes = [2000, 600, 600, 500, 1, 700];
+        let (files, reads) = list(&sizes, true);
+        assert_eq!(reads, 3);
+        assert!(files == list(&sizes, false).0);
+    }
 }

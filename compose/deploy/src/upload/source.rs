@@ -243,7 +243,9 @@ impl ProjectSource for Upload {
                 let Some(Content::Data(data)) = entry.content else { continue };
                 let name = String::from_utf8_lossy(&entry.path).into_owned();
                 let (mode, size) = (entry.mode, data.len() as u64);
-                visit(Path::new(&name), ProjectEntry::File { mode, size, reader: &mut &data[..] })?;
+                let mut reader = &data[..];
+                let file = ProjectEntry::File { mode, size, digest: None, reader: &mut reader };
+                visit(Path::new(&name), file)?;
             }
             Ok(())
         }))

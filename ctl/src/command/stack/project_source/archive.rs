@@ -66,7 +66,7 @@ fn visit_file(name: &Path, file: Option<File>, visit: FileVisitor<'_>) -> io::Re
     let Some(mut file) = file else { return Ok(()) };
     let mode = shoal_files::platform::mode_bits(&fstat(&file)?);
     let size = file.metadata()?.len();
-    visit(name, ProjectEntry::File { mode, size, reader: &mut file })
+    visit(name, ProjectEntry::File { mode, size, digest: None, reader: &mut file })
 }
 
 fn pack_dir(root: &SafeDir, with_times: bool, output: &mut dyn Write) -> io::Result<()> {
