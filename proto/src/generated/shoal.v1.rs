@@ -17249,8 +17249,8 @@ pub struct GitSync {
     /// What the commit needs from a user. Set only in the state AWAITING_APPROVAL.
     #[prost(message, optional, tag = "40")]
     pub missing: ::core::option::Option<GitMissingInputs>,
-    /// Whether the sync is SYNCED without a deploy, because the commit changes none of the stack's
-    /// inputs. Manual changes then stay.
+    /// Whether the sync has ended without a deploy, because the commit changes none of the stack's
+    /// inputs. Manual changes then stay. It is FAILED if those inputs were rolled back, or else SYNCED.
     #[prost(bool, tag = "80")]
     pub unchanged: bool,
 }
@@ -30314,7 +30314,8 @@ pub struct GitSyncPreview {
     /// The builds that would run, without their files, arguments and secrets.
     #[prost(message, repeated, tag = "1")]
     pub builds: ::prost::alloc::vec::Vec<BuildSpec>,
-    /// The missing variables and files. The deploy request has placeholders for them.
+    /// The missing variables and files, for which the deploy request has placeholders, and the grants
+    /// for images that a node has denied.
     #[prost(message, optional, tag = "2")]
     pub missing: ::core::option::Option<GitMissingInputs>,
     /// Whether the project cannot be loaded with placeholders. Its spec then has only a name.
@@ -38780,12 +38781,15 @@ pub struct GitInputs {
     /// The inputs of the latest sync.
     #[prost(string, tag = "1")]
     pub latest: ::prost::alloc::string::String,
-    /// The inputs that the stack had when the latest sync was queued.
+    /// The inputs of the last rollout before the latest sync was queued.
     #[prost(string, tag = "2")]
     pub deployed: ::prost::alloc::string::String,
     /// The last generation of the source that has had a result. A later one is a request to deploy.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
+    /// The error for a commit that has the `deployed` inputs. Empty unless those were rolled back.
+    #[prost(string, tag = "4")]
+    pub failure: ::prost::alloc::string::String,
 }
 impl ::prost::Name for GitInputs {
     const NAME: &'static str = "GitInputs";

@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-SGLAET6Q.js";import"/assets/chunk-L2RRXUD7.js";import"/assets/chunk-5TZM5RTG.js";import"/assets/chunk-4DC4QI7N.js";import"/assets/chunk-T7ZMC6VY.js";export{o as CommitDialog};
