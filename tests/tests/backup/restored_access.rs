@@ -26,6 +26,7 @@ fn restore_lists_the_access_that_it_revives_or_revokes_it() {
     }
     let original = start("original");
     let token = original.create_token("leaked", &["--role", "admin"]);
+    ctl(&original, 0, "cluster update --dashboard-url https://shoal.test");
     ctl(&original, 0, "user invite ann --role viewer");
     let file = original.dir().join("backup").display().to_string();
     ctl(&original, 0, &format!("cluster backup {file}"));

@@ -283,13 +283,14 @@ struct SlowDisk {
 impl SlowDisk {
     fn new(scratch: &Scratch) -> Self {
         let pipe = |path: PathBuf| {
-            fs::rename(&path, path.with_extension("held")).unwrap();
+            // A snapshot that is being written replaces an older one in the background.
+            fs::rename(&path, path.with_extension("held")).ok()?;
             let status = std::process::Command::new("mkfifo").arg(&path).status().unwrap();
             assert!(status.success());
             let held = fs::File::options().read(true).write(true).open(&path).unwrap();
-            (path, held)
+            Some((path, held))
         };
-        Self { pipes: scratch.files("snapshots", "snap").into_iter().map(pipe).collect() }
+        Self { pipes: scratch.files("snapshots", "snap").into_iter().filter_map(pipe).collect() }
     }
 }
 

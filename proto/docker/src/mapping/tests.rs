@@ -49,7 +49,7 @@ const NOT_IN_SERVICE: &[(&str, &str)] = &[
     ("ContainerLimits", "memory_swap_bytes memory_reservation_bytes memory_swappiness"),
     ("ContainerLimits", "oom_kill_disable"),
     ("Mount", "external inherited node_id relabel"),
-    ("PayloadReference", "env writable merge"),
+    ("PayloadReference", "env writable merge image"),
 ];
 
 /// Returns the problems with the fields of the message `root` and its nested messages. Each field

@@ -19,9 +19,9 @@ impl Site {
     fn report_port(&mut self, port: u32, open: bool) {
         let tasks: Vec<_> = self.cluster.store.service_tasks(self.web().id).cloned().collect();
         for task in tasks {
-            let mut task = Task::clone(&task);
-            task.status.routed_ports = vec![RoutedPort { port, open, ..RoutedPort::default() }];
-            self.cluster.put(task);
+            let mut status = task.status.clone();
+            status.routed_ports = vec![RoutedPort { port, open, ..RoutedPort::default() }];
+            self.cluster.apply(vec![Change::Report { task: task.id, status }]);
         }
     }
 }

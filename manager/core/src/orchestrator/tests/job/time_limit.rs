@@ -1,7 +1,6 @@
 //! The time limit of a job's runs.
 
-use shoal_proto::PROTOCOL_VERSION;
-use shoal_proto::v1::{ClusterState, JobRunState};
+use shoal_proto::v1::JobRunState;
 
 use super::*;
 
@@ -61,18 +60,15 @@ fn overlapping_runs_have_their_own_limits() {
 fn timed_out_run_is_repeated_with_a_longer_limit() {
     for (seconds, runs) in [(Some(30), 1), (Some(90), 2), (Some(0), 2), (None, 2)] {
         let mut script = limited(job(1, 1), 60);
-        let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
-        script.cluster.put(crate::store::Cluster { meta: Default::default(), state });
         script.run();
         script.wait(60);
 
         let old = script.cluster.store.services().next().unwrap().clone();
         let job_timeout = seconds.map(Duration::from_secs).map(proto_duration);
         let spec = ServiceSpec { job_timeout, ..(*old.spec).clone() };
-        let updated = script.cluster.commit(|store, context, changes| {
-            crate::deploy::update_service(store, &old, 0, spec, context, changes)
+        script.cluster.commit(|store, context, changes| {
+            revision::with_spec(store, &old, spec, "", context).put(store, context, changes);
         });
-        updated.expect("the update is valid");
         assert_eq!(script.service().job.iteration, runs, "{seconds:?}");
     }
 }
