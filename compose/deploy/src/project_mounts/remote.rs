@@ -96,10 +96,12 @@ fn written_paths(stack: &Stack, plan: &[(ProjectPath, Delivery)]) -> Vec<Project
 
     let mut enclosing = Vec::new();
     for (path, delivery) in plan {
-        let sees_writes = matches!(
-            delivery,
-            Delivery::Direct { copy_obstacle: Some(TreeError::WrittenByService { .. }) }
-        );
+        let sees_writes = match delivery {
+            Delivery::Direct { copy_obstacle: Some(TreeError::WrittenByService { .. }) } => true,
+            // A single node tries no copy, so it names no obstacle.
+            Delivery::Direct { copy_obstacle: None } => !path.live,
+            _ => false,
+        };
         let contains_written = written.iter().any(|inner| below(&path.path, &inner.path).is_some());
         if sees_writes && contains_written && outermost(&written, &path.path).is_none() {
             enclosing.push(path.clone());

@@ -123,6 +123,8 @@ fn read_only_directory_shares_a_volume_with_the_writable_paths_in_it() {
     };
     let node = Cluster { volumes: volumes("shop_project-dir"), ..cluster() };
     assert_eq!(sources(&node, &mounts), expected);
+    let single = Cluster { is_single_node: true, ..node };
+    assert_eq!(sources(&single, &mounts), expected);
 
     let remote = Cluster { volumes: volumes("shop_project-dir"), ..remote };
     assert_eq!(sources(&remote, &mounts[..1]), &expected[..1], "data stays without the reader");
