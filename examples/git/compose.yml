@@ -11,6 +11,12 @@
 #     ctl stack history news
 #     ctl stack source update news --var EDITION=evening    # needs no commit
 #
+# A commit that changes only a README restarts nothing. Without --grant, the first command lists what the
+# commit needs, and asks. To see each result on its commit, and to build on a worker:
+#
+#     ctl stack source update news --status-token-file status-token.txt --forge gitea
+#     ctl stack source update news --build-constraint node.role==worker
+#
 # A directory with only a Dockerfile needs no compose file:
 #
 #     ctl stack deploy --git https://git.example.com/you/news.git#:web --domain web.localhost:8000 web
