@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use shoal_compose::Diagnostic;
+use shoal_proto::api::operation::WAIT_KEY;
 use shoal_proto::v1::projects_server::Projects;
 use shoal_proto::v1::{
     DeployProjectRequest, DeployProjectResponse, DiagnosticSeverity, PlanProjectRequest,
@@ -115,15 +116,19 @@ impl Projects for ProjectService {
         &self,
         request: Request<DeployProjectRequest>,
     ) -> Reply<DeployProjectResponse> {
-        let client = Client::of_caller(&request)?;
+        let mut client = Client::of_caller(&request)?;
         let caller = request.extensions().get::<Presence>().cloned();
+        let has_ticket = request.metadata().contains_key(WAIT_KEY);
         let DeployProjectRequest { stack, project, options } = request.into_inner();
         let mut loader = Loader::new(self, project).await?;
 
         let notes = Arc::new(Notes::default());
-        let active = Mutex::new(loader.active.take());
-        let waiter = Waiter { caller, active, notes: Arc::clone(&notes) };
-        let mut client = client.on_wait(move |wait| waiter.observe(wait));
+        // A caller with a ticket shows the wait to its user, and repeats the call itself.
+        if !has_ticket {
+            let active = Mutex::new(loader.active.take());
+            let waiter = Waiter { caller, active, notes: Arc::clone(&notes) };
+            client = client.on_wait(move |wait| waiter.observe(wait));
+        }
 
         let loaded = loader.load(&client, stack).await;
         let Loaded { upload, mut stack, state } =
