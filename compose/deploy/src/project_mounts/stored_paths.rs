@@ -38,11 +38,12 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
         let follows_commits = is_from_git && old.is_some_and(|old| old.is_committed);
         old_digest.clone_into(&mut mount.digest);
 
-        let copies = self.copies_of(stack, path, mount);
+        let mut copies = self.copies_of(stack, path, mount);
         let is_missing = self.source.is_dir(&path.path).is_err();
         // A rollback to a volume that started empty removes the files that were delivered later.
         let may_have_files = old.is_some() && (is_untracked || is_per_node);
         let starts_empty = copies.is_empty() && !may_have_files;
+        copies.retain(|(node, volume)| !self.can_catch_up(node, volume));
         let packed = match is_missing {
             true if starts_empty || follows_commits => {
                 Ok(Packed::in_payload(VolumeFiles::default()))
@@ -113,6 +114,14 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
             copies.extend(nodes.map(|node| (node, mount.volume.clone())));
         }
         copies
+    }
+
+    /// Returns whether `volume` is a global service's, on a node that is down or has no task of the
+    /// stack. It must not hold up the other nodes. Its next task delivers the files that no task changed.
+    fn can_catch_up(&self, node: &str, volume: &str) -> bool {
+        let mut records = self.cluster.volumes.iter();
+        let is_global = records.any(|record| record.per_node && record.name == volume);
+        is_global && self.cluster.nodes.iter().all(|ready| ready.id != node)
     }
 
     /// Returns the IDs of the ready nodes that have tasks of `service`.
