@@ -145,8 +145,7 @@ impl Builder {
         let report = Reporter::new(progress);
         let names = parse_tags(&spec)?;
         let remote_cache = remote::RemoteCache::read(&spec)?;
-        // A RUN step cannot wait for an eviction when it finds the disk full.
-        if let Err(error) = self.store.reclaim_space().await {
+        if let Err(error) = make_room(&self.store, &spec).await {
             tracing::debug!(%error, "cannot free disk space before the build");
         }
         let on_demand = OnDemand::new(client, &contexts, &spec.secrets, &self.store.inner, &report);
@@ -480,6 +479,17 @@ fn load_dockerfile(spec: &BuildSpec, main: &OpenContext) -> Result<(String, Stri
     }
     let reason = "no such file in the context; use -f to specify another Dockerfile";
     Err(BuildError::Context(format!("{}: {reason}", names[0])))
+}
+
+/// Frees space for an image as large as the one that the build replaces. A `RUN` step cannot wait for
+/// an eviction when it finds the disk full.
+async fn make_room(store: &ImageStore, spec: &BuildSpec) -> Result<(), ImageError> {
+    let previous = match spec.tags.first() {
+        Some(tag) => store.resolve(tag).await?,
+        None => None,
+    };
+    let expected_bytes = previous.map_or(0, |image| image.size);
+    store.inner.reclaim_space_for(expected_bytes).await.map(drop)
 }
 
 fn parse_tags(spec: &BuildSpec) -> Result<Vec<Reference>, BuildError> {

@@ -6,10 +6,12 @@
 //! write and survives restarts.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_files::free_space::Reclaimer;
+use shoal_files::free_space::{Reclaimer, spare_bytes};
 use shoal_spawn::Blocking;
 use tokio::runtime::Handle;
 
@@ -41,9 +43,23 @@ impl ImageStore {
     }
 }
 
+/// Returns how many bytes must be freed so that the filesystem of `dir` is not nearly full after
+/// `expected_bytes` more have been written.
+fn bytes_to_free(dir: &Path, expected_bytes: u64) -> io::Result<u64> {
+    Ok(shortfall(dir)? + expected_bytes.saturating_sub(spare_bytes(dir)?))
+}
+
 impl Inner {
     /// Evicts data if the disk is nearly full, and waits until the space has been released.
     pub(crate) async fn reclaim_space(self: &Arc<Self>) -> Result<Pruned, ImageError> {
+        self.reclaim_space_for(0).await
+    }
+
+    /// Evicts data if the disk would be nearly full after `expected_bytes` more have been written.
+    pub(crate) async fn reclaim_space_for(
+        self: &Arc<Self>,
+        expected_bytes: u64,
+    ) -> Result<Pruned, ImageError> {
         // Serialize evictions so that a second caller sees the space that the first freed.
         let _guard = self.evictions.lock().await;
 
@@ -53,7 +69,7 @@ impl Inner {
                 store.collect_garbage();
             }
             let root = store.content.layout().root();
-            let target = shortfall(root);
+            let target = bytes_to_free(root, expected_bytes);
             let target =
                 target.map_err(|error| ImageError::io("check free space in", root, error))?;
             if target == 0 {
