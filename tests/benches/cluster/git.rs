@@ -118,7 +118,7 @@ fn change_one_line(
         let elapsed = seconds(|| drop(agent.must(&["stack", "sync", stack])));
         let megabytes = (sent() - before) / 1e6;
 
-        let found = agent.must(&["exec", &format!("{stack}_web"), "cat", "/site/version"]);
+        let found = agent.must(&["exec", &format!("{stack}_web.1"), "cat", "/site/version"]);
         assert_eq!(found.trim(), version);
         (elapsed, megabytes)
     };

@@ -88,14 +88,17 @@ fn large_directory_survives_the_leader_and_rolls_back() {
     let agent = &cluster.managers[0];
     let nodes = || agent.ctl(&["node", "ls"]).stdout.to_lowercase();
     until("the leader is down", nodes, |list| list.contains("down"));
-    let contents = || in_task(agent, "t_web", "ls /conf/many | wc -l; cat /conf/link");
+    // The task on the former leader prints nothing.
+    let read =
+        |slot| in_task(agent, &format!("t_web.{slot}"), "ls /conf/many | wc -l; cat /conf/link");
+    let contents = || [1, 2, 3].map(read).concat();
 
     repository.commit("Edit", &[("conf/app.conf", "two")]);
     deploy(agent, &repository, 0);
-    until("the edit arrives", contents, |text| text == "4100 two\n");
+    until("the edit arrives", contents, |text| text == "4100 two\n4100 two\n");
 
     agent.must(&["stack", "rollback", "--monitor=1ms", "t"]);
-    until("the edit is undone", contents, |text| text == "4100 one\n");
+    until("the edit is undone", contents, |text| text == "4100 one\n4100 one\n");
 }
 
 #[test]
