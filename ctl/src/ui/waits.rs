@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for a list of operations that only adds to a command's output.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which a rollout's own migration runs before the output names it.
-const MIGRATION_PATIENCE: Duration = Duration::from_secs(60);
+const MIGRATION_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The lines about waits that this process has printed.
 static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -139,7 +139,7 @@ fn is_ordinary_step(waiter: &Operation, blocker: &Operation) -> bool {
         OperationKind::Deploy | OperationKind::Rollback | OperationKind::ImageUpdate
     );
     let age = blocker.started_at.map(|time| abs_diff(SystemTime::now(), system_time(&time)));
-    let is_recent = age.is_some_and(|age| age < MIGRATION_PATIENCE);
+    let is_recent = age.is_some_and(|age| age < MIGRATION_WAIT_TIMEOUT);
     is_rollout && blocker.kind() == OperationKind::Migration && is_recent
 }
 
@@ -153,7 +153,7 @@ mod tests {
     fn rollout_names_its_own_migration_only_once_it_takes_long() {
         for (kind, age, expected) in [
             (OperationKind::Deploy, Duration::ZERO, true),
-            (OperationKind::Deploy, 2 * MIGRATION_PATIENCE, false),
+            (OperationKind::Deploy, 2 * MIGRATION_WAIT_TIMEOUT, false),
             (OperationKind::Backup, Duration::ZERO, false),
         ] {
             let waiter = Operation { kind: kind.into(), ..Default::default() };

@@ -1,7 +1,7 @@
 //! Applies the table of conflicts to requests, and holds a request while it waits for its turn.
 //!
 //! A waiting request has changed nothing and exists only in the leader's memory. Its changes are
-//! decided anew for each attempt.
+//! decided again for each attempt.
 
 mod waiters;
 

@@ -49,9 +49,10 @@ fn check_rights(manager: &Agent, migration: &str, waiting_move: &str) {
     let denied = owner.run(&format!("operation cancel {waiting_move}"));
     assert!(denied.stderr.contains("needs the admin role"), "{denied:?}");
 
-    let stranger = deployer(manager, "bob", "wiki");
-    assert_eq!(stranger.must("operation ls -q").trim(), "");
-    let error = |id: &str| stranger.run(&format!("operation cancel {id}")).stderr.replace(id, "ID");
+    let other_deployer = deployer(manager, "bob", "wiki");
+    assert_eq!(other_deployer.must("operation ls -q").trim(), "");
+    let error =
+        |id: &str| other_deployer.run(&format!("operation cancel {id}")).stderr.replace(id, "ID");
     let unknown = error("deploy-none-1");
     assert!(unknown.contains("no such operation"), "{unknown}");
     assert_eq!(error(migration), unknown);

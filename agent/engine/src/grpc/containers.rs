@@ -29,7 +29,7 @@ impl ContainersApi {
 enum DebugImageAccess {
     /// The caller is an admin or a manager.
     All,
-    /// Those of the header's reader, which the gate has set.
+    /// The credentials of the header's reader, which the gate has set.
     OfReader,
     /// The call may have passed a manager of 0.2.0, which forwards the image and even a forged
     /// reader unchecked. That manager refuses these fields only if the call names a newer protocol.

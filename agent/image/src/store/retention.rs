@@ -1,4 +1,4 @@
-//! What a node remembers about an image in order to remove it when no deploy needs it. Does no I/O.
+//! The state that a node keeps about an image, to remove it when no deploy needs it. Does no I/O.
 //!
 //! The leader forgets a revision when it expires, so the node records its responses until then.
 

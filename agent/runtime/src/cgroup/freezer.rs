@@ -27,7 +27,7 @@ pub(crate) const USER_MARKER: &str = "user";
 /// Keeps a hold from beginning between another's check for remaining holds and its thaw.
 static HOLD_CHANGE: Mutex<()> = Mutex::new(());
 
-/// Who keeps a container paused.
+/// A party that keeps a container paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PauseHolder {
     /// The `pause` command, until `unpause`. Outlives the agent.

@@ -16,7 +16,7 @@ use crate::orchestrator::activity::{Action, Activity, Decision, Stage, decision}
 /// Number of passes in which the leader's loops start an operation that need not wait.
 const PASSES_TO_START: usize = 6;
 
-/// What happens while both operations exist.
+/// The event that occurs while both operations exist.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Variant {
     Plain,

@@ -34,7 +34,7 @@ pub const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Activity {
     /// The column of the table.
     pub stage: Stage,
-    /// What the operation needs undisturbed.
+    /// The objects that the operation needs undisturbed.
     pub scope: Scope,
     /// The record that it is derived from.
     pub record: Record,
@@ -70,11 +70,11 @@ pub enum Record {
 pub struct Request {
     /// The row of the table.
     pub action: Action,
-    /// What the operation disturbs or reads.
+    /// The objects that the operation disturbs or reads.
     pub scope: Scope,
 }
 
-/// What must happen before a [`Request`] is carried out.
+/// The precondition before a [`Request`] is carried out.
 #[derive(Debug, Clone, PartialEq)]
 #[must_use]
 pub enum Turn {

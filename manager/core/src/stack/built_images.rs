@@ -33,7 +33,7 @@ pub struct References {
     removed_stacks: BTreeSet<String>,
 }
 
-/// What the revisions that refer to an image in one way have in common.
+/// The common properties of the revisions that refer to an image in one way.
 #[derive(Debug, Default)]
 struct Usage {
     deploy_tags: BTreeSet<String>,

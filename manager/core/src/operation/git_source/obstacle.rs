@@ -1,4 +1,4 @@
-//! What keeps a sync from deploying: a state of its stack, or another operation.
+//! The reasons why a sync cannot deploy: a state of its stack, or another operation.
 
 use std::time::SystemTime;
 

@@ -3,8 +3,8 @@
 use shoal_proto::v1::{DependencyCondition, OperationKind as Kind, RunState, TaskState};
 
 use super::scenario::{
-    BACKUP_PATIENCE, REQUESTED_VERSION, app, build, container, depends_on, needs_stalled_rollout,
-    origin, with_version,
+    BACKUP_WAIT_TIMEOUT, REQUESTED_VERSION, app, build, container, depends_on,
+    needs_stalled_rollout, origin, with_version,
 };
 use super::site::{Answer, STACK, Site};
 use crate::consequence::Origin;
@@ -258,12 +258,12 @@ fn fix_passes_a_due_backup_behind_a_stuck_rollout() {
     let idle = Site::new();
     let mut old = idle.in_stage(Stage::DueBackup);
     assert_eq!(old.submit(Action::Deploy), Answer::Waits(Stage::DueBackup));
-    old.cluster.now += BACKUP_PATIENCE;
+    old.cluster.now += BACKUP_WAIT_TIMEOUT;
     assert_eq!(old.submit(Action::Deploy), Answer::Done);
 
     let mut slow = idle.in_stage(Stage::DueBackup);
     slow.report_task("web", TaskState::Starting);
-    slow.cluster.now += BACKUP_PATIENCE / 2;
+    slow.cluster.now += BACKUP_WAIT_TIMEOUT / 2;
     assert_eq!(slow.submit(Action::Deploy), Answer::Done);
 }
 
@@ -315,7 +315,7 @@ fn waiter_does_not_slip_in_between_two_migrations() {
     site.lead();
     assert_eq!(site.submit(Action::Update), Answer::Waits(Stage::Migration));
 
-    site.cluster.now += BACKUP_PATIENCE;
+    site.cluster.now += BACKUP_WAIT_TIMEOUT;
     assert_eq!(site.submit(Action::Update), Answer::Done, "the second one never starts");
 }
 

@@ -40,9 +40,9 @@ const RUNNING_VERSION: u32 = 3;
 pub(super) const REQUESTED_VERSION: u32 = 5;
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Exceeds the time for which a backup lets deploys go first.
-pub(super) const BACKUP_PATIENCE: Duration = Duration::from_secs(125);
+pub(super) const BACKUP_WAIT_TIMEOUT: Duration = Duration::from_secs(125);
 /// Exceeds the time for which a task may be unready before its rollout is slow.
-const READINESS_PATIENCE: Duration = Duration::from_secs(25);
+const READINESS_WAIT_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub(super) fn container(spec: &mut ServiceSpec) -> &mut ContainerSpec {
     spec.task.get_or_insert_default().container.get_or_insert_default()
@@ -174,7 +174,7 @@ impl Site {
             self.lead();
         }
         self.report_task("web", TaskState::Starting);
-        self.cluster.now += READINESS_PATIENCE;
+        self.cluster.now += READINESS_WAIT_TIMEOUT;
     }
 
     /// Changes the named service outside a rollout.
@@ -231,7 +231,7 @@ impl Site {
         for _ in 0..3 {
             self.lead();
         }
-        self.cluster.now += BACKUP_PATIENCE;
+        self.cluster.now += BACKUP_WAIT_TIMEOUT;
 
         // The rollout stands for the latest of many, not for one that is stuck.
         let mut stack = Stack::clone(self.store().stack_by_name(STACK).expect("the stack exists"));

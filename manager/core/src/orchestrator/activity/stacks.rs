@@ -13,13 +13,13 @@ use crate::store::{Service, Stack, Store, Task};
 use crate::volume::mounts;
 
 /// Age at which a rollout or an update counts as failing.
-const ROLLOUT_PATIENCE: Duration = Duration::from_secs(600);
+const ROLLOUT_WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time for which a task may await its ports, its health or a dependency before its rollout is slow.
-const READINESS_PATIENCE: Duration = Duration::from_secs(20);
+const READINESS_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time after a migration in which the one that follows it counts as running before it has started.
 const SUCCESSION_PERIOD: Duration = Duration::from_secs(30);
 /// Time without a node after which a task makes its rollout count as failing.
-const PLACEMENT_PATIENCE: Duration = Duration::from_secs(10);
+const PLACEMENT_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after a start in which its client sees the services converge.
 const SETTLE_PERIOD: Duration = Duration::from_secs(5);
 /// Longest time for which a start delays a sync, which may bring the fix for a failing start.
@@ -228,13 +228,13 @@ fn rollout(store: &Store, stack: &Stack, rollout: &StackRollout, now: SystemTime
 
 /// Returns whether the rollout is unlikely to succeed without a fix.
 fn is_failing(store: &Store, rollout: &StackRollout, now: SystemTime) -> bool {
-    !is_within(rollout.started_at, ROLLOUT_PATIENCE, now)
+    !is_within(rollout.started_at, ROLLOUT_WAIT_TIMEOUT, now)
         || awaited_services(store, rollout).any(|service| has_task_in_trouble(store, service, now))
 }
 
 /// Returns whether the service's update is unlikely to end without a fix.
 fn is_update_failing(store: &Store, service: &Service, now: SystemTime) -> bool {
-    !is_within(service.update.started_at, ROLLOUT_PATIENCE, now)
+    !is_within(service.update.started_at, ROLLOUT_WAIT_TIMEOUT, now)
         || has_task_in_trouble(store, service, now)
         || dependency::unsatisfiable(store, service).is_some()
         || dependency::needs_failed_one_shot(store, service)
@@ -245,7 +245,7 @@ fn has_task_in_trouble(store: &Store, service: &Service, now: SystemTime) -> boo
         let is_retry = task.failures > 0 && !task.is_healthy();
         let is_unplaced = task.node.is_none()
             && task.waiting_for.is_empty()
-            && !is_within(Some(task.meta.created_at), PLACEMENT_PATIENCE, now);
+            && !is_within(Some(task.meta.created_at), PLACEMENT_WAIT_TIMEOUT, now);
         // The task of an earlier spec is about to be replaced, as at the start of a rollback.
         let is_stuck = service.is_current(task) && (is_retry || is_unplaced);
         task.is_live() && (is_stuck || store.is_lost(task))
@@ -255,7 +255,7 @@ fn has_task_in_trouble(store: &Store, service: &Service, now: SystemTime) -> boo
 /// Returns whether a task of the rollout has awaited its ports, its health or a dependency for so
 /// long that the next deploy may be its fix.
 pub(super) fn is_slow(store: &Store, rollout: &StackRollout, now: SystemTime) -> bool {
-    !is_within(rollout.started_at, READINESS_PATIENCE, now)
+    !is_within(rollout.started_at, READINESS_WAIT_TIMEOUT, now)
         && awaited_services(store, rollout).any(|service| has_slow_task(store, service, now))
 }
 
@@ -264,9 +264,9 @@ fn has_slow_task(store: &Store, service: &Service, now: SystemTime) -> bool {
     let mut unready =
         tasks.filter(|task| task.is_live() && service.is_current(task) && !task.is_healthy());
     unready.any(|task| match has_started(task) {
-        true => !is_within(task.status.since, READINESS_PATIENCE, now),
+        true => !is_within(task.status.since, READINESS_WAIT_TIMEOUT, now),
         false => {
-            !is_within(Some(task.meta.created_at), READINESS_PATIENCE, now)
+            !is_within(Some(task.meta.created_at), READINESS_WAIT_TIMEOUT, now)
                 && dependency::unmet(store, service).is_some()
         }
     })

@@ -159,7 +159,7 @@ impl Stage {
     ];
 }
 
-/// What a requested operation does about a running operation with an overlapping scope.
+/// The response of a requested operation to a running operation with an overlapping scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
     /// Both run.
@@ -271,7 +271,7 @@ fn during_migration(action: Action) -> Decision {
     }
 }
 
-/// The same holds for a dump. Its backup is canceled, so that it does not count as failed.
+/// Decides as during a capture. A superseded dump is canceled, so that it does not count as failed.
 fn during_dump(action: Action) -> Decision {
     match action {
         Action::VolumeBackup => Decision::Refuse,

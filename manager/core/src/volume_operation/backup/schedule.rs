@@ -146,7 +146,7 @@ fn rescheduled(volume: &Volume, context: &Context<'_>) -> Volume {
     updated
 }
 
-/// What a volume's own schedule asks for.
+/// The action that a volume's own schedule asks for.
 enum Demand {
     /// No backup, at least until the given time.
     Idle(Option<SystemTime>),
