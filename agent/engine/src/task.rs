@@ -13,6 +13,7 @@ pub(crate) mod mount_changes;
 pub(crate) mod names;
 mod orphaned;
 mod pre_start;
+mod prefetch;
 mod project_files;
 mod routed_ports;
 pub(crate) mod secrets_configs;
@@ -102,6 +103,7 @@ pub struct Tasks {
     network: NetworkState,
     workers: BTreeMap<String, Worker>,
     standby: standby::Standby,
+    prefetch: prefetch::Prefetch,
     shutdown: Option<host_shutdown::Progress>,
 }
 
@@ -127,6 +129,7 @@ impl Tasks {
             network,
             workers: BTreeMap::new(),
             standby: standby::Standby::default(),
+            prefetch: prefetch::Prefetch::default(),
             shutdown: None,
         }
     }
@@ -170,6 +173,7 @@ impl Tasks {
         }
 
         self.standby.assign(&self.node, &self.assigned.standby_tasks);
+        self.prefetch.assign(&self.node, &self.assigned.upcoming_tasks);
         self.release_layers().await;
     }
 

@@ -13,3 +13,4 @@ pub mod session;
 mod standby;
 pub mod status_reports;
 pub mod status_validation;
+mod upcoming;

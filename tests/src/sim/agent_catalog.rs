@@ -46,7 +46,8 @@ impl ClusterView {
                 | Change::Certificate(_)
                 | Change::RemoveCertificate(_)
                 | Change::VolumeSteps(_)
-                | Change::StandbyTasks(_) => continue,
+                | Change::StandbyTasks(_)
+                | Change::UpcomingTasks(_) => continue,
                 Change::RemoveNetwork(id) => (Kind::Network, id),
                 Change::RemoveFrontend(id) => (Kind::Frontend, id),
                 Change::RemoveEndpoint(id) => (Kind::Endpoint, id),

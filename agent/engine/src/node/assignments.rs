@@ -45,6 +45,8 @@ pub struct Assigned {
     volume_steps: Option<Arc<[VolumeStep]>>,
     /// Templates of the tasks that a mirror's failover would start here. They are not saved.
     pub(crate) standby_tasks: Arc<[Task]>,
+    /// Templates of the tasks that an update has yet to start. They are not saved.
+    pub(crate) upcoming_tasks: Arc<[Task]>,
     /// Settings of the HTTP ingress. Like its certificates and password files, they are not saved,
     /// so they are unknown after a restart.
     pub(crate) ingress: Option<IngressSettings>,
@@ -174,6 +176,7 @@ impl Assigned {
             }
             Change::VolumeSteps(all) => self.volume_steps = Some(all.steps.into()),
             Change::StandbyTasks(all) => self.standby_tasks = all.tasks.into(),
+            Change::UpcomingTasks(all) => self.upcoming_tasks = all.tasks.into(),
             Change::IngressSettings(settings) => self.ingress = Some(settings),
             Change::Certificate(certificate) => {
                 _ = self.certificates.insert(certificate.id.clone(), certificate.into())

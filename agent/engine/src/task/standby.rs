@@ -10,8 +10,7 @@ use shoal_findings::{Finding, HostCheck};
 use shoal_proto::v1::{MountType, Task};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::container::{credentials, image_with};
-use crate::container::image_mounts;
+use super::prefetch;
 use crate::node::Node;
 
 /// Prefix of the empty snapshots that keep the images from being evicted or pruned.
@@ -75,20 +74,13 @@ async fn run(node: Node, templates: Arc<[Task]>) {
 
 /// Pulls and pins the task's images, adds them to `pins`, and checks that its host paths exist.
 async fn prepare(node: &Node, task: &Task, pins: &mut BTreeSet<String>) -> anyhow::Result<()> {
-    let spec = task.spec().container();
-    let mut images = vec![image_with(node, task, node.task_registry_auth(task)).await?];
-    for name in image_mounts::mounted(spec) {
-        images.push(image_mounts::ensure(node, name, &credentials(node, task, name)).await?);
-    }
-    for name in spec.file_images() {
-        images.push(super::file_images::ensure(node, task, name).await?);
-    }
-    for image in &images {
+    for image in &prefetch::pull_images(node, task).await? {
         let pin = format!("{PIN_PREFIX}{}", image.id.short());
         node.images.prepare_snapshot(&pin, image).await?;
         pins.insert(pin);
     }
-    for mount in &spec.mounts {
+
+    for mount in &task.spec().container().mounts {
         // A template can only be expanded for a real task.
         if mount.r#type() == MountType::Bind && !mount.source.contains("{{") {
             let path = mount.source.clone();

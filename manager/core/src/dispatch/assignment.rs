@@ -12,7 +12,7 @@ use shoal_proto::{NodeId, PayloadId, ServiceId, TaskId, VolumeId};
 use crate::access::{limit_loader_images, task_image_limits};
 use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
 use crate::dispatch::resume::{Comparison, Digest};
-use crate::dispatch::{port_gate, standby};
+use crate::dispatch::{port_gate, standby, upcoming};
 use crate::orchestrator::host_shutdown::dependency_names;
 use crate::store::{Key, Payload, Store, Task, Volume};
 
@@ -42,6 +42,7 @@ struct LocalAssignments {
     volumes: BTreeMap<VolumeId, Arc<Volume>>,
     volume_steps: v1::VolumeSteps,
     standby_tasks: v1::StandbyTasks,
+    upcoming_tasks: v1::UpcomingTasks,
 }
 
 impl Assignments {
@@ -88,6 +89,7 @@ impl Assignments {
             volumes,
             volume_steps,
             standby_tasks,
+            upcoming_tasks: upcoming::for_node(store, node),
         });
         let topics = catalog.subscriptions(node).map(|topic| (topic, catalog.entries(topic)));
         Self { local, topics: topics.collect() }
@@ -232,6 +234,9 @@ impl LocalAssignments {
         }
         if self.standby_tasks != old.standby_tasks {
             changes.push(Change::StandbyTasks(self.standby_tasks.clone()));
+        }
+        if self.upcoming_tasks != old.upcoming_tasks {
+            changes.push(Change::UpcomingTasks(self.upcoming_tasks.clone()));
         }
 
         for (id, volume) in &self.volumes {

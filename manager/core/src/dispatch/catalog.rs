@@ -19,7 +19,7 @@ use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{AssignmentChange, ClusterState, NodeState, PayloadKind, Peer, TaskState};
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
-use crate::dispatch::standby;
+use crate::dispatch::{standby, upcoming};
 use crate::rules::edge;
 use crate::rules::ingress::backends::{self, SharedNamespace};
 use crate::rules::ingress::forward_auth;
@@ -316,7 +316,7 @@ impl<'a> Update<'a> {
     /// reports are not echoed back.
     fn mark_changed_nodes(&mut self, event: &Event) {
         if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event
-            && old.registry_auth != new.registry_auth
+            && (old.registry_auth != new.registry_auth || upcoming::may_differ(old, new))
         {
             let tasks = self.store.service_tasks(new.id);
             tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));

@@ -139,6 +139,7 @@ enum Kind {
     Volume,
     VolumeSteps,
     StandbyTasks,
+    UpcomingTasks,
     IngressSettings,
     Certificate,
     Peer,
@@ -171,6 +172,7 @@ fn subject(change: &Change) -> (Kind, &str, bool) {
         Change::RemoveEndpoint(id) => (Kind::Endpoint, id.as_str(), false),
         Change::VolumeSteps(all) => (Kind::VolumeSteps, "", !all.steps.is_empty()),
         Change::StandbyTasks(all) => (Kind::StandbyTasks, "", !all.tasks.is_empty()),
+        Change::UpcomingTasks(all) => (Kind::UpcomingTasks, "", !all.tasks.is_empty()),
         Change::IngressSettings(_) => (Kind::IngressSettings, "", true),
     }
 }
@@ -189,6 +191,7 @@ fn removal((kind, id): ObjectKey) -> Change {
         Kind::Endpoint => Change::RemoveEndpoint(id.into()),
         Kind::VolumeSteps => Change::VolumeSteps(Default::default()),
         Kind::StandbyTasks => Change::StandbyTasks(Default::default()),
+        Kind::UpcomingTasks => Change::UpcomingTasks(Default::default()),
         Kind::IngressSettings => Change::IngressSettings(Default::default()),
     }
 }

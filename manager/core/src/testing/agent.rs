@@ -53,6 +53,7 @@ impl Agent {
                 Change::Volume(volume) => drop(self.volumes.insert(volume.id.clone(), volume)),
                 Change::VolumeSteps(_)
                 | Change::StandbyTasks(_)
+                | Change::UpcomingTasks(_)
                 | Change::IngressSettings(_)
                 | Change::Certificate(_)
                 | Change::RemoveCertificate(_) => {}

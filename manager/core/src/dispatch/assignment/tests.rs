@@ -222,3 +222,37 @@ fn only_edge_nodes_hold_certificates_and_challenges() {
     let removal = Some(Change::RemoveCertificate(id.to_string()));
     assert!(private.since(&edge).changes.iter().any(|assigned| assigned.change == removal));
 }
+
+#[test]
+fn node_learns_the_image_of_an_update_that_has_yet_to_reach_its_task() {
+    let old = service(1, "web", 1);
+    let updated = |image: &str, constraints: &[&str]| {
+        let mut service = Service { spec_version: 2, ..old.clone() };
+        let spec = task_spec_of(&mut service);
+        let container = spec.container.get_or_insert_default();
+        container.image = image.to_owned();
+        container.env = vec!["PASSWORD=secret".to_owned()];
+        spec.placement.get_or_insert_default().constraints =
+            constraints.iter().map(|constraint| (*constraint).to_owned()).collect();
+        service
+    };
+
+    for (case, service, state, expected) in [
+        ("new image", updated("web:2", &[]), TaskState::Running, vec!["web:2"]),
+        ("same image", updated(old.image(), &[]), TaskState::Running, vec![]),
+        ("may move", updated("web:2", &["node.role==manager"]), TaskState::Running, vec![]),
+        ("replaced", updated("web:2", &[]), TaskState::Shutdown, vec![]),
+    ] {
+        let mut cluster = Cluster::default();
+        cluster.put(service);
+        cluster.put(placed(task(1, &old, 1), 1, state));
+
+        let here = assigned(&cluster, HERE);
+        let containers = here.local.upcoming_tasks.tasks.iter().map(|task| task.spec().container());
+        let images: Vec<&str> = containers.clone().map(|container| &*container.image).collect();
+        assert_eq!(images, expected, "{case}");
+        assert!(containers.into_iter().all(|container| container.env.is_empty()), "{case}");
+        let elsewhere = assigned(&cluster, NodeId::from_bits(2));
+        assert_eq!(elsewhere.local.upcoming_tasks.tasks, [], "{case}");
+    }
+}
