@@ -56,6 +56,12 @@ recipe() {
         router)
             packages=(keepalived nftables)
             files=(usr/sbin/{keepalived,nft}) ;;
+        webapp)
+            # The benchmarks' application. Pack it alone, or the other Python images get its libraries.
+            packages=(gunicorn python3 tzdata python-babel-localedata
+                python3-{django,djangorestframework,django-allauth,gunicorn,psycopg2,celery,redis}
+                python3-{babel,boto3,fake-factory,googleapi,lxml,openpyxl,pil,reportlab,stripe,sympy,twilio})
+            files=(usr/bin/{gunicorn,python3*} usr/lib/python3* usr/share/{zoneinfo,python-babel-localedata}) ;;
         *) fail "unknown image $1; valid values: ${all_names[*]}" ;;
     esac
 }
@@ -70,6 +76,7 @@ command -v dpkg-deb >/dev/null || fail "dpkg-deb not found; it is required to bu
 
 # Prints the packages and their runtime dependencies, one per line, using the first of any
 # alternatives. LLVM is omitted because postgres needs it only for JIT compilation.
+# Names that end in -api-min and -api-max are virtual.
 closure() {
     local known=() next=("$@")
     while [ ${#next[@]} != 0 ]; do
@@ -77,7 +84,7 @@ closure() {
         mapfile -t next < <(apt-cache show --no-all-versions "${next[@]}" 2>/dev/null |
             sed -n 's/^\(Pre-\)\?Depends: //p' | tr ',' '\n' | sed 's/^ *\([^ :|]*\).*/\1/' |
             grep -E '^(lib|zlib1g|fonts-|nginx|promtool|python3|redis-|mariadb-client-core|postgresql-(client-)?[0-9])' |
-            grep -Ev '^libllvm|-perl$' | grep -vxFf <(printf '%s\n' "${known[@]}") | sort -u)
+            grep -Ev '^libllvm|-perl$|-api-m(in|ax)$' | grep -vxFf <(printf '%s\n' "${known[@]}") | sort -u)
     done
     printf '%s\n' "${known[@]}"
 }
