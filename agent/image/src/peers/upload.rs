@@ -1,11 +1,12 @@
-//! Serves blob ranges to other nodes, including blobs that are still downloading. When many nodes
-//! pull at once, each streams from the nodes that started earlier.
+//! Serves blob ranges to other nodes, including blobs that are still being downloaded or packed.
+//! When many nodes pull at once, each streams from the nodes that started earlier.
 
 use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::ImageError;
@@ -69,30 +70,27 @@ impl ImageStore {
         let deadline = Instant::now() + LONG_POLL_TIMEOUT;
         let content = &self.inner.content;
 
-        if content.is_built_locally(blob) && !content.has_blob(blob) {
-            // Packing a locally built layer is slow, so let it continue after this request times
-            // out.
-            let store = self.clone();
-            let wanted = blob.clone();
-            let packing = shoal_spawn::task(async move { store.open_blob(&wanted).await });
-            if timeout_at(deadline, packing).await.is_err() {
-                return Ok(Some(ServedPart::default()));
-            }
-        }
+        let mut packing = self.start_packing(blob);
 
         let (open, size) = loop {
+            if let Some(finished) = packing.take_if(|packing| packing.is_finished()) {
+                finished.await.map_err(|_| ImageError::Interrupted(blob.to_string()))??;
+            }
+
             // Check in-flight blobs first: a blob is stored before it stops being in flight, so
             // this order cannot miss it.
             let inflight = content.inflight().file(blob);
-            if let Some(open) = self.open_blob(blob).await? {
+            if let Some(open) = self.open_stored_blob(blob).await? {
                 let size = open.size();
                 break (open, Some(size));
             }
 
-            let Some(file) = inflight else { return Ok(None) };
+            if inflight.is_none() && packing.is_none() {
+                return Ok(None);
+            }
             let is_late = Instant::now() >= deadline;
             let min_bytes = if is_late { 1 } else { length.min(MIN_PART_BYTES) };
-            match file.and_then(open_partial) {
+            match inflight.flatten().and_then(open_partial) {
                 Some(open) if open.size() >= at.saturating_add(min_bytes) => break (open, None),
                 _ if is_late => return Ok(Some(ServedPart::default())),
                 _ => sleep(POLL_INTERVAL).await,
@@ -111,6 +109,19 @@ impl ImageStore {
         let data = if let [whole] = &chunks[..] { whole.clone() } else { chunks.concat().into() };
         let owners = self.inner.owners(blob).to_proto();
         Ok(Some(ServedPart { part: BlobPart { data, size, owners }, permit: Some(permit) }))
+    }
+
+    /// Starts to pack a locally built layer that has no blob yet. The peer streams the archive while
+    /// it is written, and packing continues after the request has ended.
+    fn start_packing(&self, layer: &Digest) -> Option<JoinHandle<Result<(), ImageError>>> {
+        let content = &self.inner.content;
+        if !content.is_built_locally(layer) || content.has_blob(layer) {
+            return None;
+        }
+
+        let store = self.clone();
+        let layer = layer.clone();
+        Some(shoal_spawn::task(async move { store.pack(&layer).await }))
     }
 }
 

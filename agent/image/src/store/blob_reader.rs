@@ -34,12 +34,20 @@ impl ImageStore {
         if content.is_built_locally(digest) && !content.has_blob(digest) {
             self.pack(digest).await?;
         }
+        self.open_stored_blob(digest).await
+    }
+
+    /// Opens a blob like [`Self::open_blob`], but packs no layer.
+    pub(crate) async fn open_stored_blob(
+        &self,
+        digest: &Digest,
+    ) -> Result<Option<OpenBlob>, ImageError> {
         let digest = self.inner.catalog.current().signature(digest).unwrap_or(digest).clone();
         self.blocking(&digest.to_string(), move |store| store.content.open_blob(&digest)).await
     }
 
     /// Packs a locally built layer into a blob. Concurrent callers share the work.
-    async fn pack(&self, layer: &Digest) -> Result<(), ImageError> {
+    pub(crate) async fn pack(&self, layer: &Digest) -> Result<(), ImageError> {
         let name = layer.to_string();
         let (flight, _) = self.inner.packs.join(layer.clone(), |_| {
             let store = Arc::clone(&self.inner);

@@ -92,8 +92,10 @@ impl Inner {
             }
         }
         let staging = self.content.staging()?;
+        let path = staging.path().join("archive");
+        let output = GuardedFile::new(&path).map_err(|e| ImageError::io("write", &path, e))?;
         // The file stays readable after the staging directory is removed.
-        self.pack_plain(diff_id, &staging.path().join("archive"))
+        self.pack_plain(diff_id, output, &path)
     }
 
     /// Stores the uncompressed blob of a locally built layer. Returns false if there is no such
@@ -104,15 +106,25 @@ impl Inner {
         }
         let staging = self.content.staging()?;
         let path = staging.path().join("archive");
-        self.pack_plain(diff_id, &path)?;
+        let output = GuardedFile::new(&path).map_err(|e| ImageError::io("write", &path, e))?;
+
+        let _inflight = self.content.inflight().begin(diff_id);
+        self.content.inflight().set_file(diff_id, &output.file);
+        self.pack_plain(diff_id, output, &path)?;
         self.content.commit_blob(diff_id, &path)?;
         Ok(true)
     }
 
-    /// Packs a locally built layer into the new file `path`, verifies its digest and rewinds it.
-    fn pack_plain(&self, diff_id: &Digest, path: &Path) -> Result<File, ImageError> {
+    /// Packs a locally built layer into `output`, a new file at `path`. Verifies its digest and
+    /// rewinds it.
+    fn pack_plain(
+        &self,
+        diff_id: &Digest,
+        output: GuardedFile,
+        path: &Path,
+    ) -> Result<File, ImageError> {
         let io = |error| ImageError::io("write", path, error);
-        let (packed, root) = self.pack_built(diff_id, GuardedFile::new(path).map_err(io)?)?;
+        let (packed, root) = self.pack_built(diff_id, output)?;
         let (actual, _, GuardedFile { mut file, .. }) = finish(packed).map_err(io)?;
         if actual != *diff_id {
             tracing::error!(path = %root.display(), "layer files no longer match their digest");
