@@ -16,6 +16,7 @@ pub mod json;
 pub mod operation;
 mod recovery;
 pub(crate) mod redacted_debug;
+pub mod remedy;
 mod reservations;
 pub mod route_check;
 mod stack_source;

@@ -47,6 +47,7 @@ pub use api::id::{
     AlertId, BackupId, CertificateId, ContainerId, GitSourceId, IdError, NetworkId, NodeId,
     NotifierId, PayloadId, ServiceId, StackId, TaskId, TokenId, VolumeId, docker_id, native_id,
 };
+pub use api::remedy::Advice;
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
 pub use protocol::{
     Feature, OLDEST_DATA_VERSION, OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION, RELEASE_0_1_PROTOCOL,

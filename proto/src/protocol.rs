@@ -64,6 +64,8 @@ pub enum Feature {
     SnapshotRecords,
     /// The recovery key can be replaced, and nodes also read the repositories of earlier keys.
     KeyRotation,
+    /// An alert stores the actions that its next step recommends.
+    AlertRemedies,
 }
 
 impl Feature {
@@ -83,6 +85,8 @@ impl Feature {
             | Self::NarrowAccess
             | Self::SnapshotRecords
             | Self::KeyRotation
+            | Self::SourceNotes
+            | Self::AlertRemedies
             | Self::ExpiringImages
             | Self::FileImages
             | Self::GitProjectSettings

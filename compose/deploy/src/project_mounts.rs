@@ -82,6 +82,7 @@ fn missing_source(
     let why = if mount.create_host_path { " and looks like a file" } else { "" };
     let fix = match source.git_sync() {
         Some(_) => "commit it, store it with the source (--secret-file PATH=FILE)",
+        None if source.is_upload() => "add it to the project's files and mount it as ./NAME",
         None => "create it with \"touch\" for a file or \"mkdir -p\" for a directory",
     };
     Some(path.diagnostic(format!("{} does not exist{why}; {fix}, or remove the mount", path.path)))

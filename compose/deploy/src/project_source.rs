@@ -78,6 +78,11 @@ pub trait ProjectSource: Sync {
         None
     }
 
+    /// Returns whether the files were sent through the API, so that their user has no directory.
+    fn is_upload(&self) -> bool {
+        false
+    }
+
     /// Returns the number of the sync and its commit, if a Git source deploys the project.
     fn git_sync(&self) -> Option<(u64, GitCommit)> {
         None

@@ -9,7 +9,7 @@ use shoal_core::store::{Changes, Store};
 use shoal_proto::StatusExt as _;
 use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::git_sources_server::GitSources;
-use shoal_proto::v1::{self, ErrorReason};
+use shoal_proto::v1::{self, ErrorReason, RemedyKind};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -46,14 +46,19 @@ impl Api {
             (SourceError::Missing(stack), _) => {
                 Status::not_found(message).with_object(ErrorReason::NotFound, "source", &stack)
             }
-            (SourceError::Managed(stack), _) => Status::failed_precondition(message).with_object(
-                ErrorReason::GitManaged,
-                "stack",
-                &stack,
-            ),
+            (SourceError::Managed(stack), _) => Status::failed_precondition(message)
+                .with_object(ErrorReason::GitManaged, "stack", &stack)
+                .with_remedy(&RemedyKind::SuspendSource.of(&stack)),
+            (SourceError::Suspended { stack, .. }, _) => Status::failed_precondition(message)
+                .with_remedy(&RemedyKind::ResumeSource.of(&stack)),
+            (SourceError::NothingToReview(stack), _) => {
+                Status::failed_precondition(message).with_remedy(&RemedyKind::GitSource.of(&stack))
+            }
             (SourceError::Edited { users, .. }, _) => Status::failed_precondition(message)
                 .with_object(ErrorReason::UntrustedEdits, "user", &users),
-            (SourceError::Stale(_), _) => Status::aborted(message),
+            (SourceError::Stale(stack), _) => {
+                Status::aborted(message).with_remedy(&RemedyKind::GitSource.of(&stack))
+            }
             (Invalid { .. } | NoSuchEntry { .. } | Constraint(_) | Url(_) | Grants(_), _) => {
                 Status::invalid_argument(message)
             }

@@ -5,8 +5,8 @@ use shoal_core::rules::lookup;
 use shoal_core::store::{Node, Store};
 use shoal_core::view;
 use shoal_proto::v1::{
-    ErrorReason, NodeAvailability, NodeRole, NodeState, RemoveNodeRequest, RemoveNodeResponse,
-    UpdateNodeRequest, UpdateNodeResponse,
+    ErrorReason, NodeAvailability, NodeRole, NodeState, RemedyKind, RemoveNodeRequest,
+    RemoveNodeResponse, UpdateNodeRequest, UpdateNodeResponse,
 };
 use shoal_proto::{NodeId, StatusExt};
 use tonic::{Response, Status};
@@ -34,10 +34,11 @@ fn to_status(error: NodeError) -> Status {
     let message = error.to_string();
     match error {
         NodeError::Label { .. } => Status::invalid_argument(message),
+        NodeError::Manager { name } | NodeError::LiveManager { name } => {
+            Status::failed_precondition(message).with_remedy(&RemedyKind::DemoteNode.of(&name))
+        }
         NodeError::InUse { .. }
         | NodeError::Fenced { .. }
-        | NodeError::Manager { .. }
-        | NodeError::LiveManager { .. }
         | NodeError::LastManager { .. }
         | NodeError::Quorum { .. }
         | NodeError::TooMany

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use shoal_core::deploy;
+use shoal_core::deploy::{self, RunStateError};
 use shoal_core::rules::lookup;
 use shoal_core::store::{Service, Store};
+use shoal_proto::StatusExt as _;
 use shoal_proto::v1::{RunState, SetRunStateResponse};
 use tonic::{Response, Status};
 
@@ -34,6 +35,14 @@ impl Selection {
     }
 }
 
+fn to_status(error: RunStateError) -> Status {
+    let status = Status::failed_precondition(error.to_string());
+    match error.remedy() {
+        Some(remedy) => status.with_remedy(&remedy),
+        None => status,
+    }
+}
+
 impl Api {
     pub(super) async fn set_run_state(
         &self,
@@ -45,7 +54,7 @@ impl Api {
             .map_err(|_| Status::invalid_argument(format!("unknown state {state}")))?;
         let changed = self.change_with_warnings(None, |store, context, changes| {
             deploy::set_run_state(store, selection.resolve(store)?, state, context, changes)
-                .map_err(|error| Status::failed_precondition(error.to_string()))
+                .map_err(to_status)
         });
         let ((mut response, warnings), _) = changed.await?;
         response.warnings.extend(warnings);

@@ -5,11 +5,12 @@ use std::collections::HashMap;
 use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::v1::ErrorReason;
+use crate::v1::{ErrorReason, Remedy};
 
 /// The `domain` of every `google.rpc.ErrorInfo`.
 const DOMAIN: &str = "shoal";
 const REASON_PREFIX: &str = "ERROR_REASON_";
+const REMEDY_PREFIX: &str = "REMEDY_KIND_";
 
 /// Why an RPC failed, and on which object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,6 +38,15 @@ pub trait StatusExt: Sized {
     /// Adds an entry to the metadata of the attached reason.
     #[must_use]
     fn with_detail(self, key: &str, value: &str) -> Self;
+
+    /// Attaches the action that the message recommends. Attaching a reason afterwards removes it.
+    #[must_use]
+    fn with_remedy(self, remedy: &Remedy) -> Self {
+        let kind = remedy.kind().as_str_name().trim_start_matches(REMEDY_PREFIX);
+        self.with_detail("remedy", kind)
+            .with_detail("remedy_name", &remedy.name)
+            .with_detail("remedy_command", &remedy.command)
+    }
 
     /// Names the invalid request field, or a compose file path such as `services/web/ports`.
     #[must_use]
@@ -107,6 +117,17 @@ impl StatusExt for Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn remedy_needs_no_reason() {
+        let remedy = crate::v1::RemedyKind::DemoteNode.of("m1");
+        let status = Status::failed_precondition("any text").with_remedy(&remedy);
+
+        assert_eq!(status.detail("remedy").unwrap(), "DEMOTE_NODE");
+        assert_eq!(status.detail("remedy_name").unwrap(), "m1");
+        assert_eq!(status.detail("remedy_command").unwrap(), "ctl node demote m1");
+        assert_eq!(status.error_info(), None);
+    }
 
     #[test]
     fn details_survive_forwarding() {

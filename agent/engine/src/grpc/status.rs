@@ -135,9 +135,9 @@ fn image(error: &ImageError, message: String) -> Status {
         }
         ImageError::Registry(error) | ImageError::Unavailable(error) => match error {
             RegistryError::NotFound { .. } => Status::not_found(message),
-            RegistryError::Denied { .. } | RegistryError::BadCredentials { .. } => {
-                Status::permission_denied(message)
-            }
+            RegistryError::Denied { .. }
+            | RegistryError::BadCredentials { .. }
+            | RegistryError::LoginRefused { .. } => Status::permission_denied(message),
             _ => Status::unknown(message),
         },
         ImageError::OtherStack { grant, .. } => Status::permission_denied(message).with_object(

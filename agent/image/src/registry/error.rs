@@ -31,6 +31,9 @@ pub enum RegistryError {
         detail(.reason), login_hint(.host)
     )]
     BadCredentials { host: String, reason: String },
+    /// Like [`Self::BadCredentials`], for a user who is logging in.
+    #[error("registry {host} refused the user name and password{}", detail(.reason))]
+    LoginRefused { host: String, reason: String },
     #[error(
         "mirror {mirror} denies access (log in with \"ctl login --cluster {mirror}\") and its \
          registry is unavailable: {registry_error}"
@@ -123,6 +126,14 @@ fn ca_hint(put_at: &Option<PathBuf>) -> String {
 }
 
 impl RegistryError {
+    /// Adapts the error to a login, for which logging in is no remedy.
+    pub(crate) fn during_login(self) -> Self {
+        match self {
+            Self::BadCredentials { host, reason } => Self::LoginRefused { host, reason },
+            other => other,
+        }
+    }
+
     /// The reason given when the SSRF policy blocks a redirect or token server.
     pub(super) const BLOCKED_ADDRESS: &'static str = "which is this machine, a link-local address or a container; only a local registry may \
          refer to such addresses, and in a build it must also have credentials or be configured";
@@ -262,6 +273,15 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refused_login_does_not_recommend_a_login() {
+        let error = RegistryError::BadCredentials { host: "hub".to_owned(), reason: String::new() };
+        assert!(error.to_string().contains("ctl login hub"));
+
+        let message = error.during_login().to_string();
+        assert_eq!(message, "registry hub refused the user name and password");
+    }
 
     #[test]
     fn errors_include_remedy() {

@@ -114,7 +114,7 @@ impl ImageStore {
         // Validate the registry name by parsing it as part of a reference.
         let reference = format!("{registry}/image").parse::<Reference>()?;
         let checked = self.inner.registries.check_login(reference.registry(), credentials);
-        Ok(checked.await?)
+        Ok(checked.await.map_err(crate::RegistryError::during_login)?)
     }
 }
 

@@ -89,7 +89,7 @@ async fn login_accepts_only_valid_credentials() {
             store.store.check_login(&registry.host, valid).await.unwrap();
             let refused = store.store.check_login(&registry.host, invalid).await;
             let error = registry_error(profile.name, refused);
-            assert!(matches!(error, RegistryError::BadCredentials { .. }), "{error}");
+            assert!(matches!(error, RegistryError::LoginRefused { .. }), "{error}");
         }
     }
 }

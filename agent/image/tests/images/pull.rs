@@ -275,7 +275,7 @@ async fn verifies_credentials_without_an_image() {
             let checked = store.store.check_login(&host, credentials).await;
             assert_eq!(checked.is_ok(), is_valid, "{access:?}: {checked:?}");
             let is_refused = |error: &ImageError| {
-                matches!(error, ImageError::Registry(RegistryError::BadCredentials { .. }))
+                matches!(error, ImageError::Registry(RegistryError::LoginRefused { .. }))
             };
             assert!(checked.as_ref().err().is_none_or(is_refused), "{access:?}: {checked:?}");
         }

@@ -127,8 +127,8 @@ fn check_builds(upload: &Upload, stack: &Stack) -> Result<(), DeployError> {
         .filter(|build| upload.pinned_image(build, &fingerprint(build)).is_none())
     {
         errors.push(build.diagnostic(
-            "cannot build a new or changed image from an upload; run \"ctl stack deploy\", or \
-             replace the build section with an image",
+            "cannot build a new or changed image from an upload; push the project to a repository \
+             and use Deploy from Git, or replace the build section with an image",
         ));
     }
     errors.into_result(()).map_err(|errors| DeployError::InvalidBuild { errors })

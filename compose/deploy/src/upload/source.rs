@@ -171,6 +171,10 @@ impl ProjectSource for Upload {
         Some(&self.overrides)
     }
 
+    fn is_upload(&self) -> bool {
+        true
+    }
+
     fn pinned_image(&self, _: &ServiceBuild, fingerprint: &str) -> Option<&str> {
         Some(&self.deployed.builds.iter().find(|old| old.fingerprint == fingerprint)?.digest)
     }

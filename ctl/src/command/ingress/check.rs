@@ -12,6 +12,7 @@ use shoal_proto::v1::{
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::ui::output;
 
@@ -28,9 +29,8 @@ pub(crate) struct Check {
     /// Test this address instead of those in DNS; can be repeated
     #[arg(long = "address", value_name = "IP")]
     addresses: Vec<IpAddr>,
-    /// Output format
-    #[arg(long, value_parser = ["text", "json"], default_value = "text")]
-    format: String,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 pub(super) async fn run(client: &mut Client, args: Check) -> anyhow::Result<ExitCode> {
@@ -44,9 +44,9 @@ pub(super) async fn run(client: &mut Client, args: Check) -> anyhow::Result<Exit
         checked.results.extend(attempt.await?);
     }
     checked.results.sort_by_key(|result| result.step);
-    match args.format.as_str() {
-        "json" => output::document(&output::api(&checked))?,
-        _ => print(&checked)?,
+    match args.format.is_json() {
+        true => output::document(&output::api(&checked))?,
+        false => print(&checked)?,
     }
     Ok(if checked.failed_step == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -62,6 +62,7 @@ async fn connect(endpoint: SocketAddr) -> Option<RouteCheckResult> {
         message: format!("this computer cannot connect to {endpoint}: {error}"),
         next_step: "If it should, open the port in the firewall of your provider or router."
             .to_owned(),
+        remedies: Vec::new(),
     })
 }
 

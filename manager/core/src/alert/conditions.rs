@@ -25,8 +25,10 @@ use shoal_proto::v1::AlertCondition::{
     NetworkPathBroken, NodeDown, QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy,
     ServiceUnschedulable, VolumeOperationSlow,
 };
-use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState};
-use shoal_proto::{AlertId, Feature, Timestamp};
+use shoal_proto::v1::{
+    AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState, RemedyKind,
+};
+use shoal_proto::{Advice, AlertId, Feature, Timestamp, advice};
 
 pub(super) use host::is_urgent;
 
@@ -159,7 +161,13 @@ fn subject(kind: &str, id: impl ToString, name: &str) -> AlertSubject {
 }
 
 /// Builds an alert whose summary is the subject followed by `text`.
-fn problem(condition: AlertCondition, subject: AlertSubject, text: &str, step: &str) -> Alert {
+fn problem(
+    condition: AlertCondition,
+    subject: AlertSubject,
+    text: &str,
+    step: impl Into<Advice>,
+) -> Alert {
+    let Advice { text: next_step, remedies } = step.into();
     let summary = format!("{} {} {}", subject.kind, subject.name, text.trim_end());
     Alert {
         id: AlertId::from_bits(0),
@@ -169,7 +177,8 @@ fn problem(condition: AlertCondition, subject: AlertSubject, text: &str, step: &
         subject,
         summary: one_line(&summary),
         detail: String::new(),
-        next_step: step.to_owned(),
+        next_step,
+        remedies,
         silenced: false,
     }
 }
@@ -186,10 +195,13 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Returns the problems that were found, without those that some manager could not store.
+    /// Returns the problems that were found, without what some manager could not store.
     fn finish(mut self) -> BTreeMap<ProblemKey, Problem> {
         let mut problems = std::mem::take(&mut self.problems);
         problems.retain(|(condition, _), _| self.supports(*condition));
+        if !Feature::AlertRemedies.is_in(cluster_protocol(self.store)) {
+            problems.values_mut().for_each(|problem| problem.alert.remedies.clear());
+        }
         problems
     }
 
@@ -207,7 +219,7 @@ impl Scan<'_> {
         condition: AlertCondition,
         subject: AlertSubject,
         text: &str,
-        step: &str,
+        step: impl Into<Advice>,
     ) -> &mut Problem {
         self.add(problem(condition, subject, text, step))
     }
@@ -271,7 +283,7 @@ impl Scan<'_> {
         subject: AlertSubject,
         text: &str,
         cause: &Cause<'_>,
-        step: &str,
+        step: impl Into<Advice>,
     ) -> &mut Problem {
         let separator = if cause.summary.is_empty() { "" } else { ": " };
         let text = format!("{text}{separator}{}", cause.summary);
@@ -309,7 +321,7 @@ impl Scan<'_> {
         if node.raft_id.is_some_and(|id| unreachable.contains(&id.get())) {
             let step = format!("Check that the other managers can connect to {}.", status.address);
             let text = "is a manager that the leader cannot reach";
-            self.report(ManagerUnreachable, subject(), text, &step);
+            self.report(ManagerUnreachable, subject(), text, step);
         }
 
         let warnings = status.warnings.clone().unwrap_or_default();
@@ -345,15 +357,16 @@ impl Scan<'_> {
         let subject = || subject("node", node.id, &node.spec.name);
         if let Some(cause) = lockout(node, self.now) {
             let name = node.shell_safe_name();
-            let step = format!(
+            let step = advice!(
                 "Check the managers' clocks, start the host, and readmit it with its data: `ctl node \
-                 reclaim {name}`. If it was lost or stolen, run `ctl node rm {name}` instead."
+                 reclaim {name}`. If it was lost or stolen, run `{remove}` instead.",
+                remove = RemedyKind::RemoveNode.of(&name)
             );
             let text = format!(
                 "is down, and cannot reconnect because {cause}; unless the host was lost or stolen, \
                  run `ctl node reclaim {name}`"
             );
-            self.report(NodeDown, subject(), &text, &step).news = vec![cause.to_string()];
+            self.report(NodeDown, subject(), &text, step).news = vec![cause.to_string()];
             return;
         }
 
@@ -368,14 +381,18 @@ impl Scan<'_> {
         if node.status.state() == NodeState::Down && node.description.resources.is_some() {
             let name = node.shell_safe_name();
             let (text, demote) = match node.raft_id {
-                Some(_) => ("(a manager) is down", format!("`ctl node demote {name}` and ")),
-                None => ("is down", String::new()),
+                Some(_) => (
+                    "(a manager) is down",
+                    advice!("`{demote}` and ", demote = RemedyKind::DemoteNode.of(&name)),
+                ),
+                None => ("is down", Advice::default()),
             };
-            let step = format!(
-                "Check the host and its agent. If it is permanently lost, run {demote}`ctl node rm \
-                 {name}`."
+            let step = advice!(
+                "Check the host and its agent. If it is permanently lost, run {demote}`{remove}`.",
+                demote = demote,
+                remove = RemedyKind::RemoveNode.of(&name)
             );
-            self.report(NodeDown, subject(), text, &step);
+            self.report(NodeDown, subject(), text, step);
         }
     }
 
@@ -394,13 +411,15 @@ impl Scan<'_> {
         let prune = "Run `ctl system df` and `ctl system prune` on that node. To delete the data \
                      that moves and restores have replaced, run `ctl volume prune --filter \
                      stale=true`.";
+        let prune = Advice::from(prune).with_action(RemedyKind::PruneImages, &node.spec.name);
         let reason = node.status.unschedulable_reason.clone().unwrap_or_default();
 
         let (text, step) = match reason.condition() {
             NodeCondition::DiskFull => ("has a full disk", prune),
             NodeCondition::RaftLogUnwritable => (
                 "cannot store the cluster state",
-                "Free space on that node. If it has space, look for disk errors with `dmesg`.",
+                "Free space on that node. If it has space, look for disk errors with `dmesg`."
+                    .into(),
             ),
             // A node has only one condition, so an announced stop hides the state of its disk.
             NodeCondition::Restarting | NodeCondition::HostShutdown => {
@@ -425,14 +444,14 @@ impl Scan<'_> {
         let store = self.store;
         for (id, paths) in network_path::broken(store) {
             let Some(node) = store.node(id) else { continue };
+            let port = paths.udp_port;
             let peers = Vec::from_iter(paths.peers).join(", ");
             let text = format!("cannot exchange container traffic with {peers}");
-            let step = format!(
-                "Open UDP port {} between these nodes, then run `ctl network check {}`.",
-                paths.udp_port,
-                node.shell_safe_name()
+            let step = advice!(
+                "Open UDP port {port} between these nodes, then run `{check}`.",
+                check = RemedyKind::CheckPaths.of(&node.shell_safe_name())
             );
-            self.report(NetworkPathBroken, subject("node", id, &node.spec.name), &text, &step);
+            self.report(NetworkPathBroken, subject("node", id, &node.spec.name), &text, step);
         }
     }
 
@@ -451,8 +470,12 @@ impl Scan<'_> {
             let stack = service.map(|service| self.stack_name(service)).unwrap_or_default();
             let subject = AlertSubject { stack, ..subject("certificate", certificate.id, host) };
             let text = format!("cannot be issued or renewed: {error}");
-            let step = format!("See `ctl ingress ls`, then retry with `ctl ingress renew {host}`.");
-            self.report(CertificateFailed, subject, &text, &step);
+            let step = advice!(
+                "See `{routes}`, then retry with `{renew}`.",
+                routes = RemedyKind::Ingress.of(""),
+                renew = RemedyKind::RenewCertificate.of(host)
+            );
+            self.report(CertificateFailed, subject, &text, step);
         }
     }
 }

@@ -5,100 +5,134 @@ pub(super) mod mirror;
 use std::sync::Arc;
 
 use shoal_proto::v1::{
-    Health, NodeAvailability, NodeState, TaskActivity, TaskState, VolumeOperation,
-    VolumeOperationKind,
+    Health, NodeAvailability, NodeState, Remedy, RemedyKind, TaskActivity, TaskState,
+    VolumeOperation, VolumeOperationKind,
 };
+use shoal_proto::{Advice, advice};
 
 use super::planned;
 use crate::orchestrator::{manual_stop, rerun};
 use crate::rules::placement::{PlacementRules, Violation};
 use crate::store::{Node, Service, Store, Task, Volume};
+use crate::volume::advice::choices_with_consent;
+use crate::volume::placement;
 use crate::volume::unavailable::Unavailable;
-use crate::volume::{advice, placement};
 
 /// Returns the next step for a task that has terminated.
-pub(super) fn exited(task: &Task) -> String {
+pub(super) fn exited(task: &Task) -> Advice {
     let name = &task.service_name;
     let status = &task.status;
     let has_limit =
         task.spec.container().limits.as_ref().is_some_and(|limits| limits.memory_bytes > 0);
 
     if status.oom_killed && has_limit {
-        return format!("Raise the limit: `ctl service update --limit-memory SIZE {name}`.");
+        return advice!(
+            "Raise the limit: `{raise}`.",
+            raise = RemedyKind::RaiseMemoryLimit.of(name)
+        );
     }
     if status.oom_killed {
-        return "The service has no memory limit. Find what fills its node with `ctl stats`."
-            .to_owned();
+        return advice!(
+            "The service has no memory limit. Find what fills its node with `{usage}`.",
+            usage = RemedyKind::Nodes.with_command("", "ctl stats")
+        );
     }
 
     match (task.state(), status.health(), status.exit_code) {
-        (TaskState::Rejected, ..) => format!(
-            "No container was started. Fix the image, mount or setting that `ctl service ps \
-             --no-trunc {name}` names."
+        (TaskState::Rejected, ..) => advice!(
+            "No container was started. Fix the image, mount or setting that `{errors}` names.",
+            errors = task_errors(name)
         ),
         (TaskState::Complete, ..) => "Keep the command in the foreground. If it is meant to exit, \
                                       set `restart: on-failure` or make it a job."
-            .to_owned(),
+            .into(),
         (_, _, Some(126 | 127)) => {
-            "Check that the command exists in the image and is executable.".to_owned()
+            "Check that the command exists in the image and is executable.".into()
         }
         (_, Health::Unhealthy, _) => unhealthy(task),
         (_, Health::Starting, _) if !status.failed_during_startup => {
-            format!("{} If it needs longer to start, raise `start_period`.", unhealthy(task))
+            advice!(
+                "{check} If it needs longer to start, raise `start_period`.",
+                check = unhealthy(task)
+            )
         }
         _ => read_logs(name),
     }
 }
 
-fn read_logs(service: &str) -> String {
-    format!("Find the cause with `ctl service logs {service}`.")
+fn read_logs(service: &str) -> Advice {
+    advice!("Find the cause with `{logs}`.", logs = RemedyKind::ServiceLogs.of(service))
+}
+
+/// Returns the action that shows the complete errors of a service's tasks.
+fn task_errors(service: &str) -> Remedy {
+    RemedyKind::ServiceTasks.with_command(service, &format!("ctl service ps --no-trunc {service}"))
+}
+
+/// Returns the action that moves a volume to a node of the user's choice.
+fn move_volume(volume: &str) -> Remedy {
+    RemedyKind::MoveVolume.with_command(volume, &format!("ctl volume move {volume} --to NODE"))
 }
 
 /// Returns the next step for a task that fails its health check.
-pub(super) fn unhealthy(task: &Task) -> String {
-    format!(
-        "See the health check's command and output with `ctl service ps {}`.",
-        task.service_name
+pub(super) fn unhealthy(task: &Task) -> Advice {
+    advice!(
+        "See the health check's command and output with `{tasks}`.",
+        tasks = RemedyKind::ServiceTasks.of(&task.service_name)
     )
 }
 
 /// Returns the next step for a task that its restart policy does not replace.
-pub(super) fn not_restarted(task: &Task) -> String {
-    let restart = format!("Start it again with `ctl service restart {}`", task.service_name);
+pub(super) fn not_restarted(task: &Task) -> Advice {
+    let restart = advice!(
+        "Start it again with `{restart}`",
+        restart = RemedyKind::RestartService.of(&task.service_name)
+    );
     match task.state() {
-        TaskState::Complete => format!(
+        TaskState::Complete => advice!(
             "{restart}, and set `restart: always`. If it is meant to exit, set `deploy.mode: \
-             replicated-job`."
+             replicated-job`.",
+            restart = restart
         ),
-        TaskState::Shutdown => format!("{restart} if its command is safe to repeat."),
-        _ => format!("{} {restart}.", exited(task)),
+        TaskState::Shutdown => {
+            advice!("{restart} if its command is safe to repeat.", restart = restart)
+        }
+        _ => advice!("{fix} {restart}.", fix = exited(task), restart = restart),
     }
 }
 
 /// Returns the next step for a job whose last run has failed.
-pub(super) fn failed_job(store: &Store, job: &Service) -> String {
+pub(super) fn failed_job(store: &Store, job: &Service) -> Advice {
     let failed = store.service_tasks(job.id).filter(|task| {
         task.job_iteration == job.job.iteration
             && matches!(task.state(), TaskState::Failed | TaskState::Rejected)
     });
     let name = &job.spec.name;
+    let rerun =
+        RemedyKind::RunJob.with_command(name, &format!("ctl service update --force {name}"));
     let last = failed.max_by_key(|task| task.order());
     let step = last.map_or_else(|| read_logs(name), |task| exited(task));
-    format!("{step} Rerun the job with `ctl service update --force {name}`.")
+    advice!("{step} Rerun the job with `{rerun}`.", step = step, rerun = rerun)
 }
 
 /// Returns the next step for a service whose newest task has not started.
-pub(super) fn not_running(store: &Store, service: &Service, task: &Task) -> String {
+pub(super) fn not_running(store: &Store, service: &Service, task: &Task) -> Advice {
     if let Some(other) = planned::failed_dependency(store, service, task) {
         let name = &other.spec.name;
         return match manual_stop::is_stopped_by_operator(store, other) {
-            true => format!("Start its dependency with `ctl service start {name}`."),
-            false => format!("Fix its dependency first: see `ctl service ps {name}`."),
+            true => advice!(
+                "Start its dependency with `{start}`.",
+                start = RemedyKind::StartService.of(name)
+            ),
+            false => advice!(
+                "Fix its dependency first: see `{tasks}`.",
+                tasks = RemedyKind::ServiceTasks.of(name)
+            ),
         };
     }
     let node = task.node.and_then(|id| store.node(id));
     node.and_then(|node| unavailable_node(node)).unwrap_or_else(|| match task.status.activity() {
-        TaskActivity::PullingImage => "Check the node's connection to the registry.".to_owned(),
+        TaskActivity::PullingImage => "Check the node's connection to the registry.".into(),
         TaskActivity::AwaitingHealthCheck => unhealthy(task),
         TaskActivity::AwaitingPorts => match task.status.missing_port() {
             Some(port) => {
@@ -106,28 +140,31 @@ pub(super) fn not_running(store: &Store, service: &Service, task: &Task) -> Stri
             }
             None => read_logs(&task.service_name),
         },
-        _ => format!("See what it waits for with `ctl service ps {}`.", task.service_name),
+        _ => advice!(
+            "See what it waits for with `{tasks}`.",
+            tasks = RemedyKind::ServiceTasks.of(&task.service_name)
+        ),
     })
 }
 
 /// Returns how to make a node accept tasks, or `None` if it does.
-fn unavailable_node(node: &Node) -> Option<String> {
+fn unavailable_node(node: &Node) -> Option<Advice> {
     let name = node.shell_safe_name();
     if !node.is_connected() {
-        Some(format!("Bring node {name} back."))
+        Some(format!("Bring node {name} back.").into())
     } else if node.spec.availability() != NodeAvailability::Active {
-        Some(format!("Run `ctl node update --availability active {name}`."))
+        Some(advice!("Run `{activate}`.", activate = RemedyKind::ActivateNode.of(&name)))
     } else {
-        node.condition().map(|_| format!("Free disk space on node {name}."))
+        node.condition().map(|_| format!("Free disk space on node {name}.").into())
     }
 }
 
 /// Returns the next step for a task that has found no node.
-pub(super) fn unschedulable(store: &Store, task: &Task) -> String {
+pub(super) fn unschedulable(store: &Store, task: &Task) -> Advice {
     let see_error =
-        format!("Follow the advice in `ctl service ps --no-trunc {}`.", task.service_name);
+        advice!("Follow the advice in `{errors}`.", errors = task_errors(&task.service_name));
     if task.state() < TaskState::Pending {
-        return "Free the address or port that the error names, or use a larger subnet.".to_owned();
+        return "Free the address or port that the error names, or use a larger subnet.".into();
     }
     let data = match placement::for_task(store, task) {
         Ok(data) => data,
@@ -148,18 +185,23 @@ pub(super) fn unschedulable(store: &Store, task: &Task) -> String {
     let step = match nodes.iter().find_map(|node| unavailable_node(node)) {
         Some(step) if nodes.iter().all(|node| unavailable_node(node).is_some()) => step,
         Some(step) => {
-            format!("{step} If that is not enough: {}", capacity(task).unwrap_or(&see_error))
+            advice!(
+                "{step} If that is not enough: {next}",
+                step = step,
+                next = capacity(task).map_or(see_error, Advice::from)
+            )
         }
         None if nodes.is_empty() && store.nodes().any(|node| lacks_image(node)) => {
             "Deploy an image that supports the node's platform, or add a node that can run it."
-                .to_owned()
+                .into()
         }
         None if nodes.is_empty() => {
-            "Change the service's constraints or platform, or label a node \
-                                     with `ctl node update --label-add KEY=VALUE NODE`."
-                .to_owned()
+            advice!(
+                "Change the service's constraints or platform, or label a node with `{label}`.",
+                label = RemedyKind::LabelNode.of("")
+            )
         }
-        None => capacity(task).map_or(see_error, str::to_owned),
+        None => capacity(task).map_or(see_error, Advice::from),
     };
     with_data_advice(store, step, &data, &nodes)
 }
@@ -167,10 +209,10 @@ pub(super) fn unschedulable(store: &Store, task: &Task) -> String {
 /// Adds to `step` what an operator can do about the data that ties a task to `nodes`.
 fn with_data_advice(
     store: &Store,
-    step: String,
+    step: Advice,
     data: &[placement::Requirement],
     nodes: &[&Arc<Node>],
-) -> String {
+) -> Advice {
     // Prefer a named volume, because a host path cannot be moved.
     let pinned = data.iter().filter(|requirement| requirement.only.is_some());
     let volume = pinned
@@ -183,10 +225,14 @@ fn with_data_advice(
     }
     match volume {
         Some(volume) if nodes.iter().any(|node| node.status.state() == NodeState::Down) => {
-            format!("{step} {}", lost_data(store, volume))
+            advice!("{step} {replace}", step = step, replace = lost_data(store, volume))
         }
         Some(volume) if !volume.is_path() => {
-            format!("{step} Or run `ctl volume move {} --to NODE`.", volume.unique_name())
+            advice!(
+                "{step} Or run `{relocate}`.",
+                step = step,
+                relocate = move_volume(&volume.unique_name())
+            )
         }
         _ => step,
     }
@@ -233,31 +279,38 @@ fn capacity(task: &Task) -> Option<&'static str> {
     Some(first)
 }
 
-fn unavailable_data(store: &Store, error: &Unavailable) -> Option<String> {
+fn unavailable_data(store: &Store, error: &Unavailable) -> Option<Advice> {
     let lost = |name: &str| {
         crate::rules::lookup::volume(store, name).ok().map(|volume| lost_data(store, volume))
     };
     Some(match error {
         Unavailable::NodeRemoved { name, node, .. } => {
-            format!("Rejoin the host of {node} and run `ctl node reclaim NODE`. {}", lost(name)?)
+            advice!(
+                "Rejoin the host of {node} and run `ctl node reclaim NODE`. {replace}",
+                replace = lost(name)?
+            )
         }
         Unavailable::Missing { name, node, .. } => {
-            format!("Mount the volume's disk on {node} and restart its agent. {}", lost(name)?)
+            advice!(
+                "Mount the volume's disk on {node} and restart its agent. {replace}",
+                replace = lost(name)?
+            )
         }
         Unavailable::Deleted { name, .. } => lost(name)?,
-        Unavailable::External { name } => format!("Run `ctl volume create {name}`."),
+        Unavailable::External { name } => format!("Run `ctl volume create {name}`.").into(),
         _ => return None,
     })
 }
 
 /// Lists the ways to replace a volume's data, starting with its backup.
-fn lost_data(store: &Store, volume: &Volume) -> String {
+fn lost_data(store: &Store, volume: &Volume) -> Advice {
     let reruns = |time| {
         let one_shots = rerun::outdated(store, volume, time);
         one_shots.iter().map(|service| service.spec.name.clone()).collect::<Vec<_>>()
     };
-    let choices = advice::choices_with_consent(store, volume, '`', reruns);
-    format!("If the data is lost, {choices}.")
+    let choices = choices_with_consent(store, volume, '`', reruns);
+    let step = Advice::from(format!("If the data is lost, {choices}."));
+    step.with_action(RemedyKind::Volume, &volume.unique_name())
 }
 
 /// Names what a volume operation depends on.
@@ -284,11 +337,14 @@ pub(super) fn slow(volume: &Volume, operation: &VolumeOperation) -> String {
 }
 
 /// Returns the next step for a volume whose last backup has failed.
-pub(super) fn failed_backup(store: &Store, volume: &Volume) -> String {
+pub(super) fn failed_backup(store: &Store, volume: &Volume) -> Advice {
     let node = volume.node.and_then(|id| store.node(id));
     let fix = match node.filter(|node| node.status.state() == NodeState::Down) {
         Some(node) => format!("Bring node {} back", node.shell_safe_name()),
-        None => "Fix the cause".to_owned(),
+        None => "Fix the cause".into(),
     };
-    format!("{fix}, then run `ctl volume backup {}`.", volume.unique_name())
+    advice!(
+        "{fix}, then run `{backup}`.",
+        backup = RemedyKind::BackUpVolume.of(&volume.unique_name())
+    )
 }

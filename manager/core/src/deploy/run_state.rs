@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::ServiceId;
 use shoal_proto::v1::{
-    AwaitedService, ManualStop, NodeAvailability, RunState, SetRunStateResponse, TaskState,
-    UpdateState,
+    AwaitedService, ManualStop, NodeAvailability, Remedy, RemedyKind, RunState,
+    SetRunStateResponse, TaskState, UpdateState,
 };
 
 use super::DeploySummary;
@@ -37,6 +37,19 @@ pub enum RunStateError {
         "cannot restart: service {0} runs on node {1}, which accepts no new tasks; see \"ctl node ls\""
     )]
     UnschedulableNode(String, String),
+}
+
+impl RunStateError {
+    /// Returns the action that the message recommends, if any.
+    #[must_use]
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::Removing(_) => None,
+            Self::UnfinishedUpdate(service) => Some(RemedyKind::RollBackService.of(service)),
+            Self::IncompleteDependency(_, one_shot) => Some(RemedyKind::ServiceTasks.of(one_shot)),
+            Self::UnschedulableNode(..) => Some(RemedyKind::Nodes.of("")),
+        }
+    }
 }
 
 /// Records the changes that put `services` in `state`, together with the services that cannot be

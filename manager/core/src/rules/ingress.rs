@@ -267,7 +267,8 @@ pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
             let status = RouteStatus {
                 failure: failure.kind.into(),
                 error: failure.reason,
-                next_step: failure.next_step,
+                next_step: failure.next_step.text,
+                remedies: failure.next_step.remedies,
                 port_check_pending: health::is_port_check_pending(store, service, route),
                 route: Some(route.clone()),
                 url: route.url(&settings),

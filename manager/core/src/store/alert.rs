@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{
     self, AlertCondition, AlertSeverity, AlertSubject, NotifierKind, NotifierOptions, ObjectKind,
-    Outbox,
+    Outbox, Remedy,
 };
 use shoal_proto::{AlertId, NotifierId};
 
@@ -31,6 +31,8 @@ pub struct Alert {
     pub detail: String,
     /// The remedy, with commands in backticks.
     pub next_step: String,
+    /// The actions that [`Self::next_step`] recommends.
+    pub remedies: Vec<Remedy>,
     /// Whether a silence has kept the alert from being announced.
     pub silenced: bool,
 }
@@ -94,6 +96,7 @@ impl From<&Alert> for v1::Alert {
             summary: alert.summary.clone(),
             detail: alert.detail.clone(),
             next_step: alert.next_step.clone(),
+            remedies: alert.remedies.clone(),
             silenced: alert.silenced,
             resolved_at: None,
         }
@@ -113,6 +116,7 @@ impl TryFrom<v1::Alert> for Alert {
             summary: alert.summary,
             detail: alert.detail,
             next_step: alert.next_step,
+            remedies: alert.remedies,
             silenced: alert.silenced,
         })
     }

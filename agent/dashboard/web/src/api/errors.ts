@@ -1,6 +1,7 @@
 import { BinaryReader } from "@bufbuild/protobuf/wire";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { ErrorReason } from "@/generated";
+import { ErrorReason, RemedyKind } from "@/generated";
+import type { Remedy } from "@/model/advice";
 
 const RETRY_INTERVAL_MS = 1000;
 
@@ -27,6 +28,8 @@ interface ErrorInfo {
   name?: string;
   /** The consequences that lack consent. See `parseRefusal`. */
   consequences?: string;
+  /** The action that the message recommends. */
+  remedies?: Remedy[];
 }
 
 /** Returns the contents of the google.rpc.ErrorInfo of a failed unary call. */
@@ -41,10 +44,16 @@ export function errorInfo(error: unknown): ErrorInfo {
   const metadata = new Map(
     fieldValues(info.value, 3).map((entry) => [text(entry, 1), text(entry, 2)]),
   );
+  const remedy = {
+    kind: RemedyKind[metadata.get("remedy") as keyof typeof RemedyKind],
+    name: metadata.get("remedy_name") ?? "",
+    command: metadata.get("remedy_command") ?? "",
+  };
   return {
     reason: ErrorReason[text(info.value, 1) as keyof typeof ErrorReason],
     name: metadata.get("name"),
     consequences: metadata.get("consequences"),
+    remedies: remedy.kind ? [remedy] : [],
   };
 }
 

@@ -2,8 +2,9 @@
 
 import { signal } from "@preact/signals";
 import { useEffect, useState } from "preact/hooks";
+import type { Remedy } from "@/model/advice";
 import { pageVisible } from "@/state/page";
-import { errorMessage, isTransient } from "./errors";
+import { errorInfo, errorMessage, isTransient } from "./errors";
 
 const ERROR_RETRY_INTERVAL_MS = 5000;
 
@@ -66,9 +67,16 @@ export function useQuery<T>(
   return result.key === key ? result : {};
 }
 
+interface ActionState {
+  busy: boolean;
+  error: string;
+  /** What the error recommends. */
+  remedies?: Remedy[];
+}
+
 /** Tracks the progress and the error of a call that the user starts. */
 export function useAction() {
-  const [state, setState] = useState({ busy: false, error: "" });
+  const [state, setState] = useState<ActionState>({ busy: false, error: "" });
   const run = async (action: () => Promise<unknown>) => {
     setState({ busy: true, error: "" });
     try {
@@ -76,7 +84,7 @@ export function useAction() {
       setState({ busy: false, error: "" });
       actionCount.value++;
     } catch (error) {
-      setState({ busy: false, error: errorMessage(error) });
+      setState({ busy: false, error: errorMessage(error), remedies: errorInfo(error).remedies });
     }
   };
   return { ...state, run };

@@ -1,30 +1,50 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { parseAdvice } from "./advice";
+import { RemedyKind } from "@/generated";
+import { adviceParts, type Remedy } from "./advice";
 
-function markdown(message: string, withLinks = true): string {
-  return parseAdvice(message, withLinks)
+const logs = { kind: RemedyKind.SERVICE_LOGS, name: "a_b", command: "ctl service logs a_b" };
+const tasks = { kind: RemedyKind.SERVICE_TASKS, name: "a_b", command: "ctl service ps a_b" };
+const review = { kind: RemedyKind.REVIEW_COMMIT, name: "a", command: "ctl stack source approve a" };
+const demote = { kind: RemedyKind.DEMOTE_NODE, name: "m1", command: "ctl node demote m1" };
+const checks = { kind: RemedyKind.NODE_CHECKS, name: "", command: "ctl node check" };
+const volume = { kind: RemedyKind.VOLUME, name: "db", command: "" };
+
+function markdown(message: string, remedies: Remedy[], location = "/"): string {
+  return adviceParts(message, remedies, location)
     .map(({ text, code, href }) => (href ? `[${text}](${href})` : (text ?? `\`${code}\``)))
     .join("");
 }
 
-test("commands become links that fit the sentence", () => {
+test("a remedy replaces its command with a link that fits the sentence", () => {
   assert.equal(
-    markdown("Find the cause with `ctl service logs a_b`. `ctl ingress ls` shows why."),
-    "Find the cause in [the logs of a_b](/services/a_b/logs). [The Ingress page](/ingress) shows why.",
+    markdown("Find the cause with `ctl service logs a_b`. `ctl node check` helps.", [logs, checks]),
+    "Find the cause in [the logs of a_b](/services/a_b/logs). [The node's checks](/nodes) helps.",
   );
   assert.equal(
-    markdown('"w1" is dead; run "ctl node rm --force w1"'),
-    '"w1" is dead; use [Remove on the page of w1](/nodes/w1)',
+    markdown('"m1" is a manager; run "ctl node demote m1"', [demote]),
+    '"m1" is a manager; use [Demote on the page of m1](/nodes/m1)',
   );
 });
 
-test("a placeholder leads to the list", () => {
-  assert.equal(markdown("`ctl node promote NODE`"), "[Promote on the node's page](/nodes)");
+test("a remedy without a command follows the message", () => {
+  assert.equal(markdown("It is lost.", [volume]), "It is lost. See [the page of db](/volumes/db).");
 });
 
-test("a command stays if no view does its work, or if links are off", () => {
-  for (const message of ["run `ctl cluster unlock`", "run `ctl stack rollback a --skip-jobs`"])
-    assert.equal(markdown(message), message);
-  assert.equal(markdown("run `ctl token ls`", false), "run `ctl token ls`");
+test("advice does not point to where the user already is", () => {
+  assert.equal(
+    markdown("Find the cause with `ctl service ps a_b`.", [tasks], "/services/a_b"),
+    "Find the cause on this page.",
+  );
+  assert.equal(
+    markdown("Supply them with `ctl stack source approve a`.", [review], "/stacks/a/git"),
+    "Supply them with Review on this page.",
+  );
+  assert.equal(markdown("It is lost.", [volume], "/volumes/db"), "It is lost.");
+});
+
+test("a message stays as it is without a remedy, or with one of a newer release", () => {
+  const message = "Read `ctl service logs a_b`.";
+  assert.equal(markdown(message, []), message);
+  assert.equal(markdown(message, [{ ...logs, kind: 9999 as RemedyKind }]), message);
 });

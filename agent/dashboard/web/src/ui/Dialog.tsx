@@ -97,7 +97,7 @@ export function FormDialog({
   onSubmit,
   children,
 }: FormDialogProps) {
-  const { busy, error, run } = useAction();
+  const { busy, error, remedies, run } = useAction();
   const consent = useConsent(consequences);
   const [wait, setWait] = useState("");
   const submit = (event: JSX.TargetedSubmitEvent<HTMLFormElement>) => {
@@ -128,7 +128,11 @@ export function FormDialog({
         {children}
         {consent.fields}
         {wait && <Notice tone="busy">{capitalize(wait)}</Notice>}
-        {error && <Notice tone="bad">{error}</Notice>}
+        {error && (
+          <Notice tone="bad" remedies={remedies}>
+            {error}
+          </Notice>
+        )}
         <footer>
           <Button onClick={closeDialog}>{busy ? closeLabel : dismissLabel}</Button>
           <Button

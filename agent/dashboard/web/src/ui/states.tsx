@@ -11,6 +11,7 @@ import {
 import type { ComponentChildren } from "preact";
 import type { Query } from "@/api/hooks";
 import type { NodeError } from "@/generated";
+import type { Remedy } from "@/model/advice";
 import { plural } from "@/model/format";
 import type { Tone } from "@/state/status";
 import { Message } from "./text";
@@ -54,10 +55,13 @@ const NOTICE_ICONS = {
 export function Notice({
   tone,
   title,
+  remedies,
   children,
 }: {
   tone: Tone;
   title?: string;
+  /** What `children` recommends, if it is a message from the API. */
+  remedies?: Remedy[];
   children?: ComponentChildren;
 }) {
   const Icon = NOTICE_ICONS[tone];
@@ -66,7 +70,7 @@ export function Notice({
       <Icon />
       <div>
         {title && <strong>{title}</strong>}
-        {typeof children === "string" ? <Message text={children} /> : children}
+        {typeof children === "string" ? <Message text={children} remedies={remedies} /> : children}
       </div>
     </div>
   );

@@ -1,13 +1,11 @@
 import { type Timestamp, timestampDate } from "@bufbuild/protobuf/wkt";
-import { Link } from "wouter-preact";
-import { sessionKey } from "@/api/session";
-import { parseAdvice } from "@/model/advice";
+import { Link, useLocation } from "wouter-preact";
+import { adviceParts, type Remedy } from "@/model/advice";
 import { formatRelative, formatTime, shortId } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
 import { now } from "@/state/page";
-import { isAdmin } from "@/state/user";
 
 /** A relative time, unless it is `exact`. The tooltip has the full date. */
 export function Time({ value, exact }: { value?: Timestamp; exact?: boolean }) {
@@ -20,15 +18,26 @@ export function Time({ value, exact }: { value?: Timestamp; exact?: boolean }) {
   );
 }
 
-const ADMIN_PAGES = ["/registries", "/team", "/team/sso", "/tokens"];
+/** Returns a path as a remedy would spell it, which names a volume instead of using its ID. */
+function byName(path: string): string {
+  const volume = cluster.volumes.get(path.replace("/volumes/", ""));
+  return volume ? paths.volume(volume.name) : path;
+}
 
-/** A message from the API, with links in place of the commands that a view replaces. */
-export function Message({ text: message }: { text: string }) {
-  return parseAdvice(message, Boolean(sessionKey.value)).map(({ text, code, href }) => {
+interface MessageProps {
+  text: string;
+  remedies?: readonly Remedy[];
+}
+
+/** A message from the API, with links to the views of its remedies. */
+export function Message({ text: message, remedies = [] }: MessageProps) {
+  const [location] = useLocation();
+  // Only a message with remedies needs to be rendered again when the volumes change.
+  const here = remedies.length > 0 ? byName(location) : location;
+  return adviceParts(message, remedies, here).map(({ text, code, href }) => {
     if (!href) return text ?? <code key={code}>{code}</code>;
-    if (ADMIN_PAGES.includes(href) && !isAdmin()) return `${text} (admins only)`;
     return (
-      <Link key={code} class="advice" href={href} title={code}>
+      <Link key={text} class="advice" href={href} title={code}>
         {text}
       </Link>
     );

@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
-use shoal_proto::Timestamp;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::AlertCondition::{
     BackupCheckFailed, BackupDamaged, BackupFailed, BackupInconsistent, BackupLost, BackupOverdue,
     BackupUnrecorded,
 };
 use shoal_proto::v1::{
-    AlertSubject, BackupCheck, BackupPolicy, BackupStatus, VolumeOperation,
+    AlertSubject, BackupCheck, BackupPolicy, BackupStatus, RemedyKind, VolumeOperation,
     VolumeOperationKind as Kind,
 };
 use shoal_proto::volume::snapshot::CLUSTER_REPOSITORY;
+use shoal_proto::{Advice, Timestamp, advice};
 
 use super::{Scan, subject};
 use crate::alert::cause::Cause;
@@ -84,7 +84,7 @@ impl Scan<'_> {
         if !status.error.is_empty() {
             let cause = Cause::of_backup(volume);
             let step = next_step::failed_backup(store, volume);
-            self.report_failure(BackupFailed, subject, "was not backed up", &cause, &step);
+            self.report_failure(BackupFailed, subject, "was not backed up", &cause, step);
         }
     }
 
@@ -104,7 +104,7 @@ impl Scan<'_> {
             format!("has an overdue backup, because its {} has not finished", operation.kind());
         let subject = self.volume_subject(volume);
         let step = next_step::slow(volume, operation);
-        self.report_overdue(subject, &text, &step, start, limit);
+        self.report_overdue(subject, &text, step, start, limit);
     }
 
     /// Reports a running backup, as an expected condition until it exceeds `limit`.
@@ -112,7 +112,7 @@ impl Scan<'_> {
         &mut self,
         subject: AlertSubject,
         text: &str,
-        step: &str,
+        step: impl Into<Advice>,
         start: Timestamp,
         limit: Duration,
     ) {
@@ -136,8 +136,10 @@ impl Scan<'_> {
 
         if let Some(start) = run::running(store).and_then(|run| run.started_at) {
             let text = "has an overdue backup, because a backup has not finished";
-            let step =
-                "Look for a busy volume in `ctl volume ls --all-nodes`, and check the repository.";
+            let step = advice!(
+                "Look for a busy volume in `{volumes}`, and check the repository.",
+                volumes = RemedyKind::Volumes.of("")
+            );
             self.report_overdue(
                 subject.clone(),
                 text,
@@ -170,7 +172,7 @@ impl Scan<'_> {
                  expire. Then run `ctl backup check --acknowledge-loss {name}`."
             );
             let subject = self.repository_subject(stored);
-            self.report(BackupLost, subject, &format!("has lost backups: {loss}"), &step);
+            self.report(BackupLost, subject, &format!("has lost backups: {loss}"), step);
         }
 
         let Some(id) = stored.state.unrecorded.first() else { return };
@@ -184,7 +186,7 @@ impl Scan<'_> {
                  them with `ctl backup forget`."
             );
             let subject = self.repository_subject(stored);
-            self.report(BackupUnrecorded, subject, &text, &step);
+            self.report(BackupUnrecorded, subject, &text, step);
         }
     }
 
@@ -207,12 +209,12 @@ impl Scan<'_> {
                 "Repair the repository with restic, or move it aside and take a new backup. Then \
                  run `ctl backup check {name}`."
             );
-            self.report(BackupDamaged, subject.clone(), &text, &step);
+            self.report(BackupDamaged, subject.clone(), &text, step);
         }
         if !check.error.is_empty() {
             let text = format!("has backups that cannot be checked: {}", check.error);
             let step = format!("Fix the cause, then run `ctl backup check {name}`.");
-            self.report(BackupCheckFailed, subject.clone(), &text, &step);
+            self.report(BackupCheckFailed, subject.clone(), &text, step);
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The alerts for a cluster without a working edge node or floating address.
 
+use shoal_proto::advice;
 use shoal_proto::v1::AlertCondition::{AddressDown, EdgeDown};
+use shoal_proto::v1::RemedyKind;
 
 use super::{Scan, subject};
 use crate::alert::sender::Sender;
@@ -14,8 +16,10 @@ impl Scan<'_> {
         for status in statuses.iter().filter(|status| !status.active && !store.is_paused()) {
             let reason =
                 if status.error.is_empty() { "its move has not finished" } else { &status.error };
-            let step =
-                "Correct the cause. `ctl ingress inspect` shows the holder and the standby nodes.";
+            let step = advice!(
+                "Correct the cause. `{inspect}` shows the holder and the standby nodes.",
+                inspect = RemedyKind::Ingress.with_command("", "ctl ingress inspect")
+            );
             let text = format!("is not active: {reason}");
             self.report(
                 AddressDown,
@@ -39,13 +43,19 @@ impl Scan<'_> {
         let (text, step) = match edge::unserved(store, edge::nodes(store)).first() {
             Some(port) => (
                 format!("has no edge node that can serve {port}"),
-                "Free the port on the edge nodes. `ctl service ps` and `ctl ingress ls` show why \
-                 it fails.",
+                advice!(
+                    "Free the port on the edge nodes. `{tasks}` and `{routes}` show why it fails.",
+                    tasks = RemedyKind::ServiceTasks.of(""),
+                    routes = RemedyKind::Ingress.of("")
+                ),
             ),
             None if summary.ready == 0 && is_in_use() => (
                 "has no ready edge node to serve its published ports and routes".to_owned(),
-                "Start an edge node; `ctl node ls` marks them. Or select other nodes with `ctl \
-                 cluster update --edge-nodes`, and point your DNS records to them.",
+                advice!(
+                    "Start an edge node; `{nodes}` marks them. Or select other nodes with `ctl \
+                     cluster update --edge-nodes`, and point your DNS records to them.",
+                    nodes = RemedyKind::Nodes.of("")
+                ),
             ),
             None => return,
         };

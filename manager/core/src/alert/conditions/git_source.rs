@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use shoal_proto::advice;
 use shoal_proto::v1::AlertCondition::{
     ApprovalRequired, CrashLoop, DeployFailed, JobFailed, OomKill, ServiceDown, ServiceUnhealthy,
     ServiceUnschedulable, SourceUnreachable, SyncFailed, SyncHeld,
 };
-use shoal_proto::v1::{AlertSubject, GitSourceState, GitSync, StackRollout, StackRolloutState};
+use shoal_proto::v1::{
+    AlertSubject, GitSourceState, GitSync, RemedyKind, StackRollout, StackRolloutState,
+};
 
 use super::{Cause, Scan, subject};
 use crate::orchestrator::activity::is_stack_stopped;
@@ -30,8 +33,11 @@ impl Scan<'_> {
         let subject = || AlertSubject { stack: name.clone(), ..subject("stack", source.id, name) };
         if source.state() == GitSourceState::Unreachable {
             let text = "cannot read its branch or tag from Git";
-            let step = format!("Find the cause with `ctl stack source inspect {name}`.");
-            self.report(SourceUnreachable, subject(), text, &step).grace_period =
+            let step = advice!(
+                "Find the cause with `{inspect}`.",
+                inspect = RemedyKind::GitSource.of(name)
+            );
+            self.report(SourceUnreachable, subject(), text, step).grace_period =
                 UNREACHABLE_GRACE_PERIOD;
         }
 
@@ -43,8 +49,8 @@ impl Scan<'_> {
             && self.store.stack_by_name(name).is_some_and(|stack| !is_stopped(stack))
         {
             let text = format!("cannot deploy commit {commit} because {}", status.hold);
-            let step = format!("See `ctl stack services {name}`.");
-            self.report(SyncHeld, subject(), &text, &step).grace_period = HELD_GRACE_PERIOD;
+            let step = advice!("See `{services}`.", services = RemedyKind::StackServices.of(name));
+            self.report(SyncHeld, subject(), &text, step).grace_period = HELD_GRACE_PERIOD;
         }
 
         match sync.state() {
@@ -56,16 +62,22 @@ impl Scan<'_> {
                 self.keep(SyncFailed, source.id);
                 // Viewers read alerts, and the list may quote the project.
                 let text = format!("needs grants, variables or files for commit {commit}");
-                let step = format!("Supply them with `ctl stack source approve {name}`.");
-                self.report(ApprovalRequired, subject(), &text, &step).grace_period =
+                let step = advice!(
+                    "Supply them with `{review}`.",
+                    review = RemedyKind::ReviewCommit.of(name)
+                );
+                self.report(ApprovalRequired, subject(), &text, step).grace_period =
                     ANSWER_GRACE_PERIOD;
             }
             GitSourceState::AwaitingApproval => {
                 self.keep(SyncFailed, source.id);
                 let text = format!("waits for approval of commit {commit}");
-                let step = format!("Review the plan with `ctl stack source approve {name}`.");
+                let step = advice!(
+                    "Review the plan with `{review}`.",
+                    review = RemedyKind::ReviewCommit.of(name)
+                );
                 let cause = Cause::quoted(&sync.consequences.join("; "));
-                self.report_failure(ApprovalRequired, subject(), &text, &cause, &step);
+                self.report_failure(ApprovalRequired, subject(), &text, &cause, step);
             }
             _ => self.keep(SyncFailed, source.id),
         }
@@ -80,11 +92,14 @@ impl Scan<'_> {
         let text = format!("failed to deploy commit {commit} and {outcome}");
 
         let name = &subject.name;
-        let logs = if sync.rollout_number > 0 { "logs" } else { "source logs" };
-        let step = format!("Find the cause with `ctl stack {logs} {name}`, then push a fix.");
+        let logs = match sync.rollout_number {
+            0 => RemedyKind::GitSource.with_command(name, &format!("ctl stack source logs {name}")),
+            _ => RemedyKind::StackLogs.of(name),
+        };
+        let step = advice!("Find the cause with `{logs}`, then push a fix.", logs = logs);
         // Viewers read alerts, and an error before the rollout may quote the project.
         let cause = Cause::withheld(if sync.rollout_number > 0 { &sync.error } else { "" });
-        self.report_failure(SyncFailed, subject, &text, &cause, &step);
+        self.report_failure(SyncFailed, subject, &text, &cause, step);
     }
 
     /// Holds back new alerts of the services that a rollout has changed, if its result raises one

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use shoal_proto::advice;
 use shoal_proto::v1::AlertCondition::{HostError, HostWarning};
-use shoal_proto::v1::{Finding, FindingSeverity, HostCheck};
+use shoal_proto::v1::{Finding, FindingSeverity, HostCheck, RemedyKind};
 
 use super::{Scan, subject};
 use crate::store::Node;
@@ -36,9 +37,12 @@ impl Scan<'_> {
             let text = format!("reports: {}", problems.join(". Also: "));
             // The node has written the fixes, so they must not be applied anywhere else.
             let (name, fixes) = (node.shell_safe_name(), fixes.join(". Also: "));
-            let step = format!("See `ctl node check {name}`. On that node: {fixes}");
+            let step = advice!(
+                "See `{checks}`. On that node: {fixes}",
+                checks = RemedyKind::NodeChecks.of(&name)
+            );
             let subject = subject("node", node.id, &node.spec.name);
-            let problem = self.report(condition, subject, &text, &step);
+            let problem = self.report(condition, subject, &text, step);
 
             if quoted.iter().any(|finding| is_urgent(finding)) {
                 problem.grace_period = Duration::ZERO;

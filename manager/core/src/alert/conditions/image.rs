@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use shoal_proto::advice;
 use shoal_proto::spec::image_name::short_digest;
 use shoal_proto::v1::AlertCondition::{ImageCheckFailed, ImageUpdateFailed};
-use shoal_proto::v1::{ImageRejection, ImageUpdateState};
+use shoal_proto::v1::{ImageRejection, ImageUpdateState, RemedyKind};
 
 use super::{Cause, Scan};
 use crate::orchestrator::one_shots;
@@ -36,9 +37,12 @@ impl Scan<'_> {
 
             if !status.error.is_empty() && reported.insert((ImageCheckFailed, tag.clone())) {
                 let text = format!("cannot follow {tag}: {}", status.error);
-                let step = format!("Fix the cause, then run `ctl image updates check {stack}`.");
+                let step = advice!(
+                    "Fix the cause, then run `{check}`.",
+                    check = RemedyKind::CheckImages.of(stack)
+                );
                 let subject = self.service_subject(service);
-                self.report(ImageCheckFailed, subject, &text, &step).grace_period =
+                self.report(ImageCheckFailed, subject, &text, step).grace_period =
                     CHECK_GRACE_PERIOD;
             }
 
@@ -51,13 +55,14 @@ impl Scan<'_> {
                 let digest = short_digest(&failed.digest);
                 let text =
                     format!("was rolled back, because the new image of {tag} ({digest}) failed");
-                let step = format!(
-                    "Find the cause with `ctl stack logs {stack}`. Then push a fix, or run `ctl \
-                     image updates apply --retry {name}`."
+                let step = advice!(
+                    "Find the cause with `{logs}`. Then push a fix, or run `{retry}`.",
+                    logs = RemedyKind::StackLogs.of(stack),
+                    retry = RemedyKind::RetryImage.of(name)
                 );
                 let subject = self.service_subject(service);
                 let cause = Cause::withheld(&failed.detail);
-                self.report_failure(ImageUpdateFailed, subject, &text, &cause, &step);
+                self.report_failure(ImageUpdateFailed, subject, &text, &cause, step);
             }
         }
     }

@@ -45,7 +45,7 @@ impl Scan<'_> {
         let primary = volume.node.and_then(|id| self.store.node(id));
         let is_planned = primary.is_some_and(|node| node.is_shutting_down());
 
-        let problem = self.report(MirrorWaiting, self.volume_subject(volume), &text, &step);
+        let problem = self.report(MirrorWaiting, self.volume_subject(volume), &text, step);
         if is_planned {
             problem.grace_period = RETURN_TIMEOUT;
         }
@@ -62,7 +62,7 @@ impl Scan<'_> {
         let has_stalled = standby.is_some_and(|report| report.stalled);
 
         let text = format!("is degraded: {reason}");
-        let problem = self.report(MirrorDegraded, self.volume_subject(volume), &text, &step);
+        let problem = self.report(MirrorDegraded, self.volume_subject(volume), &text, step);
         if device.planned && !has_stalled {
             problem.grace_period = RETURN_TIMEOUT;
             problem.is_expected = is_resyncing;
@@ -81,14 +81,14 @@ impl Scan<'_> {
                 let text = format!("{UNREPAIRED} in {size}");
                 let step = next_step::mirror::different(volume);
                 // A difference that returns after its repair is announced again.
-                self.report(MirrorDifferent, subject, &text, &step).news = vec![UNREPAIRED.into()];
+                self.report(MirrorDifferent, subject, &text, step).news = vec![UNREPAIRED.into()];
             }
             Repaired => {
                 let text = format!(
                     "had copies that differed in {size}; they were repaired, but not verified since"
                 );
                 let step = next_step::mirror::repaired(volume);
-                self.report(MirrorDifferent, subject, &text, &step).alert.severity =
+                self.report(MirrorDifferent, subject, &text, step).alert.severity =
                     AlertSeverity::Warning;
             }
             Equal | Unspecified => {}
@@ -100,7 +100,7 @@ impl Scan<'_> {
             Some(report) if !report.filesystem_problem.is_empty() => {
                 let text = format!("needs a repair: {}", report.filesystem_problem);
                 let step = next_step::mirror::filesystem(volume);
-                self.report(MirrorFilesystem, self.volume_subject(volume), &text, &step);
+                self.report(MirrorFilesystem, self.volume_subject(volume), &text, step);
             }
             Some(report) if report.mounted && device.filesystem_repair == 0 => {}
             // Only a mounted filesystem shows that it has no errors.

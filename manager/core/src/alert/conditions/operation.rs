@@ -1,10 +1,10 @@
 //! The alert for a restore, move, import, conversion or clone that has failed. Its client may have
 //! gone, so nothing else would report the failure.
 
-use shoal_proto::Timestamp;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::AlertCondition::OperationFailed;
-use shoal_proto::v1::{AlertSubject, StackRestoreState, VolumeOperationKind as Kind};
+use shoal_proto::v1::{AlertSubject, RemedyKind, StackRestoreState, VolumeOperationKind as Kind};
+use shoal_proto::{Timestamp, advice};
 
 use super::{Cause, Scan, subject};
 use crate::store::{Restore, Volume};
@@ -27,9 +27,12 @@ impl Scan<'_> {
 
         let subject = AlertSubject { stack: name.clone(), ..subject("stack", restore.id, name) };
         let text = "was not restored, and keeps its previous data";
-        let step = format!("Fix the cause, then run `ctl stack restore {name}` again.");
+        let step = advice!(
+            "Fix the cause, then run `{restore}` again.",
+            restore = RemedyKind::RestoreStack.of(name)
+        );
         // The error can quote the command that loads a dump.
-        self.report_failure(OperationFailed, subject, text, &Cause::withheld(&status.error), &step);
+        self.report_failure(OperationFailed, subject, text, &Cause::withheld(&status.error), step);
     }
 
     pub(super) fn failed_volume_operation(&mut self, volume: &Volume) {
@@ -47,15 +50,18 @@ impl Scan<'_> {
         let text = format!("has a failed {kind}");
         let step = if volume.is_unwritten() && volume.users.is_empty() {
             let name = &volume.name;
-            format!("Fix the cause and repeat the {kind}, or give up with `ctl volume rm {name}`.")
+            advice!(
+                "Fix the cause and repeat the {kind}, or give up with `{remove}`.",
+                remove = RemedyKind::RemoveVolume.of(name)
+            )
         } else {
-            format!("Fix the cause, then repeat the {kind}.")
+            format!("Fix the cause, then repeat the {kind}.").into()
         };
         let cause = match kind {
             Kind::Restore => Cause::withheld(&operation.error),
             _ => Cause::quoted(&operation.error),
         };
-        self.report_failure(OperationFailed, subject, &text, &cause, &step);
+        self.report_failure(OperationFailed, subject, &text, &cause, step);
     }
 
     fn is_in_failure_period(&self, time: Option<Timestamp>) -> bool {

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::Timestamp;
 use shoal_proto::api::time::system_time;
 use shoal_proto::spec::pre_start;
 use shoal_proto::v1::AlertCondition::{
@@ -10,8 +9,9 @@ use shoal_proto::v1::AlertCondition::{
     ServiceUnhealthy, ServiceUnschedulable,
 };
 use shoal_proto::v1::{
-    AlertSubject, ConcurrencyPolicy, JobRunState, Schedule, TaskState, UpdateState,
+    AlertSubject, ConcurrencyPolicy, JobRunState, RemedyKind, Schedule, TaskState, UpdateState,
 };
+use shoal_proto::{Timestamp, advice};
 
 use super::{Scan, subject};
 use crate::alert::cause::Cause;
@@ -102,20 +102,20 @@ impl Scan<'_> {
             let cause = Cause::of_task(task);
             let text =
                 if task.status.error.is_empty() { "keeps restarting" } else { "keeps failing" };
-            self.report_failure(CrashLoop, subject, text, &cause, &next_step::exited(task));
+            self.report_failure(CrashLoop, subject, text, &cause, next_step::exited(task));
         }
 
         if let Some(task) = found.unhealthy {
             let subject = self.service_subject(service);
             let cause = Cause::withheld(task.status_text());
             let step = next_step::unhealthy(task);
-            self.report_failure(ServiceUnhealthy, subject, "fails its health check", &cause, &step);
+            self.report_failure(ServiceUnhealthy, subject, "fails its health check", &cause, step);
         }
 
         if let Some(task) = found.oom_killed {
             let subject = self.service_subject(service);
             let step = next_step::exited(task);
-            self.report(OomKill, subject, "ran out of memory and was killed", &step);
+            self.report(OomKill, subject, "ran out of memory and was killed", step);
         }
     }
 
@@ -130,9 +130,9 @@ impl Scan<'_> {
 
         // A failed hook is no outage. If its owner has no running task, that has its own alert.
         if !pre_start::is_hook(&service.spec) {
-            self.report_failure(ServiceUnhealthy, subject, text, &cause, &step);
+            self.report_failure(ServiceUnhealthy, subject, text, &cause, step);
         } else if !self.problems.contains_key(&(DeployFailed, service.id.to_string())) {
-            self.report_failure(JobFailed, subject, text, &cause, &step);
+            self.report_failure(JobFailed, subject, text, &cause, step);
         }
     }
 
@@ -151,7 +151,7 @@ impl Scan<'_> {
         let text = format!("cannot be scheduled: {}", next_step::without_advice(store, task));
         let subject = self.service_subject(service);
         let step = next_step::unschedulable(store, task);
-        let problem = self.report(ServiceUnschedulable, subject, &text, &step);
+        let problem = self.report(ServiceUnschedulable, subject, &text, step);
         if host.is_some() {
             problem.grace_period = REBOOT_PERIOD;
         } else if planned::awaits_predecessor(store, task) {
@@ -177,7 +177,7 @@ impl Scan<'_> {
         let cause = Cause::quoted(reason);
         let step = next_step::not_running(store, service, task);
         let problem =
-            self.report_failure(ServiceDown, subject, "has no running task", &cause, &step);
+            self.report_failure(ServiceDown, subject, "has no running task", &cause, step);
         if planned::is_starting(store, service, task) {
             problem.grace_period = SLOW_START_PERIOD;
         }
@@ -188,7 +188,7 @@ impl Scan<'_> {
         if !service.spec.ports.is_empty() || !service.routes().is_empty() {
             let subject = self.service_subject(service);
             let step = format!("Run `ctl migrate {}` again on its host.", subject.stack);
-            self.report(ServiceDown, subject, "is closed until its migration finishes", &step);
+            self.report(ServiceDown, subject, "is closed until its migration finishes", step);
         }
     }
 
@@ -201,7 +201,7 @@ impl Scan<'_> {
                 let host = &route.host;
                 let path = route.path.trim_end_matches('/');
                 let text = format!("fails requests for {host}{path}: {}", failure.reason);
-                self.report(RouteFailing, self.service_subject(service), &text, &failure.next_step);
+                self.report(RouteFailing, self.service_subject(service), &text, failure.next_step);
             }
             Some(_) => self.keep(RouteFailing, service.id),
             None => {}
@@ -216,7 +216,7 @@ impl Scan<'_> {
                 false => Cause::withheld(&service.job.message),
             };
             let step = next_step::failed_job(self.store, service);
-            self.report_failure(JobFailed, subject, "failed its last run", &cause, &step);
+            self.report_failure(JobFailed, subject, "failed its last run", &cause, step);
         } else if service.job.ended_at.is_none() {
             match service.spec.schedule.as_ref().map(Schedule::concurrency) {
                 Some(ConcurrencyPolicy::Allow) if runs_pile_up(self.store, service) => {
@@ -232,11 +232,11 @@ impl Scan<'_> {
     }
 
     fn hung_runs(&mut self, service: &Service, text: &str) {
-        let step = format!(
-            "See what it does with `ctl service ps {}`. Fix the job, or schedule it less often.",
-            service.spec.name
+        let step = advice!(
+            "See what it does with `{tasks}`. Fix the job, or schedule it less often.",
+            tasks = RemedyKind::ServiceTasks.of(&service.spec.name)
         );
-        self.report(JobFailed, self.service_subject(service), text, &step);
+        self.report(JobFailed, self.service_subject(service), text, step);
     }
 
     /// Judges a job whose runs may overlap by its newest run that has ended. If all runs hang, the
@@ -247,8 +247,11 @@ impl Scan<'_> {
         if let Some(record) = ended.filter(|record| record.run.state() == JobRunState::Failed) {
             let subject = self.service_subject(service);
             let cause = Cause::withheld(&record.run.error);
-            let step = format!("See its runs with `ctl service runs {}`.", service.spec.name);
-            self.report_failure(JobFailed, subject, "failed its last run", &cause, &step);
+            let step = advice!(
+                "See its runs with `{runs}`.",
+                runs = RemedyKind::ServiceRuns.of(&service.spec.name)
+            );
+            self.report_failure(JobFailed, subject, "failed its last run", &cause, step);
         }
     }
 
@@ -271,14 +274,16 @@ impl Scan<'_> {
         let subject = self.service_subject(service);
         if is_in_progress {
             let text = format!("skips scheduled runs, because run {} has not ended", job.iteration);
-            let step = format!(
-                "See what it does with `ctl service ps {name}`. Replace the run with `ctl service \
-                 restart {name}`, and limit runs with `deploy.x-shoal-timeout`."
+            let step = advice!(
+                "See what it does with `{tasks}`. Replace the run with `{run}`, and limit runs \
+                 with `deploy.x-shoal-timeout`.",
+                tasks = RemedyKind::ServiceTasks.of(name),
+                run = RemedyKind::RunJob.of(name)
             );
-            self.report(JobSkipped, subject, &text, &step);
+            self.report(JobSkipped, subject, &text, step);
         } else {
-            let step = format!("Start a run now with `ctl service restart {name}`.");
-            self.report(JobSkipped, subject, "has skipped a scheduled run", &step);
+            let step = advice!("Start a run now with `{run}`.", run = RemedyKind::RunJob.of(name));
+            self.report(JobSkipped, subject, "has skipped a scheduled run", step);
         }
     }
 
@@ -298,10 +303,13 @@ impl Scan<'_> {
             _ => return,
         };
 
-        let step = format!("Find the cause with `ctl service ps {name}`, then deploy a fix.");
+        let step = advice!(
+            "Find the cause with `{tasks}`, then deploy a fix.",
+            tasks = RemedyKind::ServiceTasks.of(name)
+        );
         let subject = self.service_subject(service);
         let cause = Cause::withheld(&update.message);
-        self.report_failure(DeployFailed, subject, outcome, &cause, &step);
+        self.report_failure(DeployFailed, subject, outcome, &cause, step);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The alert for a deploy that the leader has undone.
 
-use shoal_proto::v1::{AlertCondition, AlertSubject, StackRolloutState};
+use shoal_proto::advice;
+use shoal_proto::v1::{AlertCondition, AlertSubject, RemedyKind, StackRolloutState};
 
 use super::{Cause, Scan, subject};
 use crate::store::Stack;
@@ -31,17 +32,24 @@ impl Scan<'_> {
         let reasons = reasons.cloned().collect::<Vec<_>>().join("; ");
         let remedy = match rollout.state() {
             StackRolloutState::RollbackFailed => {
-                format!("deploy a fix or run `ctl stack rollback {name}`")
+                advice!(
+                    "deploy a fix or run `{rollback}`",
+                    rollback = RemedyKind::RollBackStack.of(name)
+                )
             }
-            _ => "deploy a fix".to_owned(),
+            _ => "deploy a fix".into(),
         };
-        let step = format!("Find the cause with `ctl stack logs {name}`, then {remedy}.");
+        let step = advice!(
+            "Find the cause with `{logs}`, then {remedy}.",
+            logs = RemedyKind::StackLogs.of(name),
+            remedy = remedy
+        );
         self.report_failure(
             AlertCondition::DeployFailed,
             subject,
             text,
             &Cause::withheld(&reasons),
-            &step,
+            step,
         );
     }
 }

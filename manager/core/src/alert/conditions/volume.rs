@@ -36,7 +36,7 @@ impl Scan<'_> {
         let stopped = Vec::from_iter(stopped.map(|service| service.spec.name.as_str())).join(", ");
         if !stopped.is_empty() {
             let text = format!("has a slow {} that keeps {stopped} stopped", operation.kind());
-            self.report(VolumeOperationSlow, subject, &text, &step).grace_period =
+            self.report(VolumeOperationSlow, subject, &text, step).grace_period =
                 match operation.kind() {
                     Kind::Restore | Kind::Import => MAX_RESTORE_DOWNTIME,
                     _ => MAX_DOWNTIME,

@@ -1,19 +1,20 @@
 //! The next steps for the alerts of mirrored volumes.
 
-use shoal_proto::NodeId;
+use shoal_proto::v1::RemedyKind;
+use shoal_proto::{Advice, NodeId, advice};
 
-use super::lost_data;
+use super::{lost_data, move_volume};
 use crate::mirror::awaits_choice;
 use crate::store::{Store, Volume};
 
 /// Returns the next step for a mirrored volume that has no usable copy.
-pub(in crate::alert) fn waiting(store: &Store, volume: &Volume) -> String {
+pub(in crate::alert) fn waiting(store: &Store, volume: &Volume) -> Advice {
     let (name, primary) = (&volume.name, &volume.node_name);
     let report = volume.mirror_report(store, volume.node);
     let is_removed = |id: NodeId| store.node(id).is_none();
     let is_repairing = volume.mirror.as_ref().is_some_and(|mirror| mirror.filesystem_repair != 0);
 
-    match (report, volume.standby()) {
+    let step = match (report, volume.standby()) {
         (Some(report), _) if report.stalled => format!(
             "Check the disk of {primary} and its kernel log. The services continue once the disk \
              responds."
@@ -37,29 +38,37 @@ pub(in crate::alert) fn waiting(store: &Store, volume: &Volume) -> String {
              it has missed."
         ),
         (_, None) => {
-            format!("Bring its node back, or repair its disk. {}", lost_data(store, volume))
+            return advice!(
+                "Bring its node back, or repair its disk. {replace}",
+                replace = lost_data(store, volume)
+            );
         }
-    }
+    };
+    step.into()
 }
 
 /// Returns the next step for a mirrored volume that runs without protection.
-pub(in crate::alert) fn degraded(store: &Store, volume: &Volume) -> String {
+pub(in crate::alert) fn degraded(store: &Store, volume: &Volume) -> Advice {
     let (name, primary) = (&volume.name, &volume.node_name);
     let standby = volume.mirror_report(store, volume.standby());
 
     if volume.mirror.as_ref().is_some_and(|mirror| mirror.primary_unreadable) {
-        format!(
-            "Check the disk of {primary}. Copy the files to another node with `ctl volume move \
-             {name} --to NODE`, or try the resync again with `ctl volume verify {name}`."
+        advice!(
+            "Check the disk of {primary}. Copy the files to another node with `{relocate}`, or try \
+             the resync again with `{verify}`.",
+            relocate = move_volume(name),
+            verify = RemedyKind::VerifyVolume.of(name)
         )
     } else if standby.is_some_and(|report| report.stalled) {
-        "Check the standby's disk and its kernel log. Keep the primary's node running.".to_owned()
+        "Check the standby's disk and its kernel log. Keep the primary's node running.".into()
     } else if awaits_choice(volume) {
-        different(volume)
+        different(volume).into()
     } else {
-        "Fix the cause, or add a node that can be the standby; see `ctl node check`. Keep the \
-         primary's node running."
-            .to_owned()
+        advice!(
+            "Fix the cause, or add a node that can be the standby; see `{checks}`. Keep the \
+             primary's node running.",
+            checks = RemedyKind::NodeChecks.of("")
+        )
     }
 }
 
@@ -78,11 +87,11 @@ pub(in crate::alert) fn different(volume: &Volume) -> String {
 }
 
 /// Returns the next step for copies whose difference was repaired.
-pub(in crate::alert) fn repaired(volume: &Volume) -> String {
-    format!(
+pub(in crate::alert) fn repaired(volume: &Volume) -> Advice {
+    advice!(
         "Look for disk errors on both nodes. The alert ends when a verification finds the copies \
-         equal: wait a day, or run `ctl volume verify {}`.",
-        volume.name
+         equal: wait a day, or run `{verify}`.",
+        verify = RemedyKind::VerifyVolume.of(&volume.name)
     )
 }
 

@@ -9,6 +9,7 @@ mod tests;
 use std::net::{IpAddr, SocketAddr};
 use std::time::SystemTime;
 
+use shoal_proto::Advice;
 use shoal_proto::v1::{
     CheckRouteResponse, HttpRoute, RouteCheckOutcome as Outcome, RouteCheckResult,
     RouteCheckStep as Step, RouteStatus, RouteTls,
@@ -188,12 +189,20 @@ impl<'a> Check<'a> {
 struct Report(Vec<RouteCheckResult>);
 
 impl Report {
-    fn add(&mut self, step: Step, outcome: Outcome, message: impl Into<String>, next_step: &str) {
+    fn add(
+        &mut self,
+        step: Step,
+        outcome: Outcome,
+        message: impl Into<String>,
+        next_step: impl Into<Advice>,
+    ) {
+        let Advice { text, remedies } = next_step.into();
         self.0.push(RouteCheckResult {
             step: step.into(),
             outcome: outcome.into(),
             message: message.into(),
-            next_step: next_step.to_owned(),
+            next_step: text,
+            remedies,
         });
     }
 }

@@ -138,7 +138,8 @@ fn describe(store: &Store, domain: &DashboardDomain) -> RouteStatus {
         certificate: record(store, &domain.host).map(|record| record.status.clone()),
         failure: failure.kind.into(),
         error: failure.reason,
-        next_step: failure.next_step,
+        next_step: failure.next_step.text,
+        remedies: failure.next_step.remedies,
         ..RouteStatus::default()
     }
 }

@@ -1,8 +1,8 @@
 //! Forward authentication: resolves the auth services of routes, and explains their failures.
 
-use shoal_proto::ServiceId;
 use shoal_proto::spec::route::AuthUrl;
-use shoal_proto::v1::{HttpRoute, RouteFailure, StackSpec};
+use shoal_proto::v1::{HttpRoute, RemedyKind, RouteFailure, StackSpec};
+use shoal_proto::{Advice, ServiceId, advice};
 
 use super::backends::namespace_spec;
 use super::health::{Failure, Reports, ready_tasks};
@@ -124,22 +124,28 @@ pub(super) fn outage(
     let (reason, next_step) = match store.auth_service(service, route) {
         None => (
             format!("the auth service {} does not exist", url.host),
-            "Deploy it, or correct the URL in `forward_auth`.".to_owned(),
+            Advice::from("Deploy it, or correct the URL in `forward_auth`."),
         ),
         Some(auth) if auth.is_stopped() => (
             format!("the auth service {} is stopped", auth.spec.name),
-            format!("Start it with `ctl service start {}`.", auth.spec.name),
+            advice!(
+                "Start it with `{start}`.",
+                start = RemedyKind::StartService.of(&auth.spec.name)
+            ),
         ),
         Some(auth) if ready_tasks(store, auth).next().is_none() => (
             format!("the auth service {} has no healthy task", auth.spec.name),
-            format!("Find the cause with `ctl service ps {}`.", auth.spec.name),
+            advice!(
+                "Find the cause with `{tasks}`.",
+                tasks = RemedyKind::ServiceTasks.of(&auth.spec.name)
+            ),
         ),
         Some(auth)
             if auth.stack != service.stack && crate::rules::cutover::of(store, auth).is_some() =>
         {
             (
                 format!("the stack of the auth service {} accepts no traffic yet", auth.spec.name),
-                "Complete that stack's migration.".to_owned(),
+                "Complete that stack's migration.".into(),
             )
         }
         Some(auth) => {
@@ -156,13 +162,16 @@ pub(super) fn explain(
     store: &Store,
     service: &Service,
     route: &HttpRoute,
-) -> Option<(String, String)> {
+) -> Option<(String, Advice)> {
     let name = &store.auth_service(service, route)?.spec.name;
     let reason =
         format!("the auth service {name} sends no valid response in time, or a 5xx status");
     Some((reason, next_step(name)))
 }
 
-fn next_step(auth: &str) -> String {
-    format!("Check the route's `forward_auth`, and read `ctl service logs {auth}`.")
+fn next_step(auth: &str) -> Advice {
+    advice!(
+        "Check the route's `forward_auth`, and read `{logs}`.",
+        logs = RemedyKind::ServiceLogs.of(auth)
+    )
 }

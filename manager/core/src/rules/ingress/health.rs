@@ -6,7 +6,8 @@ mod tls;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_proto::v1::{FailingRoute, HttpRoute, NodeState, RouteFailure, RoutedPort};
+use shoal_proto::v1::{FailingRoute, HttpRoute, NodeState, RemedyKind, RouteFailure, RoutedPort};
+use shoal_proto::{Advice, advice};
 
 use super::forward_auth;
 use crate::rules::{edge, host_firewall};
@@ -27,7 +28,7 @@ pub(crate) fn sanitize(routes: &[FailingRoute]) -> Vec<FailingRoute> {
 pub(crate) struct Failure {
     pub(crate) kind: RouteFailure,
     pub(crate) reason: String,
-    pub(crate) next_step: String,
+    pub(crate) next_step: Advice,
     /// Whether the failure was observed in about the last minute.
     pub(crate) is_recent: bool,
 }
@@ -108,8 +109,7 @@ pub(super) fn blocked(store: &Store, port: u16) -> Option<Failure> {
         return Some(Failure {
             kind: RouteFailure::NoEdgeNode,
             reason: "no edge node is ready".to_owned(),
-            next_step: "Start one, or select others with `ctl cluster update --edge-nodes`."
-                .to_owned(),
+            next_step: "Start one, or select others with `ctl cluster update --edge-nodes`.".into(),
             is_recent: true,
         });
     }
@@ -118,7 +118,10 @@ pub(super) fn blocked(store: &Store, port: u16) -> Option<Failure> {
     host_firewall::is_blocked_everywhere(store, &format!("{port}/tcp")).then(|| Failure {
         kind: RouteFailure::Blocked,
         reason: format!("the firewall of every {node} blocks port {port}"),
-        next_step: "`ctl node check` prints the command that opens it.".to_owned(),
+        next_step: advice!(
+            "`{checks}` prints the command that opens it.",
+            checks = RemedyKind::NodeChecks.of("")
+        ),
         is_recent: true,
     })
 }
@@ -182,9 +185,9 @@ impl<'a> Reports<'a> {
         service: &Service,
         route: &HttpRoute,
         port: u16,
-    ) -> Option<(String, String)> {
+    ) -> Option<(String, Advice)> {
         let name = &service.spec.name;
-        let logs = format!("`ctl service logs {name}`");
+        let logs = RemedyKind::ServiceLogs.of(name);
         let explanation = match kind {
             RouteFailure::Unspecified
             | RouteFailure::ConnectionRefused
@@ -207,36 +210,47 @@ impl<'a> Reports<'a> {
                         node.spec.name
                     ),
                     format!(
-                        "Check that the application listens on 0.0.0.0, and that the host's firewall \
-                     admits {} to that port.",
+                        "Check that the application listens on 0.0.0.0, and that the host's \
+                         firewall admits {} to that port.",
                         shoal_proto::net::NODE_SUBNET
-                    ),
+                    )
+                    .into(),
                 )
             }
             RouteFailure::Unreachable => (
                 format!("node {} cannot connect to port {port}", node.spec.name),
-                format!(
-                    "Check that the application listens on 0.0.0.0, and run `ctl network check {}`.",
-                    node.shell_safe_name()
+                advice!(
+                    "Check that the application listens on 0.0.0.0, and run `{check}`.",
+                    check = RemedyKind::CheckPaths.of(&node.shell_safe_name())
                 ),
             ),
             RouteFailure::InvalidResponse => (
                 format!("port {port} closes connections without a valid HTTP response"),
-                format!("Check the route's port and its `http2` option, and read {logs}."),
+                advice!(
+                    "Check the route's port and its `http2` option, and read `{logs}`.",
+                    logs = logs
+                ),
             ),
             RouteFailure::Timeout => (
                 format!("port {port} does not respond in time"),
-                format!("Read {logs}. If the application hangs, run `ctl service restart {name}`."),
+                advice!(
+                    "Read `{logs}`. If the application hangs, run `{restart}`.",
+                    logs = logs,
+                    restart = RemedyKind::RestartService.of(name)
+                ),
             ),
             RouteFailure::AuthUnavailable => forward_auth::explain(self.store, service, route)?,
             RouteFailure::ServerErrors => (
                 "many requests get a 5xx status from the application".to_owned(),
-                format!("Find the application's error with {logs}."),
+                advice!("Find the application's error with `{logs}`.", logs = logs),
             ),
             RouteFailure::WriteErrors => (
                 "many write requests, such as POST, get a 5xx status from the application"
                     .to_owned(),
-                format!("Check the application's database and storage, and read {logs}."),
+                advice!(
+                    "Check the application's database and storage, and read `{logs}`.",
+                    logs = logs
+                ),
             ),
         };
         Some(explanation)
@@ -245,12 +259,12 @@ impl<'a> Reports<'a> {
 
 /// Explains a routed port that a task of `service` has not opened.
 pub(crate) fn refused(service: &str, port: &RoutedPort) -> Failure {
-    let next_step = if port.loopback_only {
-        "Make the application listen on 0.0.0.0.".to_owned()
+    let next_step: Advice = if port.loopback_only {
+        "Make the application listen on 0.0.0.0.".into()
     } else if port.other_ports.is_empty() {
-        format!("Read `ctl service logs {service}`.")
+        advice!("Read `{logs}`.", logs = RemedyKind::ServiceLogs.of(service))
     } else {
-        "Correct the route's port in `x-shoal-ingress`.".to_owned()
+        "Correct the route's port in `x-shoal-ingress`.".into()
     };
     let reason = port.describe_not_accepting().unwrap_or_else(|| {
         format!("port {} refuses connections; {}", port.port, port.describe_listeners())

@@ -68,7 +68,7 @@ export function AlertList({ alerts, limit, actions }: AlertListProps) {
                 </p>
               )}
               <p class="muted">
-                <Message text={alert.nextStep} />
+                <Message text={alert.nextStep} remedies={alert.remedies} />
               </p>
             </div>
           </li>
@@ -93,7 +93,7 @@ export function AlertNotices({ id }: { id: string }) {
         </p>
       )}
       <p>
-        <Message text={alert.nextStep} />
+        <Message text={alert.nextStep} remedies={alert.remedies} />
       </p>
     </Notice>
   ));

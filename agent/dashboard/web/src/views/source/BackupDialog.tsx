@@ -104,8 +104,7 @@ export function BackupDialog({ volume, stack }: { volume: ClusterVolume; stack: 
             </SelectField>
             {mode !== "none" && lacksRepository && (
               <Notice tone="warning">
-                The cluster has no backup repository yet. An admin can set one with `ctl backup
-                policy set`.
+                The cluster has no backup repository yet. An admin can set one on the Backups page.
               </Notice>
             )}
             {mode !== "own" && isMapping(policy) && (

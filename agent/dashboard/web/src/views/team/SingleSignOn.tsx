@@ -1,4 +1,5 @@
 import { PlusIcon, ShieldCheckIcon } from "lucide-preact";
+import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { OidcProvider, OidcRule } from "@/generated";
@@ -23,9 +24,8 @@ export function SingleSignOn() {
           return (
             <Card>
               <Empty icon={ShieldCheckIcon} title="Single sign-on needs a domain">
-                {
-                  'The provider returns users to a fixed address. Run "ctl dashboard publish HOST" first.'
-                }
+                The provider returns users to a fixed address. First publish the dashboard on{" "}
+                <Link href="/ingress">the Ingress page</Link>.
               </Empty>
             </Card>
           );

@@ -22,7 +22,7 @@ export async function sharedUrl(): Promise<string> {
   const { publicUrl } = await api.ingress.getIngress({});
   if (publicUrl || location.protocol === "https:") return publicUrl || location.origin;
   throw new Error(
-    'Other devices cannot reach this dashboard yet. Run "ctl dashboard publish HOST" first.',
+    "Other devices cannot reach this dashboard yet. First publish it on the Ingress page.",
   );
 }
 
@@ -132,7 +132,7 @@ export function RemoveUserDialog({
       )}
       {createdTokens.length > 0 && (
         <Notice tone="warning">
-          {`The tokens that they created keep working: ${createdTokens.join(", ")}. See "ctl token ls".`}
+          {`The tokens that they created keep working: ${createdTokens.join(", ")}. Revoke them on the Tokens page.`}
         </Notice>
       )}
       {user.value?.name === `user:${name}` && (

@@ -3,8 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use shoal_proto::v1::{
-    FloatingAddress, NodeState, RouteCheckOutcome as Outcome, RouteCheckStep as Step,
+    FloatingAddress, NodeState, RemedyKind, RouteCheckOutcome as Outcome, RouteCheckStep as Step,
 };
+use shoal_proto::{Advice, advice};
 
 use super::{Check, Endpoint, Observations, Reply, Report, failed_if};
 use crate::rules::{edge, host_firewall, ingress};
@@ -126,7 +127,7 @@ impl Check<'_> {
 
         if let Some(error) = &seen.lookup_error {
             let message = format!("cannot resolve {}: {error}", self.target.host);
-            report.add(Step::Dns, Outcome::Failed, message, &self.dns_advice());
+            report.add(Step::Dns, Outcome::Failed, message, self.dns_advice());
         }
         for &address in &seen.addresses {
             if self.judge_address(address, &probes_of(address), report) {
@@ -145,7 +146,7 @@ impl Check<'_> {
             let mut confirmed = self.confirmed(seen).into_iter();
             let is_certain =
                 confirmed.all(|endpoint| self.node_at(endpoint.address.ip()).is_some());
-            report.add(Step::Ports, failed_if(is_certain), failure.reason, &failure.next_step);
+            report.add(Step::Ports, failed_if(is_certain), failure.reason, failure.next_step);
         }
     }
 
@@ -289,30 +290,32 @@ impl Check<'_> {
                 }
                 _ => (severity, found, Some(self.port_advice(node, probe.0))),
             };
-            report.add(Step::Ports, outcome, message, &advice.unwrap_or_default());
+            report.add(Step::Ports, outcome, message, advice.unwrap_or_default());
         }
     }
 
-    fn port_advice(&self, node: Option<&Node>, endpoint: Endpoint) -> String {
+    fn port_advice(&self, node: Option<&Node>, endpoint: Endpoint) -> Advice {
         let port = self.port(endpoint.https);
         let Some(node) = node else {
             return format!(
                 "Make the load balancer or router forward to port {port} of the nodes. If it sends \
                  the PROXY protocol, run `ctl ingress update --proxy-protocol --trusted-proxy-add \
                  ADDRESS` with the address that it connects from."
-            );
+            )
+            .into();
         };
         let name = node.shell_safe_name();
         if endpoint.address.port() != port {
-            return format!("The ingress listens on port {port}.");
+            return format!("The ingress listens on port {port}.").into();
         }
         if node.status.state() == NodeState::Down {
-            return format!("Node {name} is down. Start it, or remove its DNS record.");
+            return format!("Node {name} is down. Start it, or remove its DNS record.").into();
         }
         match node.status.warnings.as_ref().filter(|warnings| !warnings.ingress.is_empty()) {
-            Some(warnings) => format!("Node {name} reports: {}", warnings.ingress),
-            None => format!(
-                "Open TCP port {port} in the firewalls before the node, and run `ctl node check {name}`."
+            Some(warnings) => format!("Node {name} reports: {}", warnings.ingress).into(),
+            None => advice!(
+                "Open TCP port {port} in the firewalls before the node, and run `{checks}`.",
+                checks = RemedyKind::NodeChecks.of(&name)
             ),
         }
     }

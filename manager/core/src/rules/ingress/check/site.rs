@@ -4,9 +4,10 @@ use std::time::SystemTime;
 
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
-    CertificateStatus, HttpRoute, RouteCheckOutcome as Outcome, RouteCheckStep as Step,
+    CertificateStatus, HttpRoute, RemedyKind, RouteCheckOutcome as Outcome, RouteCheckStep as Step,
     RouteFailure, RouteStatus, RouteTls,
 };
+use shoal_proto::{Advice, advice};
 
 use super::{CertificateFault, Check, Observations, Reply, Report, failed_if};
 use crate::rules::cutover;
@@ -42,7 +43,7 @@ impl Check<'_> {
 
     /// Judges the certificate that the cluster has for the host, and returns whether it is valid.
     fn judge_issued_certificate(&self, now: SystemTime, report: &mut Report) -> bool {
-        let mut add = |outcome: Outcome, message: &str, next_step: &str| {
+        let mut add = |outcome: Outcome, message: &str, next_step: Advice| {
             report.add(Step::Certificate, outcome, message, next_step);
         };
         // The wildcard's certificate is served until the host has its own.
@@ -61,9 +62,16 @@ impl Check<'_> {
             match failing {
                 Some(failing) => {
                     let message = format!("{state}: {}", failing.error);
-                    add(Outcome::Failed, &message, &renewal_advice(failing));
+                    add(Outcome::Failed, &message, renewal_advice(failing));
                 }
-                None => add(Outcome::Failed, state, "`ctl ingress ls` shows when it is issued."),
+                None => add(
+                    Outcome::Failed,
+                    state,
+                    advice!(
+                        "`{routes}` shows when it is issued.",
+                        routes = RemedyKind::Ingress.of("")
+                    ),
+                ),
             }
             return false;
         };
@@ -75,16 +83,16 @@ impl Check<'_> {
         let message = format!("issued by {}, valid for {left}", certificate.issuer);
         let is_internal = certificate.tls() == RouteTls::Internal;
         let advice = "Clients must trust the certificate from `ctl ingress ca`.";
-        add(Outcome::Ok, &message, if is_internal { advice } else { "" });
+        add(Outcome::Ok, &message, Advice::from(if is_internal { advice } else { "" }));
 
         if let Some(failing) = failing {
-            add(Outcome::Warning, &failing.error, &renewal_advice(failing));
+            add(Outcome::Warning, &failing.error, renewal_advice(failing));
         }
         true
     }
 
     pub(super) fn judge_route(&self, report: &mut Report) {
-        let mut add = |outcome: Outcome, message: &str, next_step: &str| {
+        let mut add = |outcome: Outcome, message: &str, next_step: Advice| {
             report.add(Step::Route, outcome, message, next_step);
         };
         let Some((route, status)) = self.matched() else {
@@ -94,7 +102,10 @@ impl Check<'_> {
                     self.routes.iter().take(MAX_OTHER_ROUTES).map(|(route, _)| &*route.path);
                 message += &format!("; the host's routes are {}", Vec::from_iter(paths).join(", "));
             }
-            let advice = "Add one with `x-shoal-ingress`. `ctl ingress ls` lists the routes.";
+            let advice = advice!(
+                "Add one with `x-shoal-ingress`. `{routes}` lists the routes.",
+                routes = RemedyKind::Ingress.of("")
+            );
             return add(Outcome::Failed, &message, advice);
         };
 
@@ -103,21 +114,25 @@ impl Check<'_> {
             None if route.redirect.is_empty() => "goes to the managers' dashboard".to_owned(),
             None => format!("redirects to {}", route.redirect),
         };
-        add(Outcome::Ok, &format!("{} {target}", status.url), "");
+        add(Outcome::Ok, &format!("{} {target}", status.url), Advice::default());
 
         if route.redirect.trim_end_matches('/') == status.url {
-            add(Outcome::Failed, "the route redirects to itself", "Correct its `redirect`.");
+            add(Outcome::Failed, "the route redirects to itself", "Correct its `redirect`.".into());
         }
         if status.maintenance {
-            let advice = format!("End it with `ctl ingress maintenance off '{}'`.", route.host);
-            add(Outcome::Failed, "the route shows a maintenance page", &advice);
+            let command = format!("ctl ingress maintenance off '{}'", route.host);
+            let advice = advice!(
+                "End it with `{end}`.",
+                end = RemedyKind::EndMaintenance.with_command(&route.host, &command)
+            );
+            add(Outcome::Failed, "the route shows a maintenance page", advice);
         }
         if status.failure() == RouteFailure::AuthUnavailable {
-            add(Outcome::Failed, &status.error, &status.next_step);
+            add(Outcome::Failed, &status.error, reported_advice(status));
         }
         let all = Vec::from_iter(self.store.routed_services().flat_map(|service| service.routes()));
         if let Some(problem) = unrouted_sign_in(route, &all) {
-            add(Outcome::Warning, &problem, "");
+            add(Outcome::Warning, &problem, Advice::default());
         }
     }
 
@@ -138,15 +153,24 @@ impl Check<'_> {
     }
 
     /// Returns why no task receives the route's requests, and what to do.
-    fn outage(&self, route: &HttpRoute, status: &RouteStatus) -> Option<(String, String)> {
+    fn outage(&self, route: &HttpRoute, status: &RouteStatus) -> Option<(String, Advice)> {
         let RouteStatus { service: name, stack, .. } = status;
         let service = self.store.service_by_name(name).filter(|_| route.target_port().is_some())?;
         let (state, advice) = if cutover::of(self.store, service).is_some() {
-            ("is closed for a migration", format!("Finish it with `ctl migrate {stack}`."))
+            (
+                "is closed for a migration",
+                Advice::from(format!("Finish it with `ctl migrate {stack}`.")),
+            )
         } else if service.is_stopped() {
-            ("is stopped", format!("Start it with `ctl service start {name}`."))
+            (
+                "is stopped",
+                advice!("Start it with `{start}`.", start = RemedyKind::StartService.of(name)),
+            )
         } else if status.ready_tasks == 0 {
-            ("has no healthy task", format!("`ctl service ps {name}` shows why."))
+            (
+                "has no healthy task",
+                advice!("`{tasks}` shows why.", tasks = RemedyKind::ServiceTasks.of(name)),
+            )
         } else {
             return None;
         };
@@ -154,11 +178,11 @@ impl Check<'_> {
     }
 
     /// Returns what the nodes have reported about a route's tasks, and what to do.
-    fn task_problem(&self, route: &HttpRoute, status: &RouteStatus) -> Option<(String, String)> {
+    fn task_problem(&self, route: &HttpRoute, status: &RouteStatus) -> Option<(String, Advice)> {
         use RouteFailure::{AuthUnavailable, Blocked, NoEdgeNode, Unspecified};
         let is_other =
             matches!(status.failure(), Unspecified | Blocked | NoEdgeNode | AuthUnavailable);
-        let reported = (!is_other).then(|| (status.error.clone(), status.next_step.clone()));
+        let reported = (!is_other).then(|| (status.error.clone(), reported_advice(status)));
         match status.failure() {
             // A closed port also explains why no task is ready.
             RouteFailure::ConnectionRefused if status.ready_tasks == 0 => reported,
@@ -181,7 +205,7 @@ impl Check<'_> {
             // 2xx may come from the route's access checks.
             let works =
                 seen.responses.iter().any(|response| matches!(response.1, Reply::Status(200..300)));
-            report.add(Step::Tasks, failed_if(!works), message, advice);
+            report.add(Step::Tasks, failed_if(!works), message, advice.clone());
         } else if route.target_port().is_some() {
             let plural = if status.ready_tasks == 1 { "" } else { "s" };
             let message =
@@ -189,7 +213,8 @@ impl Check<'_> {
             report.add(Step::Tasks, Outcome::Ok, message, "");
         }
         for (outcome, message, advice) in verdicts {
-            report.add(Step::Tasks, outcome, message, if problem.is_some() { "" } else { &advice });
+            let advice = if problem.is_some() { Advice::default() } else { advice };
+            report.add(Step::Tasks, outcome, message, advice);
         }
 
         let others = self.routes.iter().filter(|(other, _)| {
@@ -198,7 +223,7 @@ impl Check<'_> {
         let problems = others
             .filter_map(|(route, status)| Some((&status.url, self.task_problem(route, status)?)));
         for (url, (message, advice)) in problems.take(MAX_OTHER_ROUTES) {
-            report.add(Step::Tasks, Outcome::Warning, format!("{url}: {message}"), &advice);
+            report.add(Step::Tasks, Outcome::Warning, format!("{url}: {message}"), advice);
         }
     }
 }
@@ -227,21 +252,30 @@ fn judge_presented_certificates(seen: &Observations, report: &mut Report) {
     }
 }
 
-fn renewal_advice(certificate: &CertificateStatus) -> String {
+fn reported_advice(status: &RouteStatus) -> Advice {
+    Advice { text: status.next_step.clone(), remedies: status.remedies.clone() }
+}
+
+fn renewal_advice(certificate: &CertificateStatus) -> Advice {
+    let host = &certificate.host;
+    let renew =
+        RemedyKind::RenewCertificate.with_command(host, &format!("ctl ingress renew '{host}'"));
     match certificate.tls() {
-        RouteTls::Secret => "Replace it with `ctl secret update`.".to_owned(),
-        _ => format!("Fix the cause, and run `ctl ingress renew '{}'`.", certificate.host),
+        RouteTls::Secret => {
+            advice!("Replace it with `{replace}`.", replace = RemedyKind::ReplaceSecret.of(""))
+        }
+        _ => advice!("Fix the cause, and run `{renew}`.", renew = renew),
     }
 }
 
 /// Returns the outcome of a request for the route, its description and what to do.
-fn judge_response(route: &HttpRoute, service: &str, reply: &Reply) -> (Outcome, String, String) {
-    let logs = format!("Read `ctl service logs {service}`.");
+fn judge_response(route: &HttpRoute, service: &str, reply: &Reply) -> (Outcome, String, Advice) {
+    let logs = advice!("Read `{logs}`.", logs = RemedyKind::ServiceLogs.of(service));
     if *reply == Reply::RedirectLoop {
         let advice = "A load balancer or CDN that terminates TLS must use the nodes' HTTPS port, or \
                       be a trusted proxy that sends X-Forwarded-Proto. The application must \
                       honor that header too.";
-        return (Outcome::Failed, "is redirected to itself".to_owned(), advice.to_owned());
+        return (Outcome::Failed, "is redirected to itself".to_owned(), advice.into());
     }
     let Reply::Status(status) = *reply else {
         return (Outcome::Failed, "gets no response".to_owned(), logs);
@@ -253,19 +287,20 @@ fn judge_response(route: &HttpRoute, service: &str, reply: &Reply) -> (Outcome, 
         401 if route.basic_auth.is_some() => "basic_auth",
         300..400 | 401 | 403 if route.forward_auth.is_some() => "forward_auth",
         400 | 502 => {
-            let advice = format!(
+            let advice = advice!(
                 "Check the route's port, and that it has `backend_tls` if and only if that port \
-                 expects HTTPS. {logs}"
+                 expects HTTPS. {logs}",
+                logs = logs
             );
             return (failed_if(status == 502), result, advice);
         }
         404 if route.path != "/" && !route.strip_prefix => {
             let advice =
                 format!("If the application does not expect {}, set `strip_prefix`.", route.path);
-            return (Outcome::Ok, result, advice);
+            return (Outcome::Ok, result, advice.into());
         }
         500.. => return (Outcome::Failed, result, logs),
-        _ => return (Outcome::Ok, result, String::new()),
+        _ => return (Outcome::Ok, result, Advice::default()),
     };
-    (Outcome::Ok, format!("{result}, as expected with {option}"), String::new())
+    (Outcome::Ok, format!("{result}, as expected with {option}"), Advice::default())
 }

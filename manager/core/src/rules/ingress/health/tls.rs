@@ -1,5 +1,6 @@
 //! Explains failures of TLS between the ingress and tasks.
 
+use shoal_proto::Advice;
 use shoal_proto::v1::{HttpRoute, RouteFailure};
 
 use super::{port_of, ready_tasks};
@@ -20,7 +21,7 @@ pub(super) fn failed_check(
 }
 
 /// Returns the reason and the next step, unless the failure cannot apply to the route's settings.
-pub(super) fn explain(kind: RouteFailure, route: &HttpRoute) -> Option<(String, String)> {
+pub(super) fn explain(kind: RouteFailure, route: &HttpRoute) -> Option<(String, Advice)> {
     let name = route.backend_tls.as_ref().map(|tls| tls.name(&route.host));
     let (problem, next_step) = match (kind, name) {
         (RouteFailure::TlsBackend, None) => (
@@ -52,5 +53,5 @@ pub(super) fn explain(kind: RouteFailure, route: &HttpRoute) -> Option<(String, 
         ),
         _ => return None,
     };
-    Some((format!("port {} {problem}", route.port), next_step.to_owned()))
+    Some((format!("port {} {problem}", route.port), next_step.into()))
 }
