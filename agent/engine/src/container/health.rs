@@ -22,8 +22,11 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
 const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_RETRIES: u32 = 3;
-/// Initial delay between checks of a container that is not healthy yet. Doubles after each check.
+/// Shortest delay between the early checks of a container that is not healthy yet.
 const INITIAL_INTERVAL: Duration = Duration::from_millis(100);
+/// The early checks are this many times closer together than the container is old, so that they add
+/// at most a quarter to its startup time.
+const EARLY_CHECKS_PER_AGE: u32 = 4;
 /// Maximum delay between the uncounted checks of a task in a closed stack, whose clients are waiting.
 const CUTOVER_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval that an image may set. Part of each check runs in the agent, outside the
@@ -138,9 +141,9 @@ impl Check {
         was_healthy || elapsed >= self.interval.max(self.start_period)
     }
 
-    /// Returns the delay until the next check. `early_delay` applies during the first interval, at
-    /// whose end a check always runs.
-    fn next_delay(&self, elapsed: Duration, was_healthy: bool, early_delay: Duration) -> Duration {
+    /// Returns the delay until the next check. Early checks run during the first interval, at whose
+    /// end a check always runs.
+    fn next_delay(&self, elapsed: Duration, was_healthy: bool) -> Duration {
         if was_healthy {
             return self.interval;
         }
@@ -148,6 +151,7 @@ impl Check {
             true => self.start_interval.min(self.interval),
             false => self.interval,
         };
+        let early_delay = INITIAL_INTERVAL.max(elapsed / EARLY_CHECKS_PER_AGE);
         match self.interval.saturating_sub(elapsed) {
             Duration::ZERO => usual,
             rest => early_delay.min(rest).min(usual),
@@ -189,7 +193,6 @@ pub(crate) async fn run(
     let started = Instant::now();
     let mut was_healthy = false;
     let mut failures = 0;
-    let mut early_delay = INITIAL_INTERVAL;
     let mut last_report = LastReport::default();
 
     loop {
@@ -231,7 +234,7 @@ pub(crate) async fn run(
         let min_delay =
             if failures >= check.retries { MIN_REPORT_INTERVAL } else { Duration::ZERO };
         let elapsed = started.elapsed();
-        let mut delay = check.next_delay(elapsed, was_healthy, early_delay);
+        let mut delay = check.next_delay(elapsed, was_healthy);
         if !check.counts_failure(elapsed, was_healthy) && is_in_closed_stack(&node, &id) {
             delay = delay.min(CUTOVER_INTERVAL);
         }
@@ -239,7 +242,6 @@ pub(crate) async fn run(
             delay = delay.max(MIN_HTTP_INTERVAL);
         }
         tokio::time::sleep(delay.max(min_delay)).await;
-        early_delay = early_delay.saturating_mul(2);
     }
 }
 
@@ -379,14 +381,12 @@ mod tests {
                 start_interval: DEFAULT_START_INTERVAL,
                 retries: DEFAULT_RETRIES,
             };
-            let (mut elapsed, mut early, mut counted) =
-                (Duration::ZERO, INITIAL_INTERVAL, Vec::new());
+            let (mut elapsed, mut counted) = (Duration::ZERO, Vec::new());
             while counted.len() < 3 {
                 if check.counts_failure(elapsed, false) {
                     counted.push(elapsed.as_secs());
                 }
-                elapsed += check.next_delay(elapsed, false, early);
-                early *= 2;
+                elapsed += check.next_delay(elapsed, false);
             }
             assert_eq!(counted, expected, "interval {interval}, start period {start_period}");
         }

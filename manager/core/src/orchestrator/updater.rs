@@ -3,7 +3,8 @@
 //!
 //! An update never leaves more slots without a running task than its parallelism. A slot counts
 //! against that limit until its new task runs successfully, including across retries, or until the
-//! progress deadline passes.
+//! progress deadline passes. If the user has set no pace, only the first tasks hold up the update for
+//! their monitor period: once one has passed it, a health check is enough for the others.
 //!
 //! All inputs come from the tasks and [`UpdateStatus`], except for running and failure durations,
 //! which the leader tracks in memory.
@@ -73,6 +74,8 @@ struct UpdateRules {
     /// How long a slot still counts against the parallelism after its new task starts running.
     pace: Duration,
     monitor: Duration,
+    /// Whether the user has set `monitor` or `delay`.
+    is_paced_by_user: bool,
     deadline: Duration,
     max_failure_ratio: f64,
     action: UpdateFailureAction,
@@ -93,6 +96,7 @@ impl UpdateRules {
             },
             pace: monitor.max(duration_or(&config.delay, Duration::ZERO)),
             monitor,
+            is_paced_by_user: config.monitor.is_some() || config.delay.is_some(),
             deadline: duration_or(&config.progress_deadline, PROGRESS_DEADLINE),
             max_failure_ratio: config.max_failure_ratio,
             action: config.failure_action(),
@@ -128,6 +132,8 @@ struct SlotSummary {
     busy: usize,
     /// Slots without a running old task whose new task has not succeeded yet.
     down: usize,
+    /// Those of the `down` slots whose new task is healthy, and only awaits its monitor period.
+    healthy: usize,
     /// Updating slots whose old task is still running.
     preparing: usize,
     /// Slots whose new task failed and whose old task is still running.
@@ -289,6 +295,7 @@ impl Updater<'_> {
                         true => summary.preparing += 1,
                         false => summary.down += 1,
                     }
+                    summary.healthy += usize::from(self.has_only_healthy_task(tasks));
                     summary.wake_at = earliest(summary.wake_at, Some(until));
                 }
                 Stage::Good => {
@@ -332,6 +339,21 @@ impl Updater<'_> {
             && task.is_live()
             && task.state() == TaskState::Running
             && !self.store.is_lost(task)
+    }
+
+    /// Returns whether the slot's new task has passed its health check, and all others have ended.
+    fn has_only_healthy_task(&self, tasks: &[&Arc<Task>]) -> bool {
+        let Some(current) = self.live_current_task(tasks) else { return false };
+        current.state() == TaskState::Running
+            && current.status.health() == Health::Healthy
+            && !self.has_other_task(current, tasks)
+    }
+
+    /// Returns whether a task of the slot other than `current` has yet to end.
+    fn has_other_task(&self, current: &Task, tasks: &[&Arc<Task>]) -> bool {
+        tasks.iter().any(|task| {
+            task.id != current.id && !task.state().is_terminal() && !self.store.is_lost(task)
+        })
     }
 
     fn is_current(&self, task: &Task) -> bool {
@@ -423,10 +445,7 @@ impl Updater<'_> {
             return failure.map_or(Stage::Busy(until), |text| Stage::Failed(text, Some(until)));
         }
 
-        let other_task_remains = tasks.iter().any(|task| {
-            task.id != current.id && !task.state().is_terminal() && !self.store.is_lost(task)
-        });
-        match other_task_remains {
+        match self.has_other_task(current, tasks) {
             true => Stage::Busy(self.now + self.rules.deadline),
             false => Stage::Good,
         }
@@ -511,11 +530,14 @@ impl Updater<'_> {
 
     /// Returns the plan for an update in progress.
     fn active_plan(&self, summary: &SlotSummary) -> Plan {
-        let take_over = self.rules.parallelism.saturating_sub(summary.down + summary.pacing);
+        let is_proven = summary.good > 0;
+        let trusts_health = is_proven && !self.rules.is_paced_by_user && summary.failures() == 0;
+        let down = if trusts_health { summary.down - summary.healthy } else { summary.down };
+
+        let take_over = self.rules.parallelism.saturating_sub(down + summary.pacing);
         let free = take_over.saturating_sub(summary.preparing);
         let failed = summary.retrying.clone();
         let budget = Budget { begin: free, take_over, retry: free, failed };
-        let is_proven = summary.good > 0;
         Plan { budget, is_proven, is_updated: false, wake_at: summary.wake_at }
     }
 

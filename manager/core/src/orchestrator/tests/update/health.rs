@@ -24,6 +24,40 @@ fn unhealthy(status: &mut TaskStatus) {
     status.message = "unhealthy".to_owned();
 }
 
+/// Starts the next task, and lets every running task pass its health check.
+fn start_healthy_task(script: &mut Script) {
+    script.run_agents();
+
+    let running = script.cluster.store.tasks().filter(|task| task.state() == TaskState::Running);
+    let reports = running.map(|task| {
+        let mut status = task.status.clone();
+        status.set_health(Health::Healthy);
+        Change::Report { task: task.id, status }
+    });
+    let reports = reports.collect();
+    script.cluster.apply(reports);
+    script.reconcile();
+}
+
+#[test]
+fn only_the_first_healthy_task_holds_up_an_update_without_a_pace() {
+    for (update, after_second) in [
+        (UpdateConfig::default(), "1:2 2:2 3:1 3:2 new, updating"),
+        (config(), "1:2 2:2 3:1, updating"),
+    ] {
+        let mut script = Script::new(3, update);
+        script.deploy("new");
+        start_healthy_task(&mut script);
+        script.assert_state("1:2 2:1 3:1, updating");
+
+        script.wait(5);
+        script.run_agents();
+        script.assert_state("1:2 2:2 3:1, updating");
+        start_healthy_task(&mut script);
+        script.assert_state(after_second);
+    }
+}
+
 #[test]
 fn unhealthy_task_outside_an_update_changes_nothing() {
     let mut script = Script::new(1, config());
