@@ -32,7 +32,7 @@ use ipnet::IpNet;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use self::census::Census;
+use self::census::{Census, Dump};
 pub(crate) use self::destinations::{DestinationIndex, Destinations};
 use crate::journal::Journal;
 use crate::kernel::conntrack::{Conntrack, Flow, FlowFilter, FlowKey, TableUsage};
@@ -464,7 +464,10 @@ impl FlowCleaner {
 
             // Only a full dump shows which containers have no flows.
             if filter.is_none() {
-                self.state().census.record(family, with_flows, started, started.elapsed());
+                let has_stale_flows = !stale_flows.is_empty();
+                let dump =
+                    Dump { started, duration: started.elapsed(), with_flows, has_stale_flows };
+                self.state().census.record(family, dump);
             }
         }
 
@@ -680,7 +683,9 @@ mod tests {
         let (flows, now) = (FlowCleaner::default(), Instant::now());
         flows.mark_exited(set(&[6]));
         assert_eq!(flows.deadline(), None, "nothing is known about the flows");
-        flows.state().census.record(Family::V4, set(&[5]), now, Duration::from_secs(1));
+        let duration = Duration::from_secs(1);
+        let dump = Dump { started: now, duration, with_flows: set(&[5]), has_stale_flows: false };
+        flows.state().census.record(Family::V4, dump);
         assert_eq!(flows.deadline(), Some(now + Duration::from_secs(3)));
         for scan in [ScanScope::All, ScanScope::Addresses(set(&[5, 7]))] {
             flows.state().scan = scan;

@@ -8,6 +8,7 @@ pub(crate) mod drivers;
 pub(crate) mod ebpf;
 pub(crate) mod link;
 pub(crate) mod namespace;
+pub(crate) mod neighbors;
 pub(crate) mod netlink;
 pub(crate) mod own_addresses;
 pub(crate) mod port_owner;

@@ -28,6 +28,7 @@ use shoal_proto::net::NODE_SUBNET;
 
 use crate::error::NetworkError;
 use crate::kernel::own_addresses::OwnAddresses;
+use crate::kernel::route_events::RouteEvents;
 use crate::kernel::{link, namespace, sysctl};
 use crate::model::collections::{OrdMap, map_changes, set_entry};
 use crate::model::desired::Overlay as Desired;
@@ -104,14 +105,15 @@ pub(crate) struct Overlay {
     has_rules: bool,
     /// Number of drift checks so far.
     checks: u32,
+    /// Changes of neighbor and FDB entries since they were last known to be correct.
+    neighbor_events: Option<RouteEvents>,
     /// Whether the last drift check found all routes, and the kernel has announced no change since.
     pub(crate) is_verified: bool,
     pub(crate) own_addresses: OwnAddresses,
     table: RouteTable,
 }
 
-/// Number of drift checks between rewrites of the neighbor entries. Rewriting is cheaper than
-/// dumping the neighbor tables, which can be very large.
+/// Number of drift checks between two checks of the neighbor entries.
 const CHECKS_PER_REFRESH: u32 = 10;
 
 /// The attributes of a route through the overlay.
@@ -158,6 +160,7 @@ impl Overlay {
             obsolete_marks: Vec::new(),
             has_rules: true,
             checks: 0,
+            neighbor_events: None,
             is_verified: false,
             own_addresses: OwnAddresses::default(),
             table: RouteTable::default(),
@@ -173,7 +176,8 @@ impl Overlay {
         let peers = wanted.iter().flat_map(|wanted| wanted.peers.keys().copied());
         self.marks.update(&peers.collect());
         if self.marks != before {
-            let is_gone = |mark: &u32| self.marks.iter().all(|(_, current)| current != *mark);
+            let current: BTreeSet<u32> = self.marks.iter().map(|(_, mark)| mark).collect();
+            let is_gone = |mark: &u32| !current.contains(mark);
             self.obsolete_marks.extend(before.iter().map(|(_, mark)| mark).filter(is_gone));
             fs::write(&self.file, self.marks.serialize()).map_err(NetworkError::io(&self.file))?;
         }
@@ -395,14 +399,23 @@ impl Overlay {
         self.reconcile(netlink, device).await.map(|()| true)
     }
 
-    /// Rewrites the FDB and neighbor entries of all peers.
-    async fn refresh_peers(&self, netlink: &Handle, index: u32) -> Result<(), NetworkError> {
+    /// Rewrites the FDB and neighbor entries of all peers if any may have changed. Rewriting is
+    /// cheaper than dumping the neighbor tables, which can be very large.
+    async fn refresh_peers(&mut self, netlink: &Handle, index: u32) -> Result<(), NetworkError> {
+        if self.neighbor_events.as_ref().is_some_and(|events| !events.take_neighbors_of(index)) {
+            return Ok(());
+        }
+
+        // Without a subscription, as after an error, the next check rewrites the entries again.
+        let events = self.neighbor_events.take();
+        let events = events.or_else(|| RouteEvents::subscribe_to_neighbors().ok());
         for peer in &self.peers {
             add_peer(netlink, index, *peer).await?;
             if self.has_ipv6 {
                 add_peer_ipv6(netlink, index, *peer).await?;
             }
         }
+        self.neighbor_events = events;
         Ok(())
     }
 

@@ -29,9 +29,15 @@ impl Engine {
     /// Replaces the set of unreachable nodes. They get no new connections, and their existing flows
     /// are deleted.
     pub(crate) async fn set_unreachable(&self, nodes: BTreeSet<Ipv4Addr>) {
-        let containers = self.shared.applied.lock().await.overlay.containers_on(&nodes);
+        let applied = self.shared.applied.lock().await;
+        let lost = &nodes - &applied.host.unreachable;
+        let containers = applied.overlay.containers_on(&lost);
+        drop(applied);
+
         self.update_observed(|host| host.unreachable = nodes).await;
-        self.shared.flows.mark_unreachable(&containers);
+        if !containers.is_empty() {
+            self.shared.flows.mark_unreachable(&containers);
+        }
     }
 
     /// Replaces the reduced path MTUs, keyed by node address.

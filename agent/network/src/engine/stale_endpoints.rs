@@ -62,6 +62,8 @@ pub(super) struct EndpointHistory {
     active: CountedSet<(Ipv4Addr, String)>,
     /// Ended periods, by the time after which only a node that is already unresponsive knows them.
     expiring: BTreeSet<(SystemTime, EndpointPeriod)>,
+    /// The entries of `expiring` that have expired, but that an unresponsive node may know.
+    retained: Vec<(SystemTime, EndpointPeriod)>,
 }
 
 impl EndpointHistory {
@@ -78,6 +80,7 @@ impl EndpointHistory {
             services: None,
             active: CountedSet::default(),
             expiring: BTreeSet::new(),
+            retained: Vec::new(),
         }
     }
 
@@ -92,10 +95,14 @@ impl EndpointHistory {
 
         let mut periods = self.periods.get().clone();
         let mut was_active = self.active.snapshot();
-        // At first, and whenever the unresponsive nodes change, rebuild the indexes from the saved
-        // periods. Expired periods that were kept for such a node are then checked again.
-        if self.services.is_none() || unresponsive != *was_unresponsive {
-            // The clock may have been set back.
+        let have_nodes_changed = unresponsive != *was_unresponsive;
+        if have_nodes_changed {
+            self.expiring.extend(self.retained.drain(..));
+        }
+
+        // At first, and after the clock was set back, rebuild the indexes from the saved periods.
+        let is_clock_behind = have_nodes_changed && periods.iter().any(|period| period.since > now);
+        if self.services.is_none() || is_clock_behind {
             let clamped = |period: &EndpointPeriod| EndpointPeriod {
                 since: period.since.min(now),
                 ..period.clone()
@@ -141,9 +148,11 @@ impl EndpointHistory {
         now: SystemTime,
     ) {
         while self.expiring.first().is_some_and(|(expiry, _)| *expiry < now)
-            && let Some((_, period)) = self.expiring.pop_first()
+            && let Some((expiry, period)) = self.expiring.pop_first()
         {
-            if !unresponsive.values().any(|since| period.may_be_known(*since)) {
+            if unresponsive.values().any(|since| period.may_be_known(*since)) {
+                self.retained.push((expiry, period));
+            } else {
                 periods.remove(&period);
             }
         }

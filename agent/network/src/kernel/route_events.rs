@@ -6,7 +6,7 @@ use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::libc;
 
-use crate::kernel::netlink;
+use crate::kernel::{neighbors, netlink};
 
 /// Links and addresses are included because IPv4 routes vanish with them without a notification.
 const GROUPS: [u32; 9] = [
@@ -31,6 +31,11 @@ impl RouteEvents {
         Self::subscribe_to(&GROUPS)
     }
 
+    /// Subscribes to changes of neighbor and FDB entries only.
+    pub(crate) fn subscribe_to_neighbors() -> io::Result<Self> {
+        Self::subscribe_to(&[libc::RTNLGRP_NEIGH])
+    }
+
     /// Subscribes to the given multicast groups only.
     pub(crate) fn subscribe_to(groups: &[u32]) -> io::Result<Self> {
         let mut socket = Socket::new(NETLINK_ROUTE)?;
@@ -46,5 +51,21 @@ impl RouteEvents {
             netlink::receive(&self.0).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
         };
         (0..MAX_EVENTS).take_while(|_| !is_drained()).count() > 0
+    }
+
+    /// Acts like [`Self::take`], but ignores the neighbor entries of interfaces other than `device`.
+    pub(crate) fn take_neighbors_of(&self, device: u32) -> bool {
+        let mut has_changed = false;
+        for _ in 0..MAX_EVENTS {
+            match netlink::receive(&self.0) {
+                Ok(datagram) => {
+                    let mut entries = netlink::frames(&datagram);
+                    has_changed |= entries.any(|entry| neighbors::is_on(&entry, device));
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return has_changed,
+                Err(_) => has_changed = true,
+            }
+        }
+        true
     }
 }

@@ -3,7 +3,7 @@
 //! A clone takes constant time. Comparing two snapshots, with `==` or the functions here, skips the
 //! tree nodes that they share, so it is cheap only if one was derived from the other by edits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
 pub use imbl::{OrdMap, OrdSet};
@@ -49,6 +49,18 @@ pub(crate) fn only_in<'a, T: Ord>(
     other: &'a OrdSet<T>,
 ) -> impl Iterator<Item = &'a T> {
     set_changes(other, set).filter_map(|(item, is_added)| is_added.then_some(item))
+}
+
+/// Returns the keys that map to one of `values`, such as the containers on certain nodes. Reads the
+/// whole map unless `values` is empty, which avoids a reverse index that every edit must maintain.
+pub(crate) fn keys_with_values<'a, K: Ord, V: Ord>(
+    map: &'a OrdMap<K, V>,
+    values: &BTreeSet<V>,
+) -> Vec<&'a K> {
+    if values.is_empty() {
+        return Vec::new();
+    }
+    map.iter().filter(|(_, value)| values.contains(*value)).map(|(key, _)| key).collect()
 }
 
 /// Sets or removes an entry. An equal value is left in place, so that snapshots keep sharing it.

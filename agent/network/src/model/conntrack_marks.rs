@@ -45,13 +45,17 @@ impl Marks {
     /// Drops removed peers and assigns unused numbers to new ones.
     pub(crate) fn update(&mut self, peers: &BTreeSet<Ipv4Addr>) {
         self.0.retain(|address, _| peers.contains(address));
+        if self.0.len() == peers.len() {
+            return;
+        }
+
+        let mut taken: BTreeSet<u32> = self.0.values().copied().collect();
         let mut next = 1;
         for peer in peers {
             if self.0.contains_key(peer) {
                 continue;
             }
-            let taken: BTreeSet<u32> = self.0.values().copied().collect();
-            while taken.contains(&next) {
+            while !taken.insert(next) {
                 next += 1;
             }
             self.0.insert(*peer, next);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 
-use crate::model::collections::{OrdMap, map_changes, set_entry};
+use crate::model::collections::{OrdMap, keys_with_values, map_changes, set_entry};
 use crate::model::desired::{Desired, Exposure, Service};
 use crate::model::lan;
 
@@ -23,7 +23,7 @@ pub(crate) struct EffectiveState {
     services: Services,
 }
 
-#[derive(Default, PartialEq)]
+#[derive(Default)]
 struct Exclusions {
     /// Subnets whose traffic bypasses the host.
     lans: Vec<Ipv4Net>,
@@ -50,18 +50,12 @@ impl EffectiveState {
         let routes =
             desired.overlay.as_ref().map(|overlay| overlay.routes.clone()).unwrap_or_default();
 
-        let mut affects_all = exclusions != self.exclusions;
-        for address in affected_keys(&self.desired_routes, &routes, affects_all) {
-            let node = routes.get(address).copied();
-            let node =
-                node.filter(|node| !invalid.contains(node) && !exclusions.is_on_lan(address));
-            set_entry(&mut self.routes, address, node);
-            // Any service may list the address. This happens only while a node is unusable.
-            affects_all |= exclusions.is_unusable(address, &self.desired_routes)
-                != exclusions.is_unusable(address, &routes);
-        }
+        let affects_all = exclusions.lans != self.exclusions.lans;
+        let changed_usability = self.update_routes(&routes, &exclusions, affects_all);
 
-        for id in affected_keys(&self.desired_services, &desired.services, affects_all) {
+        let mut ids = affected_keys(&self.desired_services, &desired.services, affects_all);
+        ids.extend(services_with(&desired.services, &changed_usability));
+        for id in ids {
             let service =
                 desired.services.get(id).map(|service| exclusions.apply(service, &routes));
             set_entry(&mut self.services, id, service);
@@ -82,6 +76,50 @@ impl EffectiveState {
         self.desired_services = desired.services.clone();
         effective
     }
+
+    /// Updates the usable routes. Returns the addresses that have become usable or unusable.
+    fn update_routes(
+        &mut self,
+        routes: &Routes,
+        exclusions: &Exclusions,
+        affects_all: bool,
+    ) -> BTreeSet<Ipv4Addr> {
+        let before = &self.exclusions;
+        let mut changed_nodes = &before.invalid ^ &exclusions.invalid;
+        changed_nodes.extend(&before.unusable ^ &exclusions.unusable);
+
+        let mut addresses = affected_keys(&self.desired_routes, routes, affects_all);
+        addresses.extend(keys_with_values(routes, &changed_nodes));
+
+        let mut changed_usability = BTreeSet::new();
+        for address in addresses {
+            let node = routes.get(address).copied();
+            let node = node.filter(|node| !exclusions.invalid.contains(node));
+            set_entry(&mut self.routes, address, node.filter(|_| !exclusions.is_on_lan(address)));
+
+            let was_unusable = before.is_unusable(address, &self.desired_routes);
+            if was_unusable != exclusions.is_unusable(address, routes) {
+                changed_usability.insert(*address);
+            }
+        }
+        changed_usability
+    }
+}
+
+/// Returns the IDs of the services that have a task with one of `addresses`.
+fn services_with<'a>(services: &'a Services, addresses: &BTreeSet<Ipv4Addr>) -> Vec<&'a String> {
+    if addresses.is_empty() {
+        return Vec::new();
+    }
+
+    let mut ids = Vec::new();
+    for (id, service) in services {
+        let tasks = service.endpoints.iter().chain(&service.unready);
+        if tasks.flat_map(|task| task.addresses.values()).any(|ip| addresses.contains(ip)) {
+            ids.push(id);
+        }
+    }
+    ids
 }
 
 /// Returns the keys whose values differ, and with `affects_all` also the other keys of `new`.

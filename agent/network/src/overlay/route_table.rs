@@ -1,10 +1,11 @@
 //! Maintains the routes that the overlay needs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::NextHop;
-use crate::model::collections::{OrdMap, map_changes, set_entry};
+use crate::model::collections::{OrdMap, keys_with_values, map_changes, set_entry};
 use crate::model::desired::Overlay;
 use crate::model::firewall::FirewallModel;
 
@@ -17,8 +18,8 @@ pub(super) struct RouteTable {
     routes: OrdMap<IpAddr, NextHop>,
 }
 
-/// The inputs that can affect every route.
-#[derive(Default, PartialEq)]
+/// The inputs that describe nodes rather than containers.
+#[derive(Default)]
 struct Nodes {
     own_address: Option<Ipv4Addr>,
     /// Peers by overlay address.
@@ -46,22 +47,48 @@ impl RouteTable {
             peers: peers.map(|(node, address)| (IpAddr::V4(*address), *node)).collect(),
             path_mtus: path_mtus.clone(),
         };
-        if nodes != self.nodes {
-            let routes =
-                nodes.peers.iter().map(|(to, node)| (*to, nodes.next_hop(*node))).collect();
-            *self = Self { nodes, routes, ..Self::default() };
+        if nodes.own_address != self.nodes.own_address {
+            // It is the source address of every route.
+            *self = Self::default();
         }
+
+        let before = replace(&mut self.nodes, nodes);
+        let mut affected = changed_keys(&before.peers, &self.nodes.peers);
+        let changed_paths = changed_keys(&before.path_mtus, &self.nodes.path_mtus);
+        let peers = self.nodes.peers.iter().filter(|(_, node)| changed_paths.contains(*node));
+        affected.extend(peers.map(|(address, _)| *address));
+
         for (family, known) in self.containers.iter_mut().enumerate() {
             let peers = views.get(family).and_then(|view| view.peers.as_ref());
             let now = peers.map(|peers| peers.container_nodes.clone()).unwrap_or_default();
-            for (address, _, node) in map_changes(known, &now) {
-                let node = self.nodes.peers.get(address).or(node);
-                set_entry(&mut self.routes, address, node.map(|node| self.nodes.next_hop(*node)));
-            }
+            affected.extend(map_changes(known, &now).map(|(address, ..)| *address));
+            affected.extend(keys_with_values(&now, &changed_paths));
             *known = now;
+        }
+
+        for address in affected {
+            let next_hop = self.node_of(address).map(|node| self.nodes.next_hop(node));
+            set_entry(&mut self.routes, &address, next_hop);
         }
         self.routes.clone()
     }
+
+    /// Returns the node that has `address`. A peer's overlay address outranks a container's.
+    fn node_of(&self, address: IpAddr) -> Option<Ipv4Addr> {
+        let of_container = self.containers.iter().find_map(|nodes| nodes.get(&address));
+        self.nodes.peers.get(&address).or(of_container).copied()
+    }
+}
+
+/// Returns the keys whose values differ, or that only one of the maps has.
+fn changed_keys<K: Ord + Copy, V: PartialEq>(
+    old: &BTreeMap<K, V>,
+    new: &BTreeMap<K, V>,
+) -> BTreeSet<K> {
+    if old == new {
+        return BTreeSet::new();
+    }
+    old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).copied().collect()
 }
 
 #[cfg(test)]

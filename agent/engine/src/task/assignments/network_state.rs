@@ -1,8 +1,8 @@
 //! Keeps the desired network state up to date, one service or standalone container at a time.
 //!
-//! An update costs time for the changed services, the local tasks, the networks and the peers. Only
-//! a change in the peers' addresses or in this node's role recomputes every service. The result
-//! always equals that of a new [`NetworkState`].
+//! An update costs time for the changed services, the local tasks, the networks and the peers. A
+//! change of a peer recomputes the services that run on it, and only a change in this node's role
+//! recomputes every service. The result always equals that of a new [`NetworkState`].
 
 mod totals;
 
@@ -142,9 +142,12 @@ impl NetworkState {
         let old = mem::replace(&mut self.assigned, new.clone());
         let mut affected = BTreeSet::new();
 
-        if nodes != self.nodes || old.private_nodes().ne(new.private_nodes()) {
+        let old_nodes = mem::replace(&mut self.nodes, nodes);
+        let changed_nodes = changed_nodes((&old, &old_nodes), (new, &self.nodes));
+        if changed_nodes.contains(&self.own) {
             affected.extend(self.totals.sources().cloned());
-            self.nodes = nodes;
+        } else if !changed_nodes.is_empty() {
+            affected.extend(sources_on(new, &changed_nodes));
         }
         if !Arc::ptr_eq(&old.peers, &new.peers) {
             affected.extend(self.totals.users_of(HOST_NETWORK).cloned());
@@ -296,6 +299,37 @@ impl NetworkState {
         }
         containers
     }
+}
+
+/// Returns the IDs of the nodes whose address or role differs. Each state is a set of assignments
+/// with the addresses of the other nodes.
+fn changed_nodes<'a>(
+    (old, old_addresses): (&'a Assigned, &'a BTreeMap<String, Ipv4Addr>),
+    (new, new_addresses): (&'a Assigned, &'a BTreeMap<String, Ipv4Addr>),
+) -> BTreeSet<&'a String> {
+    let mut changed = BTreeSet::new();
+    if old_addresses != new_addresses {
+        let all = old_addresses.keys().chain(new_addresses.keys());
+        changed.extend(all.filter(|id| old_addresses.get(*id) != new_addresses.get(*id)));
+    }
+    if old.private_nodes().ne(new.private_nodes()) {
+        let private = old.private_nodes().chain(new.private_nodes());
+        changed.extend(private.filter(|id| old.is_private(id) != new.is_private(id)));
+    }
+    changed
+}
+
+/// Returns the services that have a task on one of `nodes`, and the standalone containers there.
+fn sources_on(assigned: &Assigned, nodes: &BTreeSet<&String>) -> Vec<Source> {
+    let endpoints = assigned.endpoints.values();
+    let services = endpoints
+        .filter(|endpoint| nodes.contains(&endpoint.node_id))
+        .map(|endpoint| Source::Service(endpoint.service_id.clone()));
+    let containers = assigned.containers.iter();
+    let containers = containers
+        .filter(|(_, container)| nodes.contains(&container.node_id))
+        .map(|(id, _)| Source::Container(id.clone()));
+    services.chain(containers).collect()
 }
 
 /// Sets or removes an entry.

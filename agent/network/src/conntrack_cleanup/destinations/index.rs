@@ -6,7 +6,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use super::{Destinations, PortMapping, UdpFrontend};
-use crate::model::collections::{CountedSet, OrdMap, OrdSet, entry_changes, set_changes};
+use crate::model::collections::{
+    CountedSet, OrdMap, OrdSet, entry_changes, keys_with_values, set_changes,
+};
 use crate::model::desired::{Desired, Network, Protocol, Service};
 use crate::model::firewall::FirewallModel;
 use crate::model::port_range::PortRange;
@@ -64,11 +66,12 @@ impl DestinationIndex {
         let peers = desired.overlay.iter().flat_map(|overlay| &overlay.peers);
         let unresponsive_nodes: BTreeSet<Ipv4Addr> =
             peers.filter(|(_, peer)| peer.is_unresponsive).map(|(node, _)| *node).collect();
-        if dual != self.dual || unresponsive_nodes != self.unresponsive_nodes {
-            // The derived sets depend on both values, so they are rebuilt from scratch.
-            *self = Self { dual, unresponsive_nodes, ..Self::default() };
+        if dual != self.dual {
+            // Every derived set depends on the IPv6 addresses.
+            *self = Self { dual, ..Self::default() };
         }
 
+        self.set_unresponsive_nodes(unresponsive_nodes);
         self.update_services(desired);
         self.update_addresses(desired, views);
 
@@ -102,6 +105,17 @@ impl DestinationIndex {
             streams: self.streams.snapshot(),
             marks: marks.map(|(_, mark)| *mark).collect(),
         }
+    }
+
+    /// Reclassifies the known containers of the nodes that have become responsive or unresponsive.
+    fn set_unresponsive_nodes(&mut self, nodes: BTreeSet<Ipv4Addr>) {
+        let lost = &nodes - &self.unresponsive_nodes;
+        let back = &self.unresponsive_nodes - &nodes;
+        for family in &self.families {
+            let on = |nodes| keys_with_values(&family.remote, nodes).into_iter().copied();
+            self.unresponsive.replace(on(&back), on(&lost));
+        }
+        self.unresponsive_nodes = nodes;
     }
 
     fn update_services(&mut self, desired: &Desired) {

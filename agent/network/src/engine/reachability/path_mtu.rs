@@ -17,14 +17,15 @@ use futures_util::future::join_all;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::offload;
 use super::ping::Echo;
+use super::rotation::Rotation;
 use crate::engine::Engine;
 use crate::model::desired::Peer;
 
-/// Interval between probe rounds.
+/// Interval at which every path is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before probing, to let routes to new nodes be installed.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
@@ -52,33 +53,89 @@ pub(crate) struct OverlayPaths {
     pub(crate) mtu: u32,
 }
 
-/// Probes the path MTU and checksum offload for all peers. Never returns.
+/// The probe results for one VXLAN interface. A recreated interface has another MTU or underlay, and
+/// has offload enabled again.
+#[derive(Default)]
+struct Measurements {
+    /// Index of the interface.
+    device: u32,
+    /// The peers that have replied in the current [`PROBE_INTERVAL`], each with its state at that
+    /// time. That is `None` while this node has no networks.
+    measured: BTreeMap<Ipv4Addr, Option<Peer>>,
+    /// The peers for which checksum offload has been checked.
+    offload_checked: BTreeSet<Ipv4Addr>,
+    offload_turns: Rotation,
+    has_tried_without_offload: bool,
+}
+
+impl Measurements {
+    /// Starts an interval in which every path is measured again. Offload is a property of the local
+    /// network card, so a few peers suffice to recheck it.
+    fn start_interval(&mut self) {
+        self.measured.clear();
+        for node in self.offload_turns.advance(self.offload_checked.iter().copied()) {
+            self.offload_checked.remove(&node);
+        }
+    }
+
+    /// Returns the marks of the peers that have not replied in this interval, or have changed since.
+    fn due(
+        &mut self,
+        paths: &OverlayPaths,
+        peers: &BTreeMap<Ipv4Addr, Peer>,
+    ) -> BTreeMap<Ipv4Addr, u32> {
+        if self.device != paths.device {
+            *self = Self { device: paths.device, ..Self::default() };
+        }
+        self.measured.retain(|node, state| state.as_ref() == peers.get(node));
+        self.offload_checked.retain(|node| peers.contains_key(node));
+
+        let mut due = paths.marks.clone();
+        due.retain(|node, _| !self.measured.contains_key(node));
+        due
+    }
+
+    /// Records the peers that have replied. Returns those for which offload must be checked.
+    fn record(
+        &mut self,
+        replied: &BTreeSet<Ipv4Addr>,
+        peers: &BTreeMap<Ipv4Addr, Peer>,
+    ) -> BTreeMap<Ipv4Addr, Peer> {
+        let mut unchecked = BTreeMap::new();
+        for node in replied {
+            let peer = peers.get(node).copied();
+            self.measured.insert(*node, peer);
+            if let Some(peer) = peer
+                && self.offload_checked.insert(*node)
+            {
+                unchecked.insert(*node, peer);
+            }
+        }
+        unchecked
+    }
+}
+
+/// Probes the path MTU and checksum offload for all peers. When a peer changes, only its path is
+/// probed early. Never returns.
 pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4Addr, Peer>>) {
     let mut path_mtus = BTreeMap::new();
     let mut pause = INITIAL_RETRY_INTERVAL;
-    // The interface on which disabling offload was tried. A recreated interface has offload enabled
-    // again.
-    let mut offload_tried_on = None;
+    let mut measurements = Measurements::default();
+    let mut next_interval = Instant::now();
 
     loop {
         peers.mark_unchanged();
         sleep(SETTLE_DELAY).await;
+        if next_interval <= Instant::now() {
+            measurements.start_interval();
+            next_interval = Instant::now() + PROBE_INTERVAL;
+        }
+
         if let Some(paths) = engine.overlay_paths().await {
             let before = path_mtus.clone();
-            let reachable = probe_mtus(&paths, &mut path_mtus).await;
-            pause = if reachable.len() == paths.marks.len() {
-                PROBE_INTERVAL
-            } else {
-                PROBE_INTERVAL.min(pause * 2)
-            };
-
-            let mut reachable_peers = peers.borrow().clone();
-            reachable_peers.retain(|node, _| reachable.contains(node));
-            if offload_tried_on != Some(paths.device)
-                && check_offload(&paths, reachable_peers).await
-            {
-                offload_tried_on = Some(paths.device);
-            }
+            let now = peers.borrow().clone();
+            let have_all_replied = probe(&paths, &now, &mut measurements, &mut path_mtus).await;
+            pause = if have_all_replied { PROBE_INTERVAL } else { PROBE_INTERVAL.min(pause * 2) };
 
             for (node, size) in path_mtus.iter().filter(|(node, _)| !before.contains_key(*node)) {
                 tracing::warn!(
@@ -99,29 +156,43 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
             continue;
         }
 
-        if timeout(pause, peers.changed()).await.is_ok() {
+        if timeout_at(next_interval.min(Instant::now() + pause), peers.changed()).await.is_ok() {
             pause = INITIAL_RETRY_INTERVAL;
         }
     }
 }
 
-/// Updates the reduced path MTUs and returns the peers that replied. Entries of other peers are
-/// unchanged.
-async fn probe_mtus(
+/// Probes the paths that are due, and updates the reduced path MTUs of the peers that reply. Returns
+/// whether all of them did.
+async fn probe(
     paths: &OverlayPaths,
+    peers: &BTreeMap<Ipv4Addr, Peer>,
+    measurements: &mut Measurements,
     path_mtus: &mut BTreeMap<Ipv4Addr, u32>,
-) -> BTreeSet<Ipv4Addr> {
+) -> bool {
+    let due = measurements.due(paths, peers);
     path_mtus.retain(|node, _| paths.marks.contains_key(node));
-    let reachable = ping(&paths.marks, MIN_PROBE_SIZE).await;
-    let mut marks = paths.marks.clone();
-    marks.retain(|node, _| reachable.contains(node));
-    for (node, size) in largest_sizes(marks, paths.mtu).await {
+
+    // Most paths pass full-size packets, and then need no other probe.
+    let mut replied = ping(&due, paths.mtu).await;
+    path_mtus.retain(|node, _| !replied.contains(node));
+
+    let mut others = due.clone();
+    others.retain(|node, _| !replied.contains(node));
+    replied.extend(ping(&others, MIN_PROBE_SIZE).await);
+    others.retain(|node, _| replied.contains(node));
+    for (node, size) in largest_sizes(others, paths.mtu).await {
         match size == paths.mtu {
             true => path_mtus.remove(&node),
             false => path_mtus.insert(node, size),
         };
     }
-    reachable
+
+    let unchecked = measurements.record(&replied, peers);
+    if !measurements.has_tried_without_offload {
+        measurements.has_tried_without_offload = check_offload(paths, unchecked).await;
+    }
+    replied.len() == due.len()
 }
 
 /// Returns the largest packet size up to `mtu` that each peer in `marks` replies to.
@@ -219,4 +290,41 @@ async fn ping(nodes: &BTreeMap<Ipv4Addr, u32>, size: u32) -> BTreeSet<Ipv4Addr> 
         tracing::debug!(%error, size, "cannot probe the path MTU to other nodes");
         BTreeSet::new()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::reachability::rotation::PEERS_PER_TURN;
+
+    /// Runs a round in which all peers reply. Returns the number of pinged and of connected peers.
+    fn round(
+        measurements: &mut Measurements,
+        device: u32,
+        peers: &BTreeMap<Ipv4Addr, Peer>,
+    ) -> (usize, usize) {
+        let marks = peers.keys().map(|node| (*node, 1)).collect();
+        let paths = OverlayPaths { local_addr: Ipv4Addr::LOCALHOST, device, marks, mtu: 1450 };
+        let replied: BTreeSet<Ipv4Addr> = measurements.due(&paths, peers).into_keys().collect();
+        (replied.len(), measurements.record(&replied, peers).len())
+    }
+
+    #[test]
+    fn change_of_one_peer_probes_only_its_path() {
+        let node = |host: u8| Ipv4Addr::new(192, 0, 2, host);
+        let peer = Peer { port: 2377, is_unresponsive: false };
+        let mut peers: BTreeMap<_, _> = (1..=20).map(|host| (node(host), peer)).collect();
+        let mut measurements = Measurements::default();
+        assert_eq!(round(&mut measurements, 1, &peers), (20, 20));
+        assert_eq!(round(&mut measurements, 1, &peers), (0, 0));
+
+        peers.insert(node(21), peer);
+        assert_eq!(round(&mut measurements, 1, &peers), (1, 1), "a node has joined");
+        peers.insert(node(5), Peer { is_unresponsive: true, ..peer });
+        assert_eq!(round(&mut measurements, 1, &peers), (1, 0), "a node is down");
+
+        measurements.start_interval();
+        assert_eq!(round(&mut measurements, 1, &peers), (21, PEERS_PER_TURN));
+        assert_eq!(round(&mut measurements, 2, &peers), (21, 21), "the interface was recreated");
+    }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::{
@@ -20,6 +21,10 @@ const REPLY: u8 = 0;
 const HEADERS: usize = 28;
 /// Limit of the receive queue, which must hold a full-size reply from each of 5,000 peers.
 const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
+
+/// The ID of all probes outside the overlay. Each ID takes a conntrack entry on both hosts for 30
+/// seconds, so a new one per round would fill the table that every cleanup has to read.
+static DIRECT_ID: LazyLock<[u8; 2]> = LazyLock::new(random_id);
 
 /// Settings for an ICMP echo probe.
 #[derive(Debug, Clone, Copy)]
@@ -78,8 +83,10 @@ impl Echo {
         // A raw socket uses the same datagram calls as a UDP socket.
         let socket = UdpSocket::from_std(socket.into())?;
 
-        // A random ID distinguishes the replies to this probe from other ICMP traffic.
-        let id = (RandomState::new().hash_one(0) as u16).to_be_bytes();
+        // An overlay probe must not share a conntrack entry with a direct one, because the entry
+        // selects the path of the reply.
+        let is_direct = hosts.values().all(|mark| *mark == 0);
+        let id = if is_direct { *DIRECT_ID } else { random_id() };
         let mut sent = BTreeMap::new();
 
         for number in 0..self.attempts {
@@ -88,7 +95,9 @@ impl Echo {
                 if replied.contains_key(host) {
                     continue;
                 }
-                setsockopt(&socket, sockopt::Mark, mark)?;
+                if !is_direct {
+                    setsockopt(&socket, sockopt::Mark, mark)?;
+                }
                 sent.entry(*host).or_insert_with(Instant::now);
                 if let Err(error) = socket.send_to(&request, (*host, 0)).await
                     && matches!(
@@ -114,6 +123,11 @@ impl Echo {
         }
         Ok(replied)
     }
+}
+
+/// Returns an ID that distinguishes the replies to a probe from other ICMP traffic.
+fn random_id() -> [u8; 2] {
+    (RandomState::new().hash_one(0) as u16).to_be_bytes()
 }
 
 /// Waits for the next echo reply with this ID and returns its source.

@@ -166,6 +166,33 @@ fn change_affects_only_its_own_service() {
 }
 
 #[test]
+fn change_of_a_node_affects_only_the_services_on_it() {
+    let (mut assigned, mut state) = (Assigned::default(), NetworkState::new(OWN.to_owned()));
+    for id in (0..50).map(|number| number.to_string()) {
+        assigned.apply(Change::Endpoint(Endpoint {
+            task_id: id.clone(),
+            node_id: id.clone(),
+            service_id: id,
+            ..Default::default()
+        }));
+    }
+    update(&mut state, &assigned, &[]);
+
+    for (event, host, private) in [
+        ("joins", Some(7), false),
+        ("changes its address", Some(8), false),
+        ("becomes private", Some(8), true),
+        ("loses its address", None, true),
+    ] {
+        let node_id = "7".to_owned();
+        let nodes = host.map(|host| (node_id.clone(), Ipv4Addr::new(192, 0, 2, host)));
+        assigned.apply(Change::Peer(Peer { node_id, private, ..Default::default() }));
+        let affected = state.replace_inputs(&assigned, nodes.into_iter().collect());
+        assert_eq!(affected, [Source::Service("7".to_owned())].into(), "the node {event}");
+    }
+}
+
+#[test]
 fn private_node_serves_neither_ingress_ports_nor_routes() {
     let (mut assigned, mut state) = (Assigned::default(), NetworkState::new(OWN.to_owned()));
     let (ports, routes) = (vec![PortSpec::default()], vec![HttpRoute::default()]);
