@@ -51,12 +51,12 @@ use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::lazy_args::LazyArgs;
 use crate::cli::{
-    bool_flag, completion, docker_config, help, lazy_args, man_pages, older_agent, suggest,
+    bool_flag, completion, docker_config, help, lazy_args, man_pages, older_agent, rules, suggest,
     unsupported,
 };
 use crate::client::{Client, ReadConsistency};
 pub(crate) use crate::ui::listing::{ListArgs, Listing};
-use crate::ui::{output, waits};
+use crate::ui::{confirm, output, waits};
 
 /// The most common commands, shown above the full command list.
 const COMMON_COMMANDS: &str = "Examples:
@@ -89,8 +89,13 @@ pub(crate) struct Cli {
     connection: ConnectionArgs,
 
     /// Allow stale reads from this manager, even if it cannot reach the other managers
-    #[arg(long, global = true)]
+    // Hidden, because in a command's help it reads as a filter. The error without a leader names it.
+    #[arg(long, global = true, hide = true)]
     stale: bool,
+
+    /// Answer yes to confirmations; accepts no consequence and overrides no check
+    #[arg(short, long, global = true)]
+    yes: bool,
 
     /// Print version information and quit
     #[arg(short = 'v', short_alias = 'V', long, action = ArgAction::Version)]
@@ -250,7 +255,11 @@ impl Cli {
         let command = bool_flag::allow_values(lazy_args::build_for(&words, Self::command));
         docker_config::add_prune_filters(&command, &mut words);
         let command = docker_config::apply_defaults(command, &words);
-        let matches = command.try_get_matches_from(&words);
+        let matches = command.try_get_matches_from(&words).map_err(rules::explain_dry_run);
+        let matches = matches.and_then(|found| {
+            output::warnings(&rules::check(&words, &found)?);
+            Ok(found)
+        });
         let error = match matches.and_then(|mut found| Self::from_arg_matches_mut(&mut found)) {
             Ok(cli) => return Ok(cli),
             Err(error) => error,
@@ -284,6 +293,8 @@ impl Command {
 }
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+    confirm::set_yes_flag(cli.yes);
+
     // These commands work without an agent.
     match &cli.command {
         Command::Version(args) => return info::version(&cli.connection, args).await,

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::SystemTime;
 
+use anyhow::ensure;
 use clap::Args;
 use shoal_docker::object;
 use shoal_proto::Timestamp;
@@ -10,6 +11,7 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{Alert, ArchiveFilter, JobRun, ListAlertsRequest, ListJobRunsRequest};
 
+use crate::cli::known_names;
 use crate::client::Client;
 use crate::ui::listing::{ListArgs, Row, Table};
 use crate::ui::{output, time};
@@ -41,8 +43,9 @@ const RUNS: Table<'static> = Table {
 
 #[derive(Debug, Args)]
 pub(crate) struct Alerts {
-    /// Only show the alerts about this service, node, volume or host
-    subject: Option<String>,
+    /// Only show the alerts about this stack, service, node, volume or host. As in other groups,
+    /// "ls" may precede it
+    subject: Vec<String>,
     #[command(flatten)]
     filter: Filter,
     #[command(flatten)]
@@ -86,7 +89,10 @@ impl Filter {
 }
 
 pub(super) async fn alerts(client: &Client, args: Alerts) -> anyhow::Result<ExitCode> {
-    let request = ListAlertsRequest { filter: Some(args.filter.with_name(args.subject)) };
+    let mut filter = args.filter.with_name(subject(&args.subject)?);
+    resolve_names(client, &mut filter).await?;
+
+    let request = ListAlertsRequest { filter: Some(filter) };
     let listed = AlertsClient::new(client.transport()).list_alerts(request).await?.into_inner();
     let rows: Vec<Row> = listed.alerts.iter().map(alert_row).collect();
     args.list.print(ALERTS, &rows, &listed.alerts)?;
@@ -94,9 +100,68 @@ pub(super) async fn alerts(client: &Client, args: Alerts) -> anyhow::Result<Exit
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the subject among the arguments of `ctl alerts [ls] [SUBJECT]`.
+fn subject(words: &[String]) -> anyhow::Result<Option<String>> {
+    let has_verb = words.first().is_some_and(|word| word == "ls" || word == "list");
+    let names = &words[usize::from(has_verb)..];
+    ensure!(names.len() <= 1, "expected at most one subject, but got: {}", names.join(" "));
+    Ok(names.first().cloned())
+}
+
+/// Checks that each name in `filter` belongs to an object or to a recorded alert. A subject that
+/// names only a stack selects all alerts of that stack.
+async fn resolve_names(client: &Client, filter: &mut ArchiveFilter) -> anyhow::Result<()> {
+    if !filter.stack.is_empty() && !is_known_stack(client, &filter.stack).await? {
+        return Err(known_names::unknown("stack", &filter.stack));
+    }
+
+    let name = filter.name.clone();
+    if name.is_empty() {
+        return Ok(());
+    }
+    for kind in ["service", "node", "host", "volume"] {
+        if known_names::exists(client, kind, &name).await? {
+            return Ok(());
+        }
+    }
+    if filter.stack.is_empty() && is_known_stack(client, &name).await? {
+        filter.stack = std::mem::take(&mut filter.name);
+        return Ok(());
+    }
+
+    let of_subject = ArchiveFilter { name: name.clone(), ..ArchiveFilter::default() };
+    let is_known = has_alerts(client, of_subject).await?
+        || known_names::is_service_or_node_id(client, &name).await;
+    ensure!(is_known, "no such stack, service, node, volume or host: {name}");
+    Ok(())
+}
+
+/// Returns whether the stack exists, or was removed and has left alerts.
+async fn is_known_stack(client: &Client, name: &str) -> anyhow::Result<bool> {
+    let of_stack = ArchiveFilter { stack: name.to_owned(), ..ArchiveFilter::default() };
+    Ok(has_alerts(client, of_stack).await? || known_names::exists(client, "stack", name).await?)
+}
+
+async fn has_alerts(client: &Client, filter: ArchiveFilter) -> anyhow::Result<bool> {
+    let request = ListAlertsRequest { filter: Some(ArchiveFilter { limit: 1, ..filter }) };
+    let listed = AlertsClient::new(client.transport()).list_alerts(request).await?.into_inner();
+    Ok(!listed.alerts.is_empty())
+}
+
+async fn has_runs(client: &Client, stack: &str) -> anyhow::Result<bool> {
+    let filter = ArchiveFilter { stack: stack.to_owned(), limit: 1, ..ArchiveFilter::default() };
+    let request = ListJobRunsRequest { filter: Some(filter), failed: false };
+    let listed = AlertsClient::new(client.transport()).list_job_runs(request).await?.into_inner();
+    Ok(!listed.runs.is_empty())
+}
+
 pub(super) async fn runs(client: &Client, args: Runs) -> anyhow::Result<ExitCode> {
-    let filter = Some(args.filter.with_name(args.service));
-    let request = ListJobRunsRequest { filter, failed: args.failed };
+    let filter = args.filter.with_name(args.service);
+    if !filter.stack.is_empty() && !has_runs(client, &filter.stack).await? {
+        known_names::require_stack(client, &filter.stack).await?;
+    }
+
+    let request = ListJobRunsRequest { filter: Some(filter), failed: args.failed };
     let listed = AlertsClient::new(client.transport()).list_job_runs(request).await?.into_inner();
     let rows: Vec<Row> = listed.runs.iter().map(run_row).collect();
     args.list.print(RUNS, &rows, &listed.runs)?;

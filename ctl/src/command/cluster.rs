@@ -21,6 +21,7 @@ use shoal_proto::v1::{
 };
 
 use crate::cli::connection::ConnectionArgs;
+use crate::cli::report_format::JsonFormat;
 use crate::client::Client;
 use crate::ui::output;
 
@@ -29,7 +30,7 @@ pub(crate) enum Command {
     /// Show the command and token for joining the cluster
     JoinToken(JoinToken),
     /// Display the cluster's settings and root CA certificate as JSON
-    Inspect,
+    Inspect(JsonFormat),
     /// Update the cluster's settings
     Update(Update),
     /// Upgrade all nodes over SSH to the version of this ctl, without restarting containers
@@ -155,7 +156,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::JoinToken(command) => join_token(client, command).await?,
-        Command::Inspect => {
+        Command::Inspect(_) => {
             let cluster = client.control.get_cluster(GetClusterRequest {}).await?.into_inner();
             output::json(&[cluster])?;
         }

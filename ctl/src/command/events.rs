@@ -12,6 +12,7 @@ use shoal_proto::v1::{HistoryEntry, WatchHistoryRequest};
 use tokio::sync::mpsc;
 use tonic::{Code, Response, Status, Streaming};
 
+use crate::cli::known_names;
 use crate::client::Client;
 use crate::stream_resume::{RETRY_INTERVAL, should_reconnect, with_retry};
 use crate::ui::listing::Format;
@@ -102,7 +103,24 @@ async fn show(client: &mut Client, args: &Events) -> anyhow::Result<()> {
         follow(watch, request, node_sender).await.map_err(anyhow::Error::from)
     };
 
-    tokio::try_join!(cluster, node, print_in_order(entries, args)).map(drop)
+    let names = warn_of_unknown_names(client, &args.filter);
+    tokio::try_join!(cluster, node, names, print_in_order(entries, args)).map(drop)
+}
+
+/// Warns about filters that name no present object. They are valid, because the object may have
+/// been removed or may be created later.
+async fn warn_of_unknown_names(client: &Client, filters: &[Filter]) -> anyhow::Result<()> {
+    for Filter { key, value } in filters {
+        let may_be_id = value.chars().all(|letter| letter.is_ascii_hexdigit());
+        if may_be_id || !matches!(*key, "stack" | "service" | "node") {
+            continue;
+        }
+        // A worker cannot list these objects.
+        if !known_names::exists(client, key, value).await.unwrap_or(true) {
+            output::note(format!("warning: no {key} is named {value} at present"));
+        }
+    }
+    Ok(())
 }
 
 /// Prints the matching events, sorted by time within each [`REORDER_WINDOW`].

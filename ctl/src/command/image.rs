@@ -27,6 +27,7 @@ use super::prune::{PruneFilter, print_deleted, print_reclaimed};
 use super::{ListArgs, inspect};
 use crate::cli::all_nodes;
 use crate::cli::lazy_args::LazyArgs;
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
 use crate::ui::confirm::confirm;
@@ -58,6 +59,8 @@ pub(crate) enum Command {
     Verify {
         /// Images to verify [default: all]
         images: Vec<String>,
+        #[command(flatten)]
+        format: ReportFormat,
     },
     /// Create an image from a filesystem tarball
     Import(Box<import::Import>),
@@ -157,7 +160,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::History(args) => history::run(client, args).await,
         Command::Save(args) => archive::save(client, args).await,
         Command::Load(args) => archive::load(client, args).await,
-        Command::Verify { images } => verify(client, images).await,
+        Command::Verify { images, format } => verify(client, images, format).await,
         Command::Import(args) => import::run(client, *args).await,
         Command::Ls(args) => ls(client, args).await,
         Command::Rm(args) => rm(client, args).await,
@@ -172,11 +175,19 @@ pub(super) async fn tag(client: &mut Client, args: Tag) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-async fn verify(client: &mut Client, images: Vec<String>) -> anyhow::Result<ExitCode> {
+async fn verify(
+    client: &mut Client,
+    images: Vec<String>,
+    format: ReportFormat,
+) -> anyhow::Result<ExitCode> {
     let request = VerifyImagesRequest { images };
     let corruptions = client.images.verify_images(request).await?.into_inner().corruptions;
-    for corruption in &corruptions {
-        output::line(format!("{}: {}", short_id(&corruption.image, false), corruption.reason))?;
+    if format.is_json() {
+        output::json(&corruptions)?;
+    } else {
+        for corruption in &corruptions {
+            output::line(format!("{}: {}", short_id(&corruption.image, false), corruption.reason))?;
+        }
     }
     if !corruptions.is_empty() {
         output::note("To repair an image, pull or load it again, then restart its containers.");

@@ -14,6 +14,7 @@ use clap::Subcommand;
 use shoal_proto::v1::{GetIngressRequest, RenewHostRequest, ShareHostRequest};
 
 pub(super) use self::list::report_routes;
+use crate::cli::report_format::JsonFormat;
 use crate::client::Client;
 use crate::ui::output;
 
@@ -25,7 +26,7 @@ pub(crate) enum Command {
     /// Follow a request to a host, and name the first step that fails
     Check(check::Check),
     /// Show the ingress settings and shared hosts as JSON
-    Inspect,
+    Inspect(JsonFormat),
     /// Change the ports, the ACME account and other ingress settings
     #[command(arg_required_else_help = true)]
     Update(Box<settings::Update>),
@@ -64,7 +65,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     match command {
         Command::Ls(args) => list::run(client, args).await?,
         Command::Check(args) => return check::run(client, args).await,
-        Command::Inspect => {
+        Command::Inspect(_) => {
             let ingress = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
             output::document(&output::api(&ingress))?;
         }

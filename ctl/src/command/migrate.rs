@@ -20,7 +20,6 @@ mod survey;
 mod undo;
 mod volumes;
 
-use std::io::IsTerminal;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,7 +31,7 @@ use shoal_proto::v1::GetInfoRequest;
 
 use super::stack::Files;
 use crate::client::Client;
-use crate::ui::{confirm, output};
+use crate::ui::output;
 use docker::Docker;
 use journal::JournalFile;
 use machine::Outcome;
@@ -58,10 +57,6 @@ pub(crate) struct Migrate {
     #[arg(long, requires = "project")]
     dry_run: bool,
 
-    /// Do not prompt for confirmation
-    #[arg(short, long, requires = "project")]
-    yes: bool,
-
     /// Accept the risks that the plan lists, such as files that differ from what runs; with
     /// --undo, accept volumes that Docker has recreated
     #[arg(long, requires = "project")]
@@ -85,17 +80,6 @@ pub(crate) struct Migrate {
 
     #[command(flatten)]
     files: Files,
-}
-
-impl Migrate {
-    /// Requires consent to `action`, whose consequences have been printed.
-    fn confirm(&self, action: &str) -> anyhow::Result<()> {
-        ensure!(
-            self.yes || std::io::stdin().is_terminal(),
-            "cannot {action} without confirmation; use --yes or run the command on a terminal"
-        );
-        confirm::accept(action, self.yes)
-    }
 }
 
 pub(super) async fn run(client: &mut Client, args: Migrate) -> anyhow::Result<ExitCode> {

@@ -35,6 +35,7 @@ use crate::ui::output;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Install Shoal on hosts over SSH and join them to the cluster
+    #[command(visible_alias = "create")]
     Add(add::Add),
     /// Test the hosts of nodes, and print a fix for each problem
     Check(check::Check),

@@ -38,6 +38,7 @@ const TABLE: Table<'static> = Table {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Send alerts to email, Slack, ntfy or a webhook, or heartbeats to a monitor
+    #[command(visible_alias = "create")]
     Add(Add),
     /// List notifiers and their delivery errors
     #[command(visible_alias = "list")]

@@ -14,6 +14,7 @@ use shoal_rpc::client::Transport;
 
 use super::access_flags::{NewAccess, require_narrow_access};
 use super::token::GRANTS_HELP;
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::ui::{confirm, output};
 
@@ -23,6 +24,7 @@ pub(crate) enum Command {
     #[command(after_help = "Example:
   ctl oidc connect https://id.example.com --client-id shoal --client-secret-stdin \\
     --claim groups=ops --role admin < secret.txt")]
+    #[command(visible_alias = "create")]
     Connect {
         /// The provider's issuer URL
         issuer: String,
@@ -35,7 +37,8 @@ pub(crate) enum Command {
         rule: Rule,
     },
     /// Show the provider, its rules and the redirect URI
-    Show,
+    #[command(visible_alias = "inspect")]
+    Show(ReportFormat),
     /// Change the provider's settings
     #[command(arg_required_else_help = true)]
     Update {
@@ -56,7 +59,7 @@ pub(crate) enum Command {
         force: bool,
     },
     /// Add a rule that gives a role to the users with certain claims
-    #[command(after_help = GRANTS_HELP)]
+    #[command(visible_alias = "create-rule", after_help = GRANTS_HELP)]
     AddRule(Rule),
     /// Remove a rule. Its users lose its permissions at once
     RmRule {
@@ -141,7 +144,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     let mut request = SetOidcProviderRequest { previous_provider, ..Default::default() };
 
     match command {
-        Command::Show => return show(&current).map(|()| ExitCode::SUCCESS),
+        Command::Show(format) if format.is_json() => {
+            return output::document(&output::api(&current)).map(|()| ExitCode::SUCCESS);
+        }
+        Command::Show(_) => return show(&current).map(|()| ExitCode::SUCCESS),
         Command::Connect { issuer, client_id, settings, rule } => {
             ensure!(
                 current.provider.is_none(),

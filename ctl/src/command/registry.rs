@@ -12,6 +12,7 @@ use shoal_proto::v1::{
 };
 
 use super::ListArgs;
+use crate::cli::known_names;
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
 use crate::ui::confirm::confirm;
@@ -81,6 +82,9 @@ async fn ls(client: &mut Client, args: Ls) -> anyhow::Result<ExitCode> {
     let mut tags = client.list(request).await?;
     if let Some(repository) = &args.repository {
         tags.retain(|tag| name(tag).split(':').next() == Some(strip_cluster_prefix(repository)));
+        if tags.is_empty() {
+            return Err(known_names::unknown("repository", repository));
+        }
     }
     tags.sort_by_cached_key(|tag| natural_key(name(tag)));
     let rows: Vec<Row> = tags.iter().map(row).collect();

@@ -39,6 +39,8 @@ pub(crate) enum Command {
     Start(run_state::Services),
     /// Replace all tasks of one or more services with a rolling update, or start them if stopped
     Restart(update::Restart),
+    /// Run one or more jobs now (same as "ctl service restart", but only for jobs)
+    Run(update::Restart),
     /// Revert a service to its previous revision and wait for it to converge
     Rollback(rollback::Rollback),
     /// Show a service's revisions, newest first
@@ -80,6 +82,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Stop(args) => args.run(client).await,
         Command::Start(args) => args.set(client, RunState::Started).await,
         Command::Restart(args) => update::restart(client, args).await,
+        Command::Run(args) => update::run_jobs(client, args).await,
         Command::Rollback(args) => rollback::run(client, args).await,
         Command::History(args) => history::run(client, args).await,
         Command::Runs(args) => super::archive::runs(client, args).await,

@@ -56,6 +56,9 @@ pub(crate) enum Command {
         args: deploy::Deploy,
         #[command(flatten)]
         source: Box<git::SourceSettings>,
+        /// Show what would change, without changing anything (same as "ctl stack plan")
+        #[arg(long, conflicts_with = "git")]
+        dry_run: bool,
     },
     /// Deploy the newest commit of a stack's Git source now, even if it has failed before
     Sync(git::SyncArgs),
@@ -167,7 +170,10 @@ pub(super) async fn run(
     loaded: Option<LoadedStack>,
 ) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Deploy { args, source } if source.git.is_some() => {
+        Command::Deploy { args, dry_run: true, .. } => {
+            plan::Plan::of(args).run(client, require_loaded(loaded)?).await
+        }
+        Command::Deploy { args, source, .. } if source.git.is_some() => {
             args.run_from_git(client, &source).await
         }
         Command::Deploy { args, .. } => deploy::run(client, &args, require_loaded(loaded)?).await,

@@ -13,14 +13,14 @@ use shoal_proto::v1::{
 
 use super::operation;
 use super::volume::records;
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::ui::{output, time};
 
 #[derive(Debug, Args)]
 pub(crate) struct Status {
-    /// Output format
-    #[arg(long, value_parser = ["text", "json"], default_value = "text")]
-    format: String,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 pub(super) async fn run(client: &Client, args: &Status) -> anyhow::Result<ExitCode> {
@@ -29,9 +29,9 @@ pub(super) async fn run(client: &Client, args: &Status) -> anyhow::Result<ExitCo
     let operations =
         if status.leader.is_empty() { Vec::new() } else { operation::for_status(client).await };
 
-    match args.format.as_str() {
-        "json" => print_json(&status, &operations)?,
-        _ => print(client, &status, &operations).await?,
+    match args.format.is_json() {
+        true => print_json(&status, &operations)?,
+        false => print(client, &status, &operations).await?,
     }
     let is_paused = status.recovery.as_ref().is_some_and(|recovery| recovery.is_paused());
     Ok(if status.alerts.is_empty() && !is_paused { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -17,6 +17,7 @@ use shoal_proto::v1::{
 
 use super::ListArgs;
 use super::service::published;
+use crate::cli::known_names;
 use crate::client::Client;
 use crate::ui::listing::{Format, Row, Table};
 use crate::ui::output::{self, capitalized, short};
@@ -102,6 +103,14 @@ async fn find(
     };
     let nodes: Nodes = nodes.into_iter().map(listed).collect();
     let is_node = |name: &str| nodes.values().any(|node| node.name == name);
+    for Filter { value, .. } in listing.filter.iter().filter(|filter| filter.key == "node") {
+        // A task can be on a node that has left the cluster.
+        let mut ids = nodes.keys().chain(tasks.iter().map(|task| &task.node_id));
+        if !is_node(value) && !ids.any(|id| id.starts_with(value.as_str())) {
+            return Err(known_names::unknown("node", value));
+        }
+    }
+
     tasks.retain(|task| {
         filter::matches(&listing.filter, task, &node_of(task, &nodes).name, is_node)
     });

@@ -15,6 +15,7 @@ use shoal_proto::v1::tokens_client::TokensClient;
 use shoal_rpc::client::Transport;
 
 use super::access_flags::{AccessChange, NewAccess, require_narrow_access};
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::command::ListArgs;
 use crate::ui::batch_errors::Batch;
@@ -71,7 +72,7 @@ pub(crate) enum Command {
         names: Vec<String>,
     },
     /// Show your user name and permissions
-    Whoami,
+    Whoami(ReportFormat),
 }
 
 #[derive(Debug, Args)]
@@ -126,7 +127,13 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             }
             return Ok(batch.code);
         }
-        Command::Whoami => whoami(tokens.who_am_i(v1::WhoAmIRequest {}).await?.into_inner())?,
+        Command::Whoami(format) => {
+            let user = tokens.who_am_i(v1::WhoAmIRequest {}).await?.into_inner();
+            match format.is_json() {
+                true => output::document(&output::api(&user))?,
+                false => whoami(user)?,
+            }
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

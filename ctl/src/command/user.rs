@@ -22,7 +22,7 @@ use crate::ui::{output, time};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create a user, and print a link with which they log in once
-    #[command(after_help = GRANTS_HELP)]
+    #[command(visible_alias = "create", after_help = GRANTS_HELP)]
     Invite {
         /// User name, which events show as user:NAME
         name: String,

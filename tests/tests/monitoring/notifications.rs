@@ -97,5 +97,20 @@ fn mail_server_receives_an_alert_and_its_recovery() {
     assert!(runs.starts_with("2:succeeded:\n1:failed:") && runs.contains("code 3"), "{runs}");
     let alerts = agent.must(&words("alerts --stack app --format {{.Condition}}:{{.State}}"));
     assert!(alerts.contains("job_failed:resolved"), "{alerts}");
-    agent.expect_exit(1, &words("service runs typo"));
+    for line in ["alerts ls", "alerts app", "alerts ls app_job"] {
+        assert!(agent.must(&words(line)).contains("job_failed"), "{line}");
+    }
+    for line in [
+        "service runs typo",
+        "service runs --stack typo",
+        "alerts typo",
+        "alerts ls --stack typo",
+        "registry ls typo",
+        "node ps -f node=typo",
+        // Without a terminal, nobody answers the prompt.
+        "network prune",
+    ] {
+        agent.expect_exit(1, &words(line));
+    }
+    agent.must(&words("network prune -y"));
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use shoal_proto::v1::{BackupSource, CheckBackupsRequest, ListBackupChecksRequest};
 
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::ui::output;
 
@@ -19,8 +20,10 @@ pub(crate) struct Check {
     #[arg(long)]
     read_all: bool,
     /// Instead of checking, clear the alert about snapshots that have vanished
-    #[arg(long, requires = "volumes", conflicts_with = "read_all")]
+    #[arg(long, requires = "volumes", conflicts_with_all = ["read_all", "format"])]
     acknowledge_loss: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 pub(super) async fn run(mut client: Client, args: Check) -> anyhow::Result<ExitCode> {
@@ -34,7 +37,9 @@ pub(super) async fn run(mut client: Client, args: Check) -> anyhow::Result<ExitC
         names.extend(listed.into_inner().checks.into_keys());
         anyhow::ensure!(!names.is_empty(), "this cluster has no backups to check");
     }
+
     let mut is_intact = true;
+    let mut results = Vec::new();
     for name in names {
         let source = Some(BackupSource { volume: name.clone(), ..BackupSource::default() });
         let request =
@@ -45,7 +50,16 @@ pub(super) async fn run(mut client: Client, args: Check) -> anyhow::Result<ExitC
             Err(status) => Some(format!("cannot be checked: {}", status.message())),
         };
         is_intact &= problem.is_none();
-        output::line(format_args!("{name}: {}", problem.as_deref().unwrap_or("no damage found")))?;
+        if args.format.is_json() {
+            results.push(serde_json::json!({ "volume": name, "problem": problem }));
+        } else {
+            let result = problem.as_deref().unwrap_or("no damage found");
+            output::line(format_args!("{name}: {result}"))?;
+        }
+    }
+
+    if args.format.is_json() {
+        output::document(&serde_json::Value::Array(results))?;
     }
     Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

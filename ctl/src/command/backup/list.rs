@@ -8,6 +8,7 @@ use shoal_proto::ByteSize;
 use shoal_proto::v1::{BackupSummary, ListBackupsRequest};
 
 use super::run::runs;
+use crate::cli::known_names;
 use crate::client::Client;
 use crate::ui::listing::{ListArgs, Row, Table};
 use crate::ui::{output, time};
@@ -39,7 +40,11 @@ pub(crate) struct List {
 impl List {
     pub(super) async fn run(self, client: &Client) -> anyhow::Result<ExitCode> {
         let request = ListBackupsRequest { stack: self.stack.unwrap_or_default() };
-        let listed = runs(client).list_backups(request).await?.into_inner();
+        let listed = runs(client).list_backups(request.clone()).await?.into_inner();
+        if listed.backups.is_empty() {
+            known_names::require_stack(client, &request.stack).await?;
+        }
+
         let rows: Vec<Row> = listed.backups.iter().map(row).collect();
         self.ids.print(TABLE, &rows, &listed.backups)?;
         for run in listed.running {

@@ -16,6 +16,7 @@ use shoal_proto::v1::{
 use shoal_proto::volume::s3_credentials;
 
 use super::{read_credentials, read_recovery_key};
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::command::cluster;
 use crate::ui::{confirm, output, time};
@@ -31,13 +32,13 @@ pub(crate) enum Command {
     /// The policy covers the cluster state, the images that no registry has, and the services'
     /// local volumes and writable project directories. The first use prints the recovery key to
     /// the standard output. Settings that are not given keep their values.
+    #[command(visible_alias = "create")]
     Set(Box<Set>),
     /// Show the backup policy and what it does not cover
     #[command(visible_alias = "inspect")]
     Show {
-        /// Output format
-        #[arg(long, value_parser = ["text", "json"], default_value = "text")]
-        format: String,
+        #[command(flatten)]
+        format: ReportFormat,
     },
     /// Remove the backup policy, but keep its snapshots and its recovery key
     #[command(visible_alias = "remove")]
@@ -142,9 +143,9 @@ pub(super) async fn run(client: &Client, command: Command) -> anyhow::Result<Exi
             let request = GetBackupPolicyRequest { inspect_bucket: true };
             let response = policies.get_backup_policy(request).await?;
             let coverage = response.into_inner().coverage.unwrap_or_default();
-            match format.as_str() {
-                "json" => output::document(&output::api(&coverage))?,
-                _ => describe(&coverage).into_iter().try_for_each(output::line)?,
+            match format.is_json() {
+                true => output::document(&output::api(&coverage))?,
+                false => describe(&coverage).into_iter().try_for_each(output::line)?,
             }
         }
         Command::Rm { force } => {

@@ -15,6 +15,7 @@ use shoal_proto::v1::{
 use shoal_rpc::client::{MAX_MESSAGE, Transport};
 
 use crate::cli::accept::AcceptFlag;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::stream_resume::with_retry;
 use crate::ui::consent::with_consent;
@@ -28,6 +29,8 @@ pub(crate) struct Run {
     /// Print the backup's ID and do not wait for it
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
     #[command(flatten)]
     accept: AcceptFlag,
 }
@@ -44,7 +47,7 @@ impl Run {
         let id = started.into_inner().id;
 
         if !self.detach {
-            wait(client, &id).await?;
+            self.timeout.limit(wait(client, &id)).await?;
         }
         output::line(output::short(&id, false))?;
         Ok(ExitCode::SUCCESS)

@@ -7,6 +7,7 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 use shoal_proto::v1::{GetClusterRequest, GetClusterResponse, RotateCaRequest};
 
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::host::untrusted_path::UntrustedDirs;
 use crate::stream_resume::with_retry;
@@ -41,6 +42,8 @@ struct Rotate {
     /// Exit immediately instead of waiting for the rotation to finish
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
 }
 
 pub(super) async fn run(client: &mut Client, command: Ca) -> anyhow::Result<()> {
@@ -62,7 +65,7 @@ pub(super) async fn run(client: &mut Client, command: Ca) -> anyhow::Result<()> 
         RotateCaRequest { cert_pem: read(&rotate.ca_cert)?, key_pem: read(&rotate.ca_key)? };
     let root = client.control.rotate_ca(request).await?.into_inner().root_pem;
     if !rotate.detach {
-        wait(client).await?;
+        rotate.timeout.limit(wait(client)).await?;
     }
     output::lines(root.trim())
 }

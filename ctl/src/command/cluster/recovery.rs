@@ -15,6 +15,7 @@ use shoal_proto::v1::{
 use tonic::Status;
 
 use crate::cli::accept::AcceptFlag;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::ui::consent::with_consent;
 use crate::ui::{output, time};
@@ -29,6 +30,8 @@ pub(crate) struct Options {
     /// Exit without waiting for the volumes and services
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
     /// Continue even if a repository is unreadable, an old manager answers, or the state is outdated
     #[arg(short, long)]
     force: bool,
@@ -146,18 +149,24 @@ async fn start(
     }
 
     if recovery.is_starting() && !options.detach {
-        recovery = wait_for_volumes(client).await?;
-        let failed = recovery.volumes.iter().filter(|volume| volume.state() == State::Failed);
-        let failed: Vec<&str> = failed.map(|volume| volume.name.as_str()).collect();
-        ensure!(
-            failed.is_empty(),
-            "the cluster has started, but services wait for the data of {}; repeat this command to \
-             retry, or use \"ctl volume restore\", \"ctl volume adopt\" or \"ctl volume reset\"",
-            failed.join(", ")
-        );
-        wait_for_services(client).await?;
+        recovery = options.timeout.limit(wait_for_start(client)).await?;
     }
     output::line(output::capitalized(describe(&recovery)))
+}
+
+/// Waits for the volumes and then for the services, and returns the state of the recovery.
+async fn wait_for_start(client: &Client) -> anyhow::Result<ClusterRecovery> {
+    let recovery = wait_for_volumes(client).await?;
+    let failed = recovery.volumes.iter().filter(|volume| volume.state() == State::Failed);
+    let failed: Vec<&str> = failed.map(|volume| volume.name.as_str()).collect();
+    ensure!(
+        failed.is_empty(),
+        "the cluster has started, but services wait for the data of {}; repeat this command to \
+         retry, or use \"ctl volume restore\", \"ctl volume adopt\" or \"ctl volume reset\"",
+        failed.join(", ")
+    );
+    wait_for_services(client).await?;
+    Ok(recovery)
 }
 
 fn announce_resume(recovery: &ClusterRecovery, discards_drill: bool) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! Implements `ctl dashboard publish` and `ctl dashboard unpublish`.
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
@@ -10,6 +10,7 @@ use shoal_proto::v1::{
     RouteStatus, RouteTls, SetDashboardDomainRequest,
 };
 
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::command::access_flags::require_narrow_access;
 use crate::command::cluster::edge;
@@ -45,6 +46,8 @@ pub(super) struct Publish {
     /// Do not wait for the certificate
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
     /// Do not prompt before replacing another domain
     #[arg(short, long)]
     force: bool,
@@ -99,7 +102,7 @@ async fn publish(
     let allow = allow_list(client, args.allow).await?;
     let request = SetDashboardDomainRequest { host: host.clone(), tls: tls.map(Into::into), allow };
     client.ingress.set_dashboard_domain(request).await?;
-    let waited = wait(client, args.detach).await;
+    let waited = args.timeout.or(CERTIFICATE_TIMEOUT).limit(wait(client, args.detach)).await;
     let after = ingress(client).await.with_context(|| {
         format!("the domain is set; if ctl used the old domain, connect to https://{host}")
     })?;
@@ -159,7 +162,6 @@ async fn print_published(client: &mut Client, status: RouteStatus) -> anyhow::Re
 
 /// Returns the domain's status once it has a certificate, or at once with `detach`.
 async fn wait(client: &mut Client, detach: bool) -> anyhow::Result<RouteStatus> {
-    let started = Instant::now();
     let mut is_announced = false;
     let mut earlier_failures = None;
     loop {
@@ -184,7 +186,6 @@ async fn wait(client: &mut Client, detach: bool) -> anyhow::Result<RouteStatus> 
             return Ok(status);
         }
 
-        ensure!(started.elapsed() < CERTIFICATE_TIMEOUT, "the certificate is still pending");
         if tls == Some(RouteTls::Acme) && !is_announced {
             is_announced = true;
             output::note("Waiting for the certificate");

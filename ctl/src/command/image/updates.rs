@@ -11,6 +11,7 @@ use shoal_proto::v1::{
 };
 
 use crate::cli::accept::AcceptFlag;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::ui::consent::with_consent;
 use crate::ui::listing::{ListArgs, Row, Table};
@@ -67,6 +68,8 @@ pub(crate) struct Apply {
     /// Exit immediately instead of waiting for the result
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
     /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
@@ -93,7 +96,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 }
 
 async fn apply(client: &mut Client, args: Apply) -> anyhow::Result<ExitCode> {
-    let Apply { service, retry, detach, quiet, accept } = args;
+    let Apply { service, retry, detach, timeout, quiet, accept } = args;
     let request =
         ApplyImageUpdateRequest { service: service.clone(), digest: String::new(), retry };
     let mut consent = accept.consent();
@@ -116,7 +119,7 @@ async fn apply(client: &mut Client, args: Apply) -> anyhow::Result<ExitCode> {
 
     // The leader times the rollout.
     let options = WaitOptions { quiet, ..WaitOptions::default() };
-    watch_rollout(client, deployed.awaited, deployed.stack.as_ref(), options).await
+    timeout.limit(watch_rollout(client, deployed.awaited, deployed.stack.as_ref(), options)).await
 }
 
 fn print(list: &ListArgs, updates: &[ImageUpdate]) -> anyhow::Result<()> {

@@ -33,6 +33,7 @@ const TABLE: Table<'_> = Table {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Add a DNS provider, so that hosts in its zones can use the ACME DNS-01 challenge
+    #[command(visible_alias = "create")]
     Add(Box<Add>),
     /// Change the settings or credentials of a DNS provider
     Update(Box<Update>),

@@ -26,8 +26,8 @@ use super::{Migrate, fallback, images, listeners, originals};
 use crate::client::Client;
 use crate::command::stack::deploy_error;
 use crate::stream_resume::with_retry;
-use crate::ui::output;
 use crate::ui::rollout_progress::{WaitOptions, watch_rollout};
+use crate::ui::{confirm, output};
 
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -139,7 +139,7 @@ impl<'a> Migration<'a> {
     async fn plan(&mut self, journal: &mut Journal) -> anyhow::Result<()> {
         let survey = survey::run(self, journal).await?;
         survey.plan.check(self.args.force)?;
-        self.args.confirm(&format!("migrate {}", self.project))?;
+        confirm::accept_without_force(&format!("migrate {}", self.project))?;
 
         journal.containers.clone_from(&survey.plan.containers);
         self.survey = Some(survey);

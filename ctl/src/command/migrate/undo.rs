@@ -13,7 +13,7 @@ use super::plan::abridge;
 use super::steps::Migration;
 use super::{fallback, volumes};
 use crate::command::volume::records;
-use crate::ui::output;
+use crate::ui::{confirm, output};
 
 pub(super) async fn run(
     migration: &mut Migration<'_>,
@@ -41,7 +41,7 @@ pub(super) async fn run(
         return Ok(());
     }
 
-    migration.args.confirm(&format!("remove stack {project} and return to Docker"))?;
+    confirm::accept_without_force(&format!("remove stack {project} and return to Docker"))?;
     migration.catch_signals()?;
     machine::undo(migration, journal).await?;
 

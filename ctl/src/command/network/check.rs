@@ -7,6 +7,7 @@ use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{CheckNetworkRequest, CheckNetworkResponse, NetworkPath, NetworkPathState};
 
 use crate::cli::all_nodes;
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::ui::{output, time};
 
@@ -14,17 +15,16 @@ use crate::ui::{output, time};
 pub(crate) struct Check {
     /// Test every path from and to this node [default: from each node to up to 16 others]
     node: Option<String>,
-    /// Output format
-    #[arg(long, value_parser = ["table", "json"], default_value = "table")]
-    format: String,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 pub(super) async fn run(client: &mut Client, args: Check) -> anyhow::Result<ExitCode> {
     let request = CheckNetworkRequest { node: args.node.unwrap_or_default() };
     let checked = client.stats.check_network(request).await?.into_inner();
-    match args.format.as_str() {
-        "json" => output::document(&output::api(&checked))?,
-        _ => print(&checked)?,
+    match args.format.is_json() {
+        true => output::document(&output::api(&checked))?,
+        false => print(&checked)?,
     }
     let code = all_nodes::report(&checked.node_errors);
     output::warnings(&checked.firewall_errors);

@@ -10,6 +10,7 @@ use shoal_proto::v1::{
 };
 
 use crate::cli::all_nodes;
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::ui::output;
 
@@ -22,17 +23,16 @@ On a host that is not a node yet, run \"agent --check\".")]
 pub(crate) struct Check {
     /// Node name or ID, or "self" [default: all nodes; on a worker, that worker]
     node: Option<String>,
-    /// Output format
-    #[arg(long, value_parser = ["text", "json"], default_value = "text")]
-    format: String,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 pub(super) async fn run(client: &mut Client, args: Check) -> anyhow::Result<ExitCode> {
     let request = CheckNodesRequest { node: args.node.unwrap_or_default() };
     let checked = client.stats.check_nodes(request).await?.into_inner();
-    match args.format.as_str() {
-        "json" => output::document(&output::api(&checked))?,
-        _ => {
+    match args.format.is_json() {
+        true => output::document(&output::api(&checked))?,
+        false => {
             print(&checked)?;
             for error in &checked.node_errors {
                 print_last_report(client, &error.node_id).await?;

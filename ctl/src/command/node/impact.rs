@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::client::Client;
 use crate::command::volume::records;
-use crate::ui::confirm::{accept, list};
+use crate::ui::confirm::{accept, accept_risk, list};
 use crate::ui::output;
 
 pub(super) async fn load(client: &mut Client, node: &str) -> Result<NodeImpact, Status> {
@@ -51,7 +51,12 @@ pub(super) async fn confirm_drain(
     if !force && impact.volumes.iter().any(|record| !records::is_path(record) && !record.per_node) {
         output::note(format!("To move the volumes, run \"ctl node drain {node} --move-volumes\"."));
     }
-    accept(&format!("drain node {node}"), force)?;
+
+    let action = format!("drain node {node}");
+    match impact.anonymous_volume_tasks.is_empty() {
+        true => accept(&action, force)?,
+        false => accept_risk(&action, force)?,
+    }
     Ok(true)
 }
 

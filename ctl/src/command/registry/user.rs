@@ -27,6 +27,7 @@ pub(crate) enum Command {
     #[command(
         after_help = "Examples:\n  ctl registry user add ann\n  ctl registry user add ci --password-stdin <password.txt\n  ctl registry user add reader --pull-only"
     )]
+    #[command(visible_alias = "create")]
     Add(Add),
     /// List registry users
     #[command(visible_alias = "list")]

@@ -1,6 +1,6 @@
 //! Creates, updates and removes secrets and configs.
 
-use std::io;
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -16,6 +16,8 @@ use crate::host::untrusted_path::{UntrustedDirs, read_all};
 use crate::ui::batch_errors::Batch;
 use crate::ui::output;
 use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Options for creating a secret or config.
 #[derive(Debug, Args)]
@@ -45,12 +47,23 @@ pub(crate) struct Update {
     /// Remove a label
     #[arg(long, value_name = "NAME")]
     label_rm: Vec<String>,
-    /// Wait for the updated services to converge, and fail if they do not
-    #[arg(long)]
+    /// Wait for the updated services to converge, and fail if they do not [default on a terminal]
+    #[arg(long, conflicts_with = "detach")]
     wait: bool,
-    /// Maximum time to wait; 0 waits indefinitely
-    #[arg(long, requires = "wait", value_name = "TIME", default_value = "5m", value_parser = duration::parse)]
-    timeout: Duration,
+    /// Exit immediately instead of waiting for the services [default without a terminal]
+    #[arg(short, long)]
+    detach: bool,
+    /// Maximum time to wait; 0 waits indefinitely. Implies --wait [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    timeout: Option<Duration>,
+}
+
+impl Update {
+    /// Returns whether to wait for the services. A script does not wait unless it asks to, because
+    /// it may have to change a key after its certificate.
+    fn waits(&self, is_terminal: bool) -> bool {
+        !self.detach && (self.wait || self.timeout.is_some() || is_terminal)
+    }
 }
 
 /// Options for removing secrets or configs.
@@ -101,6 +114,7 @@ pub(crate) async fn update(
         );
     }
 
+    let waits = args.waits(io::stdout().is_terminal());
     let data = args.file.map(|file| read(kind, &file)).transpose()?;
     let name = args.name;
     let add_labels = pairs(&args.label_add);
@@ -116,17 +130,16 @@ pub(crate) async fn update(
     for service in &services {
         output::line(format!("Updating service {service}"))?;
     }
-    if services.is_empty() {
+    if services.is_empty() || args.detach {
         return Ok(ExitCode::SUCCESS);
     }
 
-    // Waiting is optional, because a script may have to change a key after its certificate.
-    if !args.wait {
+    if !waits {
         let command = format!("ctl service ps {}", services.join(" "));
         output::note(format!("Not waiting for the result (--wait); see \"{command}\"."));
         return Ok(ExitCode::SUCCESS);
     }
-    wait_for_services(client, services, args.timeout).await
+    wait_for_services(client, services, args.timeout.unwrap_or(DEFAULT_TIMEOUT)).await
 }
 
 async fn wait_for_services(
@@ -182,7 +195,29 @@ fn read(kind: PayloadKind, file: &str) -> anyhow::Result<Vec<u8>> {
 mod tests {
     use std::fs;
 
+    use clap::Parser;
+
     use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Line {
+        #[command(flatten)]
+        update: Update,
+    }
+
+    #[test]
+    fn update_waits_by_default_only_on_a_terminal() {
+        for (line, is_terminal, waits) in [
+            ("ctl key -", true, true),
+            ("ctl key -", false, false),
+            ("ctl key - --detach", true, false),
+            ("ctl key - --wait", false, true),
+            ("ctl key - --timeout 1m", false, true),
+        ] {
+            let update = Line::try_parse_from(line.split(' ')).unwrap().update;
+            assert_eq!(update.waits(is_terminal), waits, "{line}");
+        }
+    }
 
     #[test]
     fn rejects_oversized_file() {

@@ -6,6 +6,7 @@ use clap::Args;
 use shoal_proto::v1::{ConsequenceKind, PlanShutdownRequest, RemoveServiceRequest, WatchRequest};
 
 use crate::cli::accept::AcceptFlag;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
 use crate::ui::consent::{ShutdownPlan, with_consent};
@@ -21,6 +22,8 @@ pub(crate) struct Remove {
     /// Do not wait for the removal to finish
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
     /// Do not prompt if routes of other stacks lose their auth service
     #[arg(short, long)]
     force: bool,
@@ -57,8 +60,8 @@ pub(super) async fn run(client: &mut Client, args: Remove) -> anyhow::Result<Exi
     }
 
     for service in removing {
-        let code =
-            wait_for_removal(client, WatchRequest { service, ..WatchRequest::default() }).await?;
+        let request = WatchRequest { service, ..WatchRequest::default() };
+        let code = args.timeout.limit(wait_for_removal(client, request)).await?;
         if code != ExitCode::SUCCESS {
             return Ok(code);
         }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::Args;
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use super::options::{Networks, Options, ShellWords};
 use super::update_rm_flags::Removals;
 use super::wait::{MONITOR_PERIOD, Wait};
-use super::{rollback, run_state};
+use super::{mode, rollback, run_state};
 use crate::cli::accept::AcceptFlag;
 use crate::client::Client;
 use crate::ui::consent::with_consent;
@@ -56,7 +56,7 @@ pub(crate) struct Update {
     #[command(flatten)]
     rollback_secrets: crate::cli::secret_choice::RollbackSecrets,
     /// Suspend future runs of a scheduled job
-    #[arg(long, conflicts_with = "resume_schedule")]
+    #[arg(long, visible_alias = "pause", conflicts_with = "resume_schedule")]
     suspend: bool,
     /// Resume a suspended schedule
     #[arg(long)]
@@ -191,6 +191,18 @@ pub(crate) struct Restart {
     services: Vec<String>,
     #[command(flatten)]
     wait: Wait,
+}
+
+/// Runs jobs now. Unlike [`restart`], it refuses other services, whose tasks it would replace.
+pub(super) async fn run_jobs(client: &mut Client, args: Restart) -> anyhow::Result<ExitCode> {
+    for name in &args.services {
+        let service = get(client, name).await?;
+        ensure!(
+            mode::name(service.spec()).ends_with("job"),
+            "service {name} is not a job; use \"ctl service restart\" or \"ctl service start\""
+        );
+    }
+    restart(client, args).await
 }
 
 pub(super) async fn restart(client: &mut Client, args: Restart) -> anyhow::Result<ExitCode> {

@@ -29,6 +29,8 @@ pub(crate) use self::show::print_status;
 pub(super) use self::show::summary;
 use super::choices::ConflictChoices;
 use crate::cli::accept::AcceptFlag;
+use crate::cli::report_format::ReportFormat;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::ui::consent::with_consent;
 use crate::ui::listing::ListArgs;
@@ -43,9 +45,8 @@ pub(crate) enum Command {
     Inspect {
         /// Stack name
         stack: String,
-        /// Output format
-        #[arg(long, value_parser = ["text", "json"], default_value = "text")]
-        format: String,
+        #[command(flatten)]
+        format: ReportFormat,
     },
     /// Print the build log of the latest sync
     Logs {
@@ -69,6 +70,7 @@ pub(crate) enum Command {
     /// Skip the commit that waits for approval
     Reject(review::WaitingCommit),
     /// Stop deploying new commits. The stack keeps running
+    #[command(visible_alias = "pause")]
     Suspend {
         /// Stack name
         stack: String,
@@ -97,6 +99,8 @@ pub(crate) struct SyncArgs {
     choices: ConflictChoices,
     #[command(flatten)]
     follow: FollowArgs,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
 }
 
 impl SyncArgs {
@@ -104,7 +108,7 @@ impl SyncArgs {
         let choices = Some(self.choices.for_sync());
         let request = SyncGitSourceRequest { stack: self.stack.clone(), resume, choices };
         sources(client).sync_git_source(request).await?;
-        self.follow.wait(client, &self.stack).await
+        self.timeout.limit(self.follow.wait(client, &self.stack)).await
     }
 }
 
@@ -113,9 +117,9 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Ls(args) => show::ls(client, &args).await?,
         Command::Inspect { stack, format } => {
             let found = get(client, &stack).await?;
-            match format.as_str() {
-                "json" => output::document(&output::api(&found.source.unwrap_or_default()))?,
-                _ => show::inspect(found)?,
+            match format.is_json() {
+                true => output::document(&output::api(&found.source.unwrap_or_default()))?,
+                false => show::inspect(found)?,
             }
         }
         Command::Logs { stack, follow } => follow::print_log(client, stack, follow).await?,

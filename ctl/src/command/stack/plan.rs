@@ -3,13 +3,14 @@
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use shoal_proto::v1::{DiffAction, FieldDiff, ObjectDiff, StackPlan, TaskPlan};
 
 use super::build::Tagging;
 use super::deploy::{Deploy, Prepared};
 use super::files::LoadedStack;
 use super::project_source::report;
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::ui::consent;
 use crate::ui::output::{self, colored_line};
@@ -34,9 +35,8 @@ const YELLOW: u8 = 33;
 pub(crate) struct Plan {
     #[command(flatten)]
     pub(super) deploy: Deploy,
-    /// Output format
-    #[arg(long, value_enum, default_value = "text")]
-    format: Format,
+    #[command(flatten)]
+    format: ReportFormat,
     /// Exit with status 2 if there are changes
     #[arg(long)]
     exit_code: bool,
@@ -45,13 +45,12 @@ pub(crate) struct Plan {
     reveal: bool,
 }
 
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum Format {
-    Text,
-    Json,
-}
-
 impl Plan {
+    /// Creates the plan that `ctl stack deploy --dry-run` shows.
+    pub(super) fn of(deploy: Deploy) -> Self {
+        Self { deploy, format: ReportFormat::default(), exit_code: false, reveal: false }
+    }
+
     pub(super) async fn run(
         self,
         client: &mut Client,
@@ -69,9 +68,9 @@ impl Plan {
             shoal_deploy::plan(&mut client, &source, &mut stack, &state, options, &output::note)
                 .await;
         let plan = plan.map_err(report)?;
-        match self.format {
-            Format::Text => print_plan(&plan, REVEAL_HINT)?,
-            Format::Json => output::document(&output::api(&plan))?,
+        match self.format.is_json() {
+            false => print_plan(&plan, REVEAL_HINT)?,
+            true => output::document(&output::api(&plan))?,
         }
         let is_changed = self.exit_code && !plan.changes.is_empty();
         Ok(if is_changed { ExitCode::from(EXIT_CHANGED) } else { ExitCode::SUCCESS })

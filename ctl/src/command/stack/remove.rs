@@ -12,6 +12,7 @@ use tonic::Code;
 use super::note_missing_stack;
 use super::volumes::StackVolumes;
 use crate::cli::accept::AcceptFlag;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
 use crate::ui::consent::{ShutdownPlan, with_consent};
@@ -27,9 +28,11 @@ pub(crate) struct Remove {
     /// Do not wait for the removal to finish
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
     /// Also delete the volumes that the stacks created, including anonymous volumes and their data,
     /// on all nodes
-    #[arg(short, long, conflicts_with = "detach")]
+    #[arg(short, long, conflicts_with_all = ["detach", "timeout"])]
     volumes: bool,
     /// Do not prompt before deleting volumes, an auth service that other stacks use, or a stack
     /// whose files or variables exist only in the cluster
@@ -67,7 +70,7 @@ impl Remove {
 
             if !self.detach {
                 let request = WatchRequest { stack: stack.clone(), ..WatchRequest::default() };
-                let code = wait_for_removal(client, request).await?;
+                let code = self.timeout.limit(wait_for_removal(client, request)).await?;
                 if code != ExitCode::SUCCESS {
                     return Ok(code);
                 }

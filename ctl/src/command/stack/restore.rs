@@ -13,6 +13,7 @@ use shoal_proto::v1::{
 };
 
 use crate::cli::accept::AcceptFlag;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::stream_resume::with_retry;
 use crate::ui::consent::with_consent;
@@ -50,6 +51,11 @@ pub(crate) struct Restore {
     /// Do not prompt before replacing the stack's data
     #[arg(short, long)]
     force: bool,
+    /// Exit immediately instead of waiting for the data and the services
+    #[arg(short, long)]
+    detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
     #[command(flatten)]
     accept: AcceptFlag,
 }
@@ -88,13 +94,26 @@ impl Restore {
             print_new_warnings(&restore, &previewed);
         }
 
-        let committed = tokio::select! {
-            committed = wait_for_commit(client, restore.clone()) => committed?,
-            _ = tokio::signal::ctrl_c() => bail!("interrupted; the restore continues{}", cancel_hint(&restore)),
-        };
-        print_new_warnings(&committed, &restore.warnings);
-        wait_for_start(client, &committed, self.keep_data).await
+        if self.detach {
+            output::line(format!("Restoring stack {}", self.stack))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        self.timeout.limit(wait(client, restore, self.keep_data)).await
     }
+}
+
+/// Waits until the data is replaced and the services run.
+async fn wait(
+    client: &mut Client,
+    restore: StackRestore,
+    keeps_data: bool,
+) -> anyhow::Result<ExitCode> {
+    let committed = tokio::select! {
+        committed = wait_for_commit(client, restore.clone()) => committed?,
+        _ = tokio::signal::ctrl_c() => bail!("interrupted; the restore continues{}", cancel_hint(&restore)),
+    };
+    print_new_warnings(&committed, &restore.warnings);
+    wait_for_start(client, &committed, keeps_data).await
 }
 
 async fn request_restore(

@@ -21,7 +21,8 @@ pub(crate) struct Df {
     /// Show detailed usage per image, container and volume
     #[arg(short, long)]
     verbose: bool,
-    /// Output format: table, json, or a template such as '{{.Type}} {{.Size}}'
+    /// Output format: table, json, api (all fields, with gRPC names), or a template such as
+    /// '{{.Type}} {{.Size}}'
     #[arg(long, default_value = "table", value_parser = Format::parse, conflicts_with = "verbose")]
     format: Format,
     /// Show usage for every node
@@ -47,9 +48,10 @@ pub(super) async fn run(client: &mut Client, args: &Df) -> anyhow::Result<ExitCo
 
 async fn report_node(client: &mut Client, args: &Df) -> anyhow::Result<ExitCode> {
     let usage = client.containers.disk_usage(DiskUsageRequest {}).await?.into_inner();
-    match args.verbose {
-        true => print_all(&usage)?,
-        false => args.format.print(TABLE, &summary_rows(&usage))?,
+    match &args.format {
+        Format::Api => output::json([&usage])?,
+        _ if args.verbose => print_all(&usage)?,
+        format => format.print(TABLE, &summary_rows(&usage))?,
     }
     Ok(ExitCode::SUCCESS)
 }

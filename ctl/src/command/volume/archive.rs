@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::operation::{follow, records};
 use super::rerun;
 use crate::cli::accept::AcceptFlag;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::command::image::archive_input::Archive;
 use crate::host::atomic_file::write_archive;
@@ -57,6 +58,8 @@ pub(crate) struct Import {
     /// Exit once the data is replaced, without waiting for the services
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
     #[command(flatten)]
     accept: AcceptFlag,
 }
@@ -168,7 +171,7 @@ pub(super) async fn import(client: &mut Client, args: Import) -> anyhow::Result<
     if args.detach {
         return Ok(ExitCode::SUCCESS);
     }
-    rerun::wait_after_operation(client, &ended).await
+    args.timeout.limit(rerun::wait_after_operation(client, &ended)).await
 }
 
 fn send(file: &File, sender: &mpsc::Sender<VolumeChunk>) -> io::Result<()> {

@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 use super::operation::{follow, wait_for_users};
 use super::rerun;
 use crate::cli::accept::AcceptFlag;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::ui::consent::with_consent;
 use crate::ui::listing::{ListArgs, Row, Table};
@@ -93,6 +94,11 @@ pub(crate) struct Backup {
     /// Stop the volume's services and back up its files, even if it has a dump command
     #[arg(long)]
     stop: bool,
+    /// Exit immediately instead of waiting for the snapshot
+    #[arg(short, long)]
+    detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
 }
 
 /// Options for `ctl volume snapshots`.
@@ -137,6 +143,8 @@ pub(crate) struct Restore {
     #[arg(short, long)]
     detach: bool,
     #[command(flatten)]
+    timeout: TimeoutFlag,
+    #[command(flatten)]
     accept: AcceptFlag,
 }
 
@@ -158,13 +166,27 @@ pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result
         );
     }
 
+    if args.detach {
+        output::warnings(&started.warnings);
+        started.volumes.iter().try_for_each(output::line)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    args.timeout.limit(finish_backup(client, started, &requested)).await
+}
+
+/// Waits for a backup that was started for the volume `requested`, and prints its snapshots.
+async fn finish_backup(
+    client: &mut Client,
+    started: VolumeOperationStatus,
+    requested: &str,
+) -> anyhow::Result<ExitCode> {
     let ended = follow(client, started, None).await?;
     let operation = ended.operation.clone().unwrap_or_default();
     for name in &ended.volumes {
         let result = operation.result(name).unwrap_or_default();
         let id = short_id(&result.snapshot_id);
         // Only the snapshot ID of the requested volume goes to stdout.
-        match ended.volumes.len() == 1 || *name == requested {
+        match ended.volumes.len() == 1 || name == requested {
             true => output::line(id)?,
             false => output::note(format_args!("Also backed up {name} as snapshot {id}")),
         }
@@ -229,6 +251,16 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
         started => started?,
     };
 
+    args.timeout.limit(finish_restore(client, started, &name, args.detach)).await
+}
+
+/// Waits for the restore of volume `name`, and then for its services unless `detach` is set.
+async fn finish_restore(
+    client: &mut Client,
+    started: VolumeOperationStatus,
+    name: &str,
+    detach: bool,
+) -> anyhow::Result<ExitCode> {
     let ended = follow(client, started, None).await?;
     let snapshot = short_id(ended.operation.as_ref().map_or("", |operation| &operation.outcome));
     let node = &ended.target_node_name;
@@ -239,7 +271,7 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
     let on_previous_node = left_behind(client, &ended).await?;
     if !on_previous_node.is_empty() {
         confirm::list("The services also use this data on the previous node", on_previous_node);
-    } else if !args.detach {
+    } else if !detach {
         return rerun::wait_after_operation(client, &ended).await;
     }
     Ok(ExitCode::SUCCESS)

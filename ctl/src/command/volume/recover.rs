@@ -13,10 +13,11 @@ use tonic::Status;
 
 use super::{records, rerun};
 use crate::cli::accept::AcceptFlag;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::command::node::resolve_self;
 use crate::host::working_dir::WorkingDir;
-use crate::ui::confirm::accept;
+use crate::ui::confirm::{accept, accept_risk};
 use crate::ui::consent::with_consent;
 use crate::ui::output;
 
@@ -42,6 +43,8 @@ pub(crate) struct Adopt {
     #[arg(short, long)]
     detach: bool,
     #[command(flatten)]
+    timeout: TimeoutFlag,
+    #[command(flatten)]
     accept: AcceptFlag,
 }
 
@@ -60,6 +63,8 @@ pub(crate) struct Reset {
     #[arg(short, long)]
     detach: bool,
     #[command(flatten)]
+    timeout: TimeoutFlag,
+    #[command(flatten)]
     accept: AcceptFlag,
 }
 
@@ -71,7 +76,7 @@ pub(super) async fn adopt(client: &mut Client, args: Adopt) -> anyhow::Result<Ex
     let record = match send_adoption(client, &request, &mut consent).await {
         Err(status) if status.reason() == ErrorReason::DataAtRisk => {
             output::note(format!("warning: {}", status.message()));
-            accept(&format!("adopt this copy of {}", request.volume), args.force)?;
+            accept_risk(&format!("adopt this copy of {}", request.volume), args.force)?;
             request.accept_loss = true;
             send_adoption(client, &request, &mut consent).await?
         }
@@ -85,7 +90,7 @@ pub(super) async fn adopt(client: &mut Client, args: Adopt) -> anyhow::Result<Ex
     if args.detach {
         return Ok(ExitCode::SUCCESS);
     }
-    rerun::wait_after_recovery(client, &record).await
+    args.timeout.limit(rerun::wait_after_recovery(client, &record)).await
 }
 
 async fn send_adoption(
@@ -139,7 +144,7 @@ pub(super) async fn reset(client: &mut Client, args: Reset) -> anyhow::Result<Ex
     if args.detach {
         return Ok(ExitCode::SUCCESS);
     }
-    rerun::wait_after_recovery(client, record.get_ref()).await
+    args.timeout.limit(rerun::wait_after_recovery(client, record.get_ref())).await
 }
 
 /// Resolves a relative host path as a deploy does. Other arguments are returned unchanged.

@@ -14,6 +14,7 @@ use shoal_proto::v1::{
 use tonic::Code;
 
 use super::operation::{follow, wait_for_users};
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::ui::output;
 
@@ -34,6 +35,8 @@ pub(crate) struct Move {
     /// Exit immediately instead of waiting for the move to finish
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
     /// Move even if anonymous volumes of the services stay behind, or a mirrored volume is
     /// unprotected during the move
     #[arg(short, long)]
@@ -41,14 +44,14 @@ pub(crate) struct Move {
 }
 
 pub(super) async fn run(client: &mut Client, args: Move) -> anyhow::Result<ExitCode> {
-    let Move { name, to, detach, force } = args;
+    let Move { name, to, detach, timeout, force } = args;
     let started =
         client.control.move_volume(MoveVolumeRequest { name, to, force }).await?.into_inner();
     if detach {
         started.volumes.iter().try_for_each(output::line)?;
         return Ok(ExitCode::SUCCESS);
     }
-    finish(client, started).await
+    timeout.limit(finish(client, started)).await
 }
 
 async fn finish(client: &mut Client, started: VolumeOperationStatus) -> anyhow::Result<ExitCode> {

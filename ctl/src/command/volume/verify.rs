@@ -15,6 +15,7 @@ use tokio::signal::ctrl_c;
 use tokio::time::sleep;
 
 use super::records;
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::stream_resume::with_retry;
 use crate::ui::batch_errors::Batch;
@@ -44,6 +45,8 @@ pub(crate) struct Verify {
     /// Exit immediately instead of waiting for the result
     #[arg(short, long)]
     detach: bool,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
     /// Do not prompt before repairing the filesystem
     #[arg(short, long, requires = "repair_filesystem")]
     force: bool,
@@ -60,7 +63,7 @@ enum Progress {
 }
 
 pub(super) async fn run(client: &mut Client, args: Verify) -> anyhow::Result<ExitCode> {
-    let Verify { volumes, repair_filesystem, detach, force } = args;
+    let Verify { volumes, repair_filesystem, detach, timeout, force } = args;
     if repair_filesystem {
         output::note(
             "warning: the repair stops the volume's services, and may discard damaged files",
@@ -79,7 +82,7 @@ pub(super) async fn run(client: &mut Client, args: Verify) -> anyhow::Result<Exi
         let result = match detach {
             true => Ok(requested.name.clone()),
             false => tokio::select! {
-                result = wait(client, requested, repair_filesystem) => result,
+                result = timeout.limit(wait(client, requested, repair_filesystem)) => result,
                 _ = ctrl_c() => bail!("interrupted; the request stays in effect"),
             },
         };

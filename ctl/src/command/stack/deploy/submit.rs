@@ -38,11 +38,12 @@ impl<'a> Submission<'a> {
     }
 
     /// On a terminal, asks whether to remove the services that the deploy would orphan. The
-    /// question includes the deploy's consequences.
+    /// question includes the deploy's consequences. With `--yes`, the services are kept.
     pub(super) async fn ask_about_orphans(&mut self) -> anyhow::Result<()> {
         let spec = &self.loaded.stack.spec;
         let may_have_orphans = self.state.service_names().any(|name| !declares(spec, name));
-        if !may_have_orphans || !std::io::stdin().is_terminal() {
+        let can_ask = std::io::stdin().is_terminal() && !confirm::has_yes_flag();
+        if !may_have_orphans || !can_ask {
             return Ok(());
         }
 

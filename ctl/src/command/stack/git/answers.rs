@@ -51,13 +51,13 @@ pub(super) async fn ask(
     let requires_approval = source.spec.as_ref().is_some_and(|spec| spec.require_approval);
     if !has_values && (requires_approval || !sync.consequences.is_empty()) {
         review::print(&sync, get(client, &source.stack).await?.plan.as_ref())?;
-        on_thread(move || confirm::accept(&format!("deploy commit {commit}"), false)).await?;
+        on_thread(move || confirm::accept_risk(&format!("deploy commit {commit}"), false)).await?;
     }
 
     match sources(client).review_git_sync(request.clone()).await {
         Err(status) if status.reason() == ErrorReason::UntrustedEdits => {
             output::note(status.message());
-            on_thread(|| confirm::accept("trust these deployers", false)).await?;
+            on_thread(|| confirm::accept_risk("trust these deployers", false)).await?;
             request.trust_edits = true;
             sources(client).review_git_sync(request).await?;
         }
@@ -113,7 +113,10 @@ fn ask_for_grants(
         if listed.iter().any(|needed| needed.grant == "host") {
             output::note("warning: the grant host is equivalent to root on every node");
         }
-        confirm::accept("give these grants to everyone who can push to the repository", false)?;
+        confirm::accept_risk(
+            "give these grants to everyone who can push to the repository",
+            false,
+        )?;
         request.accept_grants = true;
     }
 

@@ -56,7 +56,7 @@ pub(super) async fn pin(
         "the host key of {host} is not confirmed; compare these fingerprints with the ones that \
          the server's operator publishes, and pass one with --git-host-key"
     );
-    confirm::accept(
+    confirm::accept_risk(
         "do these fingerprints match the ones that the server's operator publishes",
         false,
     )?;

@@ -8,6 +8,7 @@ use shoal_proto::v1::{GitSource, GitSourceState, GitSync, ReviewGitSyncRequest, 
 
 use super::follow::{EXIT_CODES_HELP, FollowArgs};
 use super::{answers, get, show, sources};
+use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::command::stack::plan::print_plan;
 use crate::ui::{confirm, output};
@@ -43,6 +44,8 @@ pub(crate) struct Approve {
     trust_edits: bool,
     #[command(flatten)]
     follow: FollowArgs,
+    #[command(flatten)]
+    timeout: TimeoutFlag,
 }
 
 fn commit_prefix(text: &str) -> anyhow::Result<String> {
@@ -122,10 +125,13 @@ impl Approve {
             print(&sync, plan.as_ref())?;
             confirm::list("It needs", sync.missing.iter().flat_map(|missing| missing.lines()));
             let action = format!("deploy commit {}", show::commit(sync.commit.as_ref()));
-            confirm::accept(&action, is_confirmed)?;
+            match sync.consequences.is_empty() {
+                true => confirm::accept(&action, is_confirmed)?,
+                false => confirm::accept_risk(&action, is_confirmed)?,
+            }
             self.waiting.review(client, &sync, decision).await?;
         }
-        self.follow.wait(client, &self.waiting.stack).await
+        self.timeout.limit(self.follow.wait(client, &self.waiting.stack)).await
     }
 }
 
