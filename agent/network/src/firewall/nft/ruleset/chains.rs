@@ -46,6 +46,8 @@ pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridge
 /// The forward chain vouches for the packets that it does not drop ([`crate::endpoint::guard`]).
 /// These rules also accept TCP segments after the handshake, which no later rule would drop.
 ///
+/// The input chain checks a DNS client's socket until its first response. Later queries leave early.
+///
 /// Flows within a network are bound to their own source before the host's NAT rules run. Docker
 /// masquerades the subnet of an idle bridge, which a migrated network shares.
 ///
@@ -123,6 +125,7 @@ pub(super) const CHAINS: &str = r#"
     type filter hook input priority filter - 1; policy accept;
     BETWEEN_NODES
     ct state established iifname != "VETHS" FAMILY daddr != @gateways goto idle_ports
+    meta l4proto udp ct state established ct status dnat ct original proto-dst 53 iifname "VETHS" FAMILY daddr @gateways accept
     TO_THIS_NODE
     REJECT_OVERLAY_TO_HOST
     DROP_FORGED_ICMP
