@@ -7,6 +7,7 @@ mod drift;
 mod driver;
 mod element;
 mod fingerprint;
+mod layout;
 mod message;
 mod rule;
 pub(crate) mod ruleset;

@@ -3,14 +3,17 @@
 use std::io;
 use std::sync::Arc;
 
-use netlink_packet_core::{NLM_F_ACK, NetlinkBuffer};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NetlinkBuffer};
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_sys::Socket;
 use parking_lot::Mutex;
 use rustix::net::sockopt;
 
+use super::layout::Layout;
 use super::message::{self, Attributes, Kind};
-use crate::kernel::netlink::{NetfilterConnection, count_acks, frames, netfilter_request, receive};
+use crate::kernel::netlink::{
+    NetfilterConnection, count_acks, dump_table, frames, netfilter_request, receive,
+};
 use crate::model::firewall::Family;
 
 /// Size in bytes above which a transaction may not fit into a socket's default send buffer.
@@ -33,6 +36,12 @@ impl Connection {
         let mut state = self.0.lock();
         let all = state.socket.with_socket(generation).ok()?;
         Some(all.wrapping_sub(state.commits))
+    }
+
+    /// Returns the layout of an active table, or `None` if there is none or it cannot be read.
+    pub(super) fn layout(&self, family: Family, table: &str) -> Option<Layout> {
+        let mut state = self.0.lock();
+        state.socket.with_socket(|socket| Layout::read(socket, family, table)).ok()?
     }
 
     /// Applies the requests atomically. Each must change something, or the kernel may not count the
@@ -69,6 +78,24 @@ impl Connection {
         state.commits = state.commits.wrapping_add(1);
         Ok(())
     }
+}
+
+/// Calls `visit` with the attributes of each object in `table` that matches `filter`.
+pub(super) fn dump_objects(
+    socket: &Socket,
+    family: Family,
+    table: &str,
+    kind: Kind,
+    filter: Attributes,
+    mut visit: impl FnMut(&[u8]),
+) -> io::Result<()> {
+    let request = filter.name(message::TABLE, table).request(kind, family, NLM_F_DUMP);
+    dump_table(socket, &request, |frame| {
+        let object = message::attributes(frame);
+        if message::find_name(object, message::TABLE) == table.as_bytes() {
+            visit(object);
+        }
+    })
 }
 
 /// Returns the ruleset generation, which every transaction increments.

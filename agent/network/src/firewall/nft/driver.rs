@@ -37,7 +37,7 @@ impl Nft {
         if self.update(views) { Ok(()) } else { self.load(views.to_vec()).await }
     }
 
-    /// Applies the models in one netlink transaction. Returns false if the tables must be replaced.
+    /// Applies the models in one netlink transaction. Returns false if the tables must be reloaded.
     fn update(&mut self, views: &[FirewallModel]) -> bool {
         let changes = self.rules.as_mut().and_then(|rules| rules.update(&self.names, views));
         let Some(changes) = changes else { return false };
@@ -45,7 +45,7 @@ impl Nft {
         let tables = changes.iter().zip(views);
         let requests = tables.flat_map(|(change, view)| change.requests(view.family, &table));
         if let Err(error) = self.connection.commit(requests.collect()) {
-            tracing::info!(%error, "incremental nftables update failed; replacing the table");
+            tracing::info!(%error, "incremental nftables update failed; reloading the table");
             self.rules = None;
             return false;
         }
@@ -54,17 +54,23 @@ impl Nft {
         true
     }
 
-    /// Replaces the tables with `nft`, in one transaction.
+    /// Loads the complete tables with `nft`, in one transaction. Refills the existing tables where
+    /// possible, because replacing them drops packets.
     async fn load(&mut self, views: Vec<FirewallModel>) -> Result<(), NetworkError> {
         let rules = Rules::new(&self.names, &views);
         let name = self.names.table();
 
         let mut script = String::new();
+        let mut is_refill = false;
         let mut fingerprints = Vec::new();
         let mut rule_count = 0;
         for table in &rules.tables {
             let contents = table.contents();
-            script += &table.script(&contents);
+            let layout = self.connection.layout(table.family(), &name);
+            let refill = layout.and_then(|layout| table.refill_script(&contents, &layout));
+            is_refill |= refill.is_some();
+            script += &refill.unwrap_or_else(|| table.script(&contents));
+
             rule_count += table.rule_count(&contents);
             let mut fingerprint = Fingerprint::new(table.family(), &name, table.set_names());
             fingerprint.count_elements(&contents);
@@ -74,7 +80,13 @@ impl Nft {
         let generation = self.connection.foreign_generation();
         // If this call is cancelled, it is unknown which rules the kernel has.
         let previous = self.rules.take();
-        if let Err(error) = apply(&script).await {
+        let mut loaded = apply(&script).await;
+        if is_refill && let Err(error) = &loaded {
+            // For example, another version gave a base chain a different priority.
+            tracing::info!(%error, "cannot refill the nftables tables; replacing them");
+            loaded = apply(&rules.script()).await;
+        }
+        if let Err(error) = loaded {
             self.rules = previous;
             return Err(error);
         }

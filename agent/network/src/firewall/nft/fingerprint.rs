@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 
-use netlink_packet_core::NLM_F_DUMP;
 use netlink_sys::Socket;
 
 use super::change::Change;
+use super::connection::dump_objects;
 use super::element::RawElement;
 use super::message::{self, Attributes, Kind, find, find_all, find_name};
-use crate::kernel::netlink::dump_table;
 use crate::model::firewall::Family;
 
 /// The digests of everything in a table that affects packets.
@@ -116,16 +115,9 @@ impl Fingerprint {
         socket: &Socket,
         kind: Kind,
         filter: Attributes,
-        mut visit: impl FnMut(&[u8]),
+        visit: impl FnMut(&[u8]),
     ) -> io::Result<()> {
-        let request =
-            filter.name(message::TABLE, &self.table).request(kind, self.family, NLM_F_DUMP);
-        dump_table(socket, &request, |frame| {
-            let object = message::attributes(frame);
-            if find_name(object, message::TABLE) == self.table.as_bytes() {
-                visit(object);
-            }
-        })
+        dump_objects(socket, self.family, &self.table, kind, filter, visit)
     }
 }
 

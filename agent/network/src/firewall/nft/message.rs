@@ -19,6 +19,7 @@ pub(super) const CHAIN_HOOK: u16 = 4;
 pub(super) const CHAIN_POLICY: u16 = 5;
 pub(super) const RULE_CHAIN: u16 = 2;
 pub(super) const RULE_EXPRESSIONS: u16 = 4;
+pub(super) const SET_NAME: u16 = 2;
 pub(super) const LIST_ELEM: u16 = 1;
 pub(super) const ELEM_LIST_SET: u16 = 2;
 pub(super) const ELEM_LIST_ELEMENTS: u16 = 3;
@@ -47,6 +48,7 @@ pub(super) enum Kind {
     NewRule = 6,
     GetRule = 7,
     DeleteRule = 8,
+    GetSet = 10,
     NewElements = 12,
     GetElements = 13,
     DeleteElements = 14,

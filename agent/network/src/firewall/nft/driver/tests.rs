@@ -122,6 +122,44 @@ async fn netlink_and_nft_load_the_same_rules() {
     assert_same_as_script(&nft, &run(&["list", "ruleset"], "").await.unwrap()).await;
 }
 
+/// Returns the first line of each table's listing, whose handle changes if the table is replaced.
+async fn table_handles() -> Vec<String> {
+    let listing = run(&["--handle", "list", "ruleset"], "").await.unwrap();
+    listing.lines().filter(|line| line.starts_with("table ")).map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn restart_refills_the_tables() {
+    let mut states = RandomStates::new(4);
+    let Some(mut nft) = start(&mut states).await else { return };
+    let handles = table_handles().await;
+    for _ in 0..3 {
+        for _ in 0..10 {
+            assert!(nft.update(&states.advance()));
+        }
+        apply("add chain ip shoal obsolete").await.unwrap();
+
+        nft = Nft::open(InstanceNames::new("")).await.unwrap();
+        nft.apply(&states.advance()).await.unwrap();
+        assert_eq!(table_handles().await, handles);
+        assert_same_as_script(&nft, &nft.rules.as_ref().unwrap().script()).await;
+        assert!(!nft.restore().await.unwrap(), "the refilled tables should be the baseline");
+    }
+}
+
+#[tokio::test]
+async fn restart_replaces_tables_with_other_hooks() {
+    let mut states = RandomStates::new(5);
+    let Some(mut nft) = start(&mut states).await else { return };
+    for (ours, theirs) in [("priority raw", "priority raw - 1"), ("chain antispoof", "chain old")] {
+        apply(&nft.rules.as_ref().unwrap().script().replace(ours, theirs)).await.unwrap();
+
+        nft = Nft::open(InstanceNames::new("")).await.unwrap();
+        nft.apply(&states.advance()).await.unwrap();
+        assert_same_as_script(&nft, &nft.rules.as_ref().unwrap().script()).await;
+    }
+}
+
 #[tokio::test]
 async fn repairs_external_changes() {
     let mut states = RandomStates::new(3);

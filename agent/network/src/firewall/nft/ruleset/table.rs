@@ -8,6 +8,7 @@ use super::load_balance::Balance;
 use super::{sets, static_chains};
 use crate::firewall::nft::change::Change;
 use crate::firewall::nft::element::Element;
+use crate::firewall::nft::layout::Layout;
 use crate::firewall::nft::rule::{Rule, Term};
 use crate::model::collections::set_changes;
 use crate::model::desired::Protocol;
@@ -26,7 +27,7 @@ impl Rules {
         Self { tables: views.iter().map(|view| Table::new(names, view)).collect() }
     }
 
-    #[cfg(test)]
+    /// Returns a script that atomically replaces all tables.
     pub(crate) fn script(&self) -> String {
         self.tables.iter().map(|table| table.script(&table.contents())).collect()
     }
@@ -100,9 +101,50 @@ impl Table {
 
     /// Returns a script that atomically replaces the table, given its [`Self::contents`].
     pub(crate) fn script(&self, contents: &Change) -> String {
+        let table = self.qualified_name();
+        format!("table {table} {{}}\ndelete table {table}\n{}", self.definition(contents))
+    }
+
+    /// Returns a script with the same result as [`Self::script`] that keeps the `loaded` table's
+    /// base chains and sets. Returns `None` if this table needs other base chains or sets.
+    ///
+    /// Replacing a table drops packets: its new rules take effect before the kernel has finished
+    /// the transaction, and miss elements of the new interval sets until then.
+    pub(crate) fn refill_script(&self, contents: &Change, loaded: &Layout) -> Option<String> {
+        let (base_chains, regular_chains) = chain_names(&self.static_chains);
+        let sets: BTreeSet<&str> = self.set_names().collect();
+        let has_same_layout = loaded.base_chains.iter().map(String::as_str).eq(base_chains)
+            && loaded.sets.iter().map(String::as_str).eq(sets);
+        if !has_same_layout {
+            return None;
+        }
+
+        let table = self.qualified_name();
+        let mut text = format!("flush table {table}\n");
+        for &(name, kind) in &self.sets {
+            // A load renumbers the slots. A packet that is still in the old rules must not look up
+            // its slot in the new elements, where it would find another service's endpoint.
+            let command = if kind.contains("classid") { "delete" } else { "flush" };
+            let _ = writeln!(text, "{command} {} {table} {name}", set_keyword(kind));
+        }
+
+        for name in &loaded.regular_chains {
+            if !regular_chains.contains(name.as_str()) && !contents.chains.contains_key(name) {
+                let _ = writeln!(text, "delete chain {table} {name}");
+            }
+        }
+        Some(text + self.definition(contents).as_str())
+    }
+
+    /// Returns the family and the name, as nft commands refer to the table.
+    fn qualified_name(&self) -> String {
+        format!("{} {}", self.family().expand("FAMILY"), self.name)
+    }
+
+    /// Returns the table with all its chains, sets and elements in nft syntax.
+    fn definition(&self, contents: &Change) -> String {
         let family = self.family();
-        let table = format!("{} {}", family.expand("FAMILY"), self.name);
-        let mut text = format!("table {table} {{}}\ndelete table {table}\ntable {table} {{\n");
+        let mut text = format!("table {} {{\n", self.qualified_name());
 
         for (name, rules) in &contents.chains {
             let _ = writeln!(text, "  chain {name} {{");
@@ -114,7 +156,7 @@ impl Table {
         }
 
         for &(name, kind) in &self.sets {
-            let keyword = if kind.contains(':') { "map" } else { "set" };
+            let keyword = set_keyword(kind);
             let _ = writeln!(text, "  {keyword} {name} {{\n    {}", family.expand(kind));
             let following = contents.elements.range(Element::new(name, Vec::new())..);
             let elements =
@@ -203,4 +245,22 @@ impl Table {
         });
         ("target_ranges".to_owned(), rules.collect())
     }
+}
+
+/// Returns nft's keyword for a set of type `kind`.
+fn set_keyword(kind: &str) -> &'static str {
+    if kind.contains(':') { "map" } else { "set" }
+}
+
+/// Returns the names of the base chains and of the regular chains that `chains` defines.
+fn chain_names(chains: &str) -> (BTreeSet<&str>, BTreeSet<&str>) {
+    let mut base = BTreeSet::new();
+    let mut regular = BTreeSet::new();
+    let lines = chains.lines().map(str::trim);
+    for (line, next) in lines.clone().zip(lines.skip(1)) {
+        let Some(header) = line.strip_prefix("chain ") else { continue };
+        let names = if next.starts_with("type ") { &mut base } else { &mut regular };
+        names.insert(header.trim_end_matches(" {"));
+    }
+    (base, regular)
 }
