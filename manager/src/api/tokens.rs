@@ -133,6 +133,7 @@ impl Tokens for Api {
         Ok(Response::new(v1::WhoAmIResponse {
             method: record.map(|record| record.login_method()).unwrap_or_default().into(),
             name: user.author.user,
+            address: user.author.address,
             access: Some(user.access),
             expires_at: match user.session {
                 Some(session) => session.expires_at,
