@@ -2,23 +2,28 @@
 
 use shoal_tests::{BrowserLab, serial_guard, skip};
 
-fn run(script: &str) {
+use super::catalog;
+
+fn with_lab(test: impl FnOnce(&BrowserLab)) {
     let _turn = serial_guard();
     if skip() {
         return;
     }
     if let Some(lab) = BrowserLab::start(2) {
-        lab.run(script, &[]);
+        test(&lab);
     }
 }
 
 #[test]
 fn operator_manages_a_cluster_from_the_dashboard() {
-    run("scenario.ts");
+    with_lab(|lab| lab.run("scenario.ts", &[]));
 }
 
 #[test]
 #[ignore = "make screenshots"]
 fn every_view_is_accessible_in_both_themes_and_on_a_phone() {
-    run("screenshots.ts");
+    with_lab(|lab| {
+        let _server = catalog::serve(lab, &catalog::own_catalog());
+        lab.run("screenshots.ts", &[]);
+    });
 }

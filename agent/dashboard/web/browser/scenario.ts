@@ -16,6 +16,7 @@ const adminToken = await createToken("admin", "admin");
 const steps: Steps = {
   "log in": () => access.logIn(ui, adminToken),
   "deploy from the editor": workloads.deployFromEditor,
+  "see what is unprotected": infrastructure.seeUnprotected,
   "scale a service": workloads.scale,
   "read logs": workloads.readLogs,
   "use the terminal": workloads.useTerminal,

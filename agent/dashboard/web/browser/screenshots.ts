@@ -45,6 +45,15 @@ async function captureInteractions(ui: Dashboard) {
   await ui.page.keyboard.type("ls -l; ps\n");
   await ui.capture("terminal");
 
+  await ui.visit("/services/shop_web/settings");
+  await ui.button("Change the port of shop.example.com/").click();
+  await ui.field("Container port").waitFor();
+  await ui.capture("route-port");
+  await ui.visit("/nodes");
+  await ui.button("Add node").click();
+  await ui.sees("get-shoal.sh");
+  await ui.capture("add-node");
+
   await ui.visit("/deploy/shop");
   await ui.edit(shop("2.5").replace("ports:", "prots:"));
   await ui.page.keyboard.press("Control+Home");
@@ -60,6 +69,35 @@ async function captureInteractions(ui: Dashboard) {
   await ui.page.keyboard.press("/");
   await ui.dialog.getByRole("combobox").fill("shop");
   await ui.capture("search");
+}
+
+/** Captures the catalog in tests/tests/dashboard/catalog/repository, up to the editor. */
+async function captureCatalog(ui: Dashboard) {
+  await ui.link("Browse the catalog").click();
+  await ui.link("Notes").waitFor();
+  await ui.capture("catalog");
+  await ui.link("Broken").click();
+  await ui.sees("This template cannot be used");
+  await ui.capture("catalog-unavailable");
+
+  await ui.visit("/catalog/notes");
+  await ui.field("Domain").fill("notes.lan");
+  await ui.field("Email").fill("alice@example.com");
+  await ui.sees("<b>markup</b>");
+  assert.equal(await ui.page.locator("a[href^=javascript]").count(), 0);
+  await ui.capture("catalog-template");
+  await ui.button("Continue").click();
+  await ui.field("SMTP_HOST").fill("mail.example.com");
+  await ui.capture("catalog-variables");
+  await ui.button("Continue").click();
+  await ui.button(".env").click();
+  await ui.sees("SMTP_HOST=mail.example.com");
+  await ui.capture("catalog-editor");
+
+  await ui.visit("/catalog/notes");
+  await ui.field("Discard that draft").waitFor();
+  await ui.link("undeployed draft").click();
+  await ui.button("Discard changes").click();
 }
 
 async function captureReadme(ui: Dashboard) {
@@ -101,6 +139,7 @@ try {
   await ui.capture("login");
   await ui.logIn(await createToken("alice", "admin"));
   await ui.capture("empty");
+  await captureCatalog(ui);
   await deployShowcase();
   for (const path of PATHS) {
     await ui.visit(`/${path}`);

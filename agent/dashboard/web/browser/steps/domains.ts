@@ -42,6 +42,21 @@ export const steps: Steps = {
     assert.doesNotMatch(await ctl("service", "ls"), /->80\/tcp/);
   },
 
+  "find and correct a wrong port": async (ui) => {
+    // A deploy to a closed port need not complete.
+    await deploy("typo", `${SITE}    x-shoal-ingress: typo.localhost:81\n`, "--detach");
+    await ui.visit("/stacks/typo?check=typo.localhost");
+    const check = ui.card("Check of typo.localhost");
+    await ui.sees("Tasks: failed", check.getByRole("listitem").first());
+    await ui.capture("wrong-port");
+
+    await ui.button("Change port").click();
+    await ui.field("Container port").fill("80");
+    await ui.confirm("Review");
+    await deployPlan(ui);
+    await ui.sees("Tasks: OK", check);
+  },
+
   "download the internal CA": async (ui) => {
     await ui.visit("/ingress");
     const [download] = await Promise.all([

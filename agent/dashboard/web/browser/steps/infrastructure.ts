@@ -1,6 +1,26 @@
+import assert from "node:assert/strict";
 import { ctl, setting, withNodeDown, writeFile } from "../cluster.ts";
 import type { Dashboard } from "../dashboard.ts";
 import type { startRelay } from "../relay.ts";
+
+/** Compares the overview of a cluster with a database, and no backups, to `ctl status`. */
+export async function seeUnprotected(ui: Dashboard) {
+  // The command fails if the test machine's disk raises an alert.
+  const status: string = await ctl("status").catch((error) => error.stdout);
+  const findings = [
+    ["no cluster policy", "No backup policy", "Backups"],
+    ["not covered: volume shop_data", "Not covered by backups: volume shop_data", "shop_data"],
+    ["Notifiers: none", "No notifiers", "Alerts"],
+  ] as const;
+
+  for (const [line, title, page] of findings) {
+    assert.ok(status.includes(line), status);
+    await ui.visit("/");
+    await ui.sees(/^(Not fully protected|Needs attention)$/);
+    await ui.card("Protection").getByRole("link", { name: title }).click();
+    await ui.page.getByRole("heading", { name: page, level: 1 }).waitFor();
+  }
+}
 
 export async function backUpAndMove(ui: Dashboard) {
   await ui.link("Secrets").click();

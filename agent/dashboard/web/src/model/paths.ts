@@ -4,6 +4,7 @@ const under = (prefix: string) => (name: string) => `${prefix}/${encodeURICompon
 export const paths = {
   stack: under("/stacks"),
   editor: under("/deploy"),
+  template: under("/catalog"),
   service: under("/services"),
   task: under("/tasks"),
   container: (node: string, name: string) => under(under("/containers")(node))(name),

@@ -1,7 +1,8 @@
 // All pages except the overview. They load together, on demand.
 
 import { Route, Switch } from "wouter-preact";
-import { isAdmin } from "@/state/user";
+import { canDeploy, isAdmin } from "@/state/user";
+import { lazy } from "@/ui/lazy";
 import { NotFound } from "@/ui/Page";
 import { AlertsPage } from "@/views/alerts/AlertsPage";
 import { BackupsPage } from "@/views/backups/BackupsPage";
@@ -28,6 +29,8 @@ import { FilesPage } from "@/views/volumes/FilesPage";
 import { VolumePage } from "@/views/volumes/VolumePage";
 import { VolumesPage } from "@/views/volumes/VolumesPage";
 
+const CatalogPage = lazy(async () => (await import("@/views/catalog/CatalogPage")).CatalogPage);
+
 export function Routes() {
   return (
     <Switch>
@@ -40,6 +43,9 @@ export function Routes() {
       <Route path="/deploy/:stack?">
         {(params) => <DeployPage key={params.stack} {...params} />}
       </Route>
+      {canDeploy() && (
+        <Route path="/catalog/:name?">{(params) => <CatalogPage {...params} />}</Route>
+      )}
       <Route path="/services" component={ServicesPage} />
       <Route path="/services/:name/:tab?">
         {(params) => <ServicePage key={params.name} {...params} />}

@@ -10,6 +10,7 @@ import {
   KeyRoundIcon,
   LayersIcon,
   LayoutDashboardIcon,
+  LibraryIcon,
   LockIcon,
   type LucideIcon,
   NetworkIcon,
@@ -19,7 +20,7 @@ import {
   UsersIcon,
   WarehouseIcon,
 } from "lucide-preact";
-import { isAdmin, isLimitedViewer } from "@/state/user";
+import { canDeploy, isAdmin, isLimitedViewer } from "@/state/user";
 
 export interface Destination {
   label: string;
@@ -37,6 +38,7 @@ export function navigationSections(): Record<string, Destination[]> {
     ],
     Workloads: [
       { label: "Stacks", href: "/stacks", icon: LayersIcon },
+      ...(canDeploy() ? [{ label: "Catalog", href: "/catalog", icon: LibraryIcon }] : []),
       { label: "Services", href: "/services", icon: BoxIcon },
       { label: "Containers", href: "/containers", icon: ContainerIcon },
       { label: "Ingress", href: "/ingress", icon: GlobeIcon },

@@ -9,7 +9,7 @@ import { suggest } from "./completion";
 import { changedFiles, fileText, withFile } from "./files";
 import { gitChange } from "./git";
 import { formatPatch } from "./patch";
-import { addRoutes, copyRoutes, removeRoute, unpublishPort } from "./routes";
+import { addRoutes, copyRoutes, removeRoute, setRoutePort, unpublishPort } from "./routes";
 import { removeEnvironment, setEnvironment, setImage } from "./service";
 import { rewriteTemplate, solveTemplate } from "./template";
 import { withUploads } from "./upload";
@@ -100,6 +100,23 @@ test("a second domain gets every path with its own rules", () => {
   });
   assert.throws(() => copyRoutes(project, "web", "a.org", 3, { host: "b.org" }), /a route of/);
   assert.throws(() => addRoutes(added, "web", [{ host: "b.org", port: 81 }]), /already/);
+});
+
+test("a route's port changes in place, and its rules stay", () => {
+  const cases = [
+    ["a.org:80", "/", "a.org:81"],
+    ['"${HOST}/api:${PORT:-80}"', "/api", '"${HOST}/api:81"'],
+    ["{host: a.org, port: 80, allow: [x]}", "/", "{host: a.org, port: 81, allow: [x]}"],
+    ['["a.org:80", "a.org/api:80"]', "/api", '["a.org:80", "a.org/api:81"]'],
+  ] as const;
+  for (const [before, path, after] of cases) {
+    const project = projectOf({ main: web(`x-shoal-ingress: ${before}`) });
+    const { main = "" } = changes(
+      project,
+      setRoutePort(project, "web", { host: "a.org", path }, 81),
+    );
+    assert.deepEqual(readYaml(main), readYaml(web(`x-shoal-ingress: ${after}`)));
+  }
 });
 
 test("an edit keeps the references that it does not change", () => {

@@ -45,7 +45,9 @@ export function addRoutes(
   const existing = routesOf(project, service).map(keyOf);
   const added = routes.map((route) => {
     if (existing.includes(keyOf(route)))
-      throw new Error(`The service already has a route for ${keyOf(route)}.`);
+      throw new Error(
+        `The service already has a route for ${keyOf(route)}. You can change its port on the service's Settings tab.`,
+      );
     const { host, path, port, ...options } = route;
     return Object.values(options).every((value) => value === undefined)
       ? `${host}${path ?? ""}:${port}`
@@ -90,6 +92,30 @@ export function unpublishPort(project: ComposeProject, service: string, target: 
   }
   if (result === project) throw notFound(`port ${target}`);
   return result;
+}
+
+/** Changes the container port of a route where it is defined last, and keeps its syntax. */
+export function setRoutePort(
+  project: ComposeProject,
+  service: string,
+  { host, path }: { host: string; path: string },
+  port: number,
+) {
+  const key = keyOf({ host: sourceHost(routesOf(project, service), host), path });
+  const isRoute = (route: Value) => keyOf(longSyntax(route)) === key;
+  const place = definitionsOf(project, "services", service, KEY).findLast(({ value }) =>
+    asList(value).some(isRoute),
+  );
+  if (!place) throw notFound(host + path);
+
+  const withPort = (route: Value): Value => {
+    if (!isRoute(route)) return route;
+    return isMapping(route)
+      ? { ...route, port }
+      : String(route).replace(SHORT_SYNTAX, `$1$2:${port}`);
+  };
+  const { value } = place;
+  return write(project, place, Array.isArray(value) ? value.map(withPort) : withPort(value));
 }
 
 export function removeRoute(project: ComposeProject, service: string, host: string, path: string) {

@@ -3,6 +3,7 @@ import { isAdmin } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
 import { Tabs } from "@/ui/Tabs";
+import { AcknowledgeLossButton } from "./AcknowledgeLoss";
 import { AlertList } from "./AlertList";
 import { AlertHistory } from "./archive";
 import { Notifiers } from "./Notifiers";
@@ -14,7 +15,14 @@ export function AlertsPage({ tab }: { tab?: string }) {
       <Card title="Active alerts">
         <AlertList
           alerts={cluster.alerts.list}
-          actions={(alert) => isAdmin() && !alert.silenced && <SilenceButton alert={alert} />}
+          actions={(alert) =>
+            isAdmin() && (
+              <>
+                <AcknowledgeLossButton alert={alert} />
+                {!alert.silenced && <SilenceButton alert={alert} />}
+              </>
+            )
+          }
         />
       </Card>
       <Silences />

@@ -17,7 +17,7 @@ import { DeployDialog } from "./DeployDialog";
 import { activeGitSource, type Draft, loadDraft, useDraft } from "./draft";
 import { FileConflicts } from "./FileConflicts";
 import { ProjectEditor } from "./ProjectEditor";
-import { DeploySettings, Problems } from "./panels";
+import { DeploySettings, Problems, TemplateNotes } from "./panels";
 import { planDraft } from "./plan";
 import { Variables } from "./Variables";
 
@@ -118,6 +118,7 @@ function DeployForm({ original }: { original: Draft }) {
           ) : (
             <DeploySettings draft={draft} isNew={!original.stack} onChange={update} />
           )}
+          {draft.template && <TemplateNotes {...draft.template} />}
           {!isBlank && (
             <Problems
               diagnostics={diagnostics}

@@ -27,9 +27,14 @@ export interface Draft {
   baseProject: ComposeProject;
   project: ComposeProject;
   options: { prune: boolean; resolveImages: boolean; files?: FileChoices; secrets?: SecretChoice };
+  /** Set if the project was generated from a template, with passwords for this stack name. */
+  template?: { title: string; notes: string[] };
 }
 
 const drafts = signal<Record<string, Draft | undefined>>({});
+
+/** Returns the key of the user's draft for an existing stack, or for a new stack if it is empty. */
+const keyOf = (stack: string) => `${user.value?.name}/${stack}`;
 
 addEventListener("beforeunload", (event) => {
   if (Object.values(drafts.value).some(Boolean)) event.preventDefault();
@@ -64,9 +69,20 @@ export async function loadDraft(stack: string, options?: CallOptions): Promise<D
   };
 }
 
+/** Returns the user's undeployed draft of a new stack. */
+export function newStackDraft(): Draft | undefined {
+  return drafts.value[keyOf("")];
+}
+
+/** Replaces the user's draft of a new stack. */
+export async function startNewStack(content: Pick<Draft, "stack" | "project" | "template">) {
+  const blank = await loadDraft("");
+  drafts.value = { ...drafts.value, [keyOf("")]: { ...blank, ...content } };
+}
+
 /** Returns the user's edited version of `original`, and the functions that change it. */
 export function useDraft(original: Draft) {
-  const key = `${user.value?.name}/${original.stack}`;
+  const key = keyOf(original.stack);
   const current = () => drafts.value[key] ?? original;
   const store = (draft?: Draft) => {
     drafts.value = { ...drafts.value, [key]: draft };

@@ -9,7 +9,7 @@ import { Message } from "@/ui/text";
 import type { Draft } from "./draft";
 
 export function DeploySettings({
-  draft: { stack, options },
+  draft: { stack, options, template },
   isNew,
   onChange,
 }: {
@@ -29,7 +29,8 @@ export function DeploySettings({
       {isNew ? (
         <InputField
           label="Stack name"
-          hint={hint}
+          hint={template ? "The template was filled in for this name." : hint}
+          readOnly={Boolean(template)}
           value={stack}
           onInput={(event) => onChange({ stack: event.currentTarget.value.trim() })}
         />
@@ -51,6 +52,21 @@ export function DeploySettings({
           />
         </>
       )}
+    </Card>
+  );
+}
+
+/** Shows what to know about a generated project. The text is untrusted, so it gets no links. */
+export function TemplateNotes({ title, notes }: NonNullable<Draft["template"]>) {
+  return (
+    <Card title={`About ${title}`} padded>
+      <p>
+        Any generated passwords are in <code>.env</code>, and are stored with the stack when you
+        deploy it.
+      </p>
+      {notes.map((note) => (
+        <p key={note}>{note}</p>
+      ))}
     </Card>
   );
 }

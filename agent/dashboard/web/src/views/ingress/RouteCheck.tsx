@@ -12,11 +12,13 @@ import { errorMessage, retryDelay } from "@/api/errors";
 import { type Query, useAbortableEffect } from "@/api/hooks";
 import { type CheckRouteResponse, RouteCheckOutcome, RouteCheckStep } from "@/generated";
 import { sentenceCase } from "@/model/format";
+import { Badge } from "@/ui/Badge";
 import { Button, IconButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { ResultDialog } from "@/ui/ResultDialog";
 import { Loaded } from "@/ui/states";
 import { Message } from "@/ui/text";
+import { ChangePortButton } from "@/views/source/forms";
 
 /** A new route needs a moment for its proxies and certificate, so a failed check is repeated. */
 const MAX_ATTEMPTS = 8;
@@ -29,6 +31,16 @@ const OUTCOMES = {
   [RouteCheckOutcome.WARNING]: { tone: "warning", label: "warning", Icon: TriangleAlertIcon },
   [RouteCheckOutcome.FAILED]: { tone: "bad", label: "failed", Icon: CircleAlertIcon },
 };
+
+/** The outcomes that come first. The other results keep the order of their steps. */
+const PROBLEMS = [RouteCheckOutcome.FAILED, RouteCheckOutcome.WARNING];
+
+function problemsFirst(results: CheckRouteResponse["results"]) {
+  const problems = PROBLEMS.flatMap((problem) =>
+    results.filter(({ outcome }) => outcome === problem),
+  );
+  return [...problems, ...results.filter((result) => !problems.includes(result))];
+}
 
 function useRouteCheck(url: string, attempts: number) {
   const [query, setQuery] = useState<Query<CheckRouteResponse>>({});
@@ -52,6 +64,7 @@ function useRouteCheck(url: string, attempts: number) {
   );
   return {
     results: <Loaded query={query}>{(checked) => <Results checked={checked} />}</Loaded>,
+    hasFailed: Boolean(query.data?.failedStep),
     repeatButton: (
       <Button icon={RotateCwIcon} onClick={() => setRound(round + 1)}>
         Check again
@@ -64,8 +77,9 @@ function Results({ checked: { url, results, checkedFrom } }: { checked: CheckRou
   return (
     <>
       <ul class="list">
-        {results.map(({ step, outcome, message, nextStep }) => {
+        {problemsFirst(results).map(({ step, outcome, message, nextStep, remedies }) => {
           const { tone, label, Icon } = OUTCOMES[outcome];
+          const mayBeWrongPort = step === RouteCheckStep.TASKS && PROBLEMS.includes(outcome);
           return (
             <li key={`${step}/${message}`} data-tone={tone}>
               <Icon />
@@ -78,8 +92,9 @@ function Results({ checked: { url, results, checkedFrom } }: { checked: CheckRou
                   <Message text={message} />
                 </p>
                 <small>
-                  <Message text={nextStep} />
+                  <Message text={nextStep} remedies={remedies} />
                 </small>
+                {mayBeWrongPort && <ChangePortButton url={url} />}
               </div>
             </li>
           );
@@ -97,9 +112,10 @@ function Results({ checked: { url, results, checkedFrom } }: { checked: CheckRou
 }
 
 export function RouteCheckCard({ url, onClose }: { url: string; onClose: () => void }) {
-  const { results, repeatButton } = useRouteCheck(url, MAX_ATTEMPTS);
+  const { results, hasFailed, repeatButton } = useRouteCheck(url, MAX_ATTEMPTS);
   const actions = (
     <span class="row">
+      {hasFailed && <Badge tone="bad" label="Failed" />}
       {repeatButton}
       <IconButton label="Close the check" icon={XIcon} onClick={onClose} />
     </span>

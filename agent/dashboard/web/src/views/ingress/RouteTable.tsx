@@ -2,7 +2,7 @@ import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import { RouteFailure, type RouteStatus, RouteTls, type RouteTraffic } from "@/generated";
-import { formatLatency, formatNumber, formatPercent, sentenceCase } from "@/model/format";
+import { formatLatencyQuantile, formatNumber, formatPercent, sentenceCase } from "@/model/format";
 import { paths } from "@/model/paths";
 import type { Status } from "@/state/status";
 import { Badge } from "@/ui/Badge";
@@ -22,6 +22,16 @@ export function useRoutes(stack?: string) {
   return useQuery((options) => api.ingress.listRoutes({ stack }, options), [stack], {
     intervalMs: POLL_INTERVAL_MS,
   });
+}
+
+/** Shows a route's URL, as a link unless it has a wildcard. */
+export function RouteLink({ url }: { url: string }) {
+  if (!/^https?:\/\/[^*]/.test(url)) return url;
+  return (
+    <a href={url} target="_blank" rel="noreferrer">
+      {url}
+    </a>
+  );
 }
 
 function routeStatus({
@@ -71,15 +81,10 @@ const COLUMNS: Column<RouteRow>[] = [
   {
     title: "URL",
     kind: "text",
+    sortKey: ({ url }) => url,
     cell: (row) => (
       <>
-        {/^https?:\/\/[^*]/.test(row.url) ? (
-          <a href={row.url} target="_blank" rel="noreferrer">
-            {row.url}
-          </a>
-        ) : (
-          row.url
-        )}
+        <RouteLink url={row.url} />
         <small>{routeOptions(row)}</small>
       </>
     ),
@@ -105,8 +110,8 @@ const COLUMNS: Column<RouteRow>[] = [
     formatPercent,
     (traffic) => traffic.serverErrorsPerSecond / traffic.requestsPerSecond,
   ),
-  trafficColumn("Median", formatLatency, (traffic) => traffic.latencyP50Seconds),
-  trafficColumn("p99", formatLatency, (traffic) => traffic.latencyP99Seconds),
+  trafficColumn("Median", formatLatencyQuantile, (traffic) => traffic.latencyP50Seconds),
+  trafficColumn("p99", formatLatencyQuantile, (traffic) => traffic.latencyP99Seconds),
   { title: "Actions", kind: "actions", cell: (row) => <RouteActions status={row} /> },
 ];
 
@@ -123,7 +128,7 @@ export function RouteTable({ routes }: { routes: RouteStatus[] }) {
         .map((row) => (
           <Notice key={row.url} tone="bad" title={`${row.url}: ${row.error}`}>
             <p>
-              <Message text={row.nextStep} />
+              <Message text={row.nextStep} remedies={row.remedies} />
             </p>
           </Notice>
         ))}

@@ -42,8 +42,9 @@ export function RequestedRouteCheck() {
   const host = url.replace(/^https?:\/\//, "").replace(/[/:?].*/s, "");
   const routes = url ? cluster.services.list.flatMap(({ spec }) => spec?.routes ?? []) : [];
   // A link from elsewhere must not make a manager request an address of its choice.
-  if (routes.some((route) => [route.host, route.host + route.path].includes(url)))
-    return <RouteCheckCard url={url} onClose={() => setUrl("")} />;
+  const checked = routes.find((route) => [route.host, route.host + route.path].includes(url));
+  // The key repeats the check after a change of the port.
+  if (checked) return <RouteCheckCard key={checked.port} url={url} onClose={() => setUrl("")} />;
   return (
     host && (
       <div class="row">

@@ -29,6 +29,7 @@ export function AddNodeDialog() {
   const rotation = useAction();
   const rotate = () => rotation.run(() => api.control.getJoinToken({ role, rotate: true }));
   const version = cluster.nodes.list.find(({ leader }) => leader)?.description?.agentVersion;
+  const roleOption = role === NodeRole.MANAGER ? " --role manager" : "";
   const joined = cluster.nodes.list
     .filter(({ id, status }) => !known.has(id) && status?.state === NodeState.READY)
     .map(nameOf);
@@ -47,10 +48,18 @@ export function AddNodeDialog() {
         {role === NodeRole.MANAGER && joined.length === 0 && (
           <QuorumNotice managers={managerCount() + 1} />
         )}
+        <div>
+          Open the cluster's ports between all nodes: by default, TCP 2377, UDP 2377 and UDP 2378.
+          Then run this on a manager, which installs Shoal on the new host and joins it:
+          <Snippet text={`sudo ctl node add ssh://root@HOST${roleOption}`} />
+        </div>
+        <p>If the manager cannot reach the host over SSH, do this on the new host instead:</p>
         <ol class="instructions">
           <li>
-            Install Shoal {version} on the new host, but do not start it. Open the cluster's ports
-            between all nodes: by default, TCP 2377, UDP 2377 and UDP 2378.
+            Set <code>RELEASE</code> to the URL of the files of Shoal {version}, and install it:
+            <Snippet
+              text={`curl -fsSLO "$RELEASE/get-shoal.sh"\nsudo sh get-shoal.sh --version ${version} "$RELEASE"`}
+            />
           </li>
           <li>
             Add these lines at the top of <code>/etc/shoal/agent.toml</code>:

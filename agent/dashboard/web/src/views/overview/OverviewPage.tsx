@@ -1,5 +1,10 @@
+import { LibraryIcon } from "lucide-preact";
 import { Link } from "wouter-preact";
+import { api } from "@/api/client";
+import { type Query, useQuery } from "@/api/hooks";
+import type { GetClusterStatusResponse } from "@/generated";
 import { formatNumber } from "@/model/format";
+import { protectionGaps } from "@/model/protection";
 import { cluster } from "@/state/cluster";
 import {
   alertStatus,
@@ -12,33 +17,51 @@ import {
   stackStatus,
   taskStatus,
 } from "@/state/status";
-import { isLimitedViewer } from "@/state/user";
+import { canDeploy, isLimitedViewer } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
+import { Empty } from "@/ui/states";
 import { AlertList } from "@/views/alerts/AlertList";
-import { DeployButton } from "@/views/deploy/DeployButton";
+import { CatalogButton, DeployButton } from "@/views/deploy/DeployButton";
 import { Operations } from "@/views/operations/Operations";
 import { Capacity } from "@/views/usage/Capacity";
 import { NodeMap } from "./NodeMap";
+import { Protection } from "./Protection";
 import { RecentDeploys } from "./RecentDeploys";
 import { RecoveryNotice } from "./RecoveryNotice";
 
 const MAX_ALERTS = 4;
+const STATUS_INTERVAL_MS = 10_000;
+
+/** Returns the cluster's health, or nothing while it is unknown whether its data is protected. */
+function health(statuses: Status[], { data }: Query<GetClusterStatusResponse>): Status | undefined {
+  const [worst] = statuses.filter(isProblem).sort(byUrgency);
+  if (worst) return { tone: worst.tone, label: "Needs attention" };
+  if (!data) return undefined;
+  return protectionGaps(data, cluster.volumes.list).length > 0
+    ? { tone: "warning", label: "Not fully protected" }
+    : { tone: "good", label: "Healthy" };
+}
 
 export function OverviewPage() {
   const alerts = cluster.alerts.list;
   const nodes = cluster.nodes.list.map(nodeStatus);
   const services = cluster.services.list.map(serviceStatus);
-  const [worst] = [...alerts.map(alertStatus), ...nodes, ...services]
-    .filter(isProblem)
-    .sort(byUrgency);
-  const health: Status = worst
-    ? { tone: worst.tone, label: "Needs attention" }
-    : { tone: "good", label: "Healthy" };
+  const statuses = [...alerts.map(alertStatus), ...nodes, ...services];
+  const report = useQuery((options) => api.alerts.getClusterStatus({}, options), [], {
+    intervalMs: STATUS_INTERVAL_MS,
+  });
 
   return (
-    <Page title="Overview" status={health} actions={<DeployButton />}>
-      <RecoveryNotice />
+    <Page title="Overview" status={health(statuses, report)} actions={<DeployButton />}>
+      <RecoveryNotice recovery={report.data?.recovery} />
+      {services.length === 0 && canDeploy() && (
+        <Card>
+          <Empty icon={LibraryIcon} title="Install an application" action={<CatalogButton />}>
+            Choose one from the catalog, or deploy your own compose file or Git repository.
+          </Empty>
+        </Card>
+      )}
       <div class="tiles">
         <Tile title="Nodes" href="/nodes" statuses={nodes} />
         <Tile title="Stacks" href="/stacks" statuses={cluster.stacks.list.map(stackStatus)} />
@@ -64,6 +87,7 @@ export function OverviewPage() {
           >
             <AlertList alerts={alerts} limit={MAX_ALERTS} />
           </Card>
+          {!isLimitedViewer() && <Protection report={report} />}
           <NodeMap />
         </div>
         <div class="column">

@@ -1,9 +1,5 @@
-import { api } from "@/api/client";
-import { useQuery } from "@/api/hooks";
 import { type ClusterRecovery, RecoveryMode, RecoveryStep } from "@/generated";
 import { Notice } from "@/ui/states";
-
-const STATUS_INTERVAL_MS = 10_000;
 
 function describe({ mode, step }: ClusterRecovery): string | undefined {
   if (step !== RecoveryStep.UNSPECIFIED) return "No task starts until the volumes are restored.";
@@ -20,11 +16,8 @@ function describe({ mode, step }: ClusterRecovery): string | undefined {
 }
 
 /** Warns that the cluster was restored from a backup and has not been resumed. */
-export function RecoveryNotice() {
-  const { data } = useQuery((options) => api.alerts.getClusterStatus({}, options), [], {
-    intervalMs: STATUS_INTERVAL_MS,
-  });
-  const text = data?.recovery && describe(data.recovery);
+export function RecoveryNotice({ recovery }: { recovery?: ClusterRecovery }) {
+  const text = recovery && describe(recovery);
   return text ? (
     <Notice tone="warning" title="This cluster was restored from a backup">
       {text}

@@ -13,7 +13,7 @@ import { Card } from "@/ui/Card";
 import { DialogButton, openDialog } from "@/ui/Dialog";
 import { Loaded } from "@/ui/states";
 import { GitNotice } from "@/views/git/summary";
-import { AddDomainDialog, RemoveDomainDialog } from "./domainDialogs";
+import { AddDomainDialog, ChangePortDialog, RemoveDomainDialog } from "./domainDialogs";
 import { ImageDialog, VariableDialog } from "./serviceDialogs";
 
 /** The settings of a service that a form can change. */
@@ -56,7 +56,19 @@ export function ServiceForms({ service }: { service: Service }) {
             <ul class="list">
               {routes.map((route) => (
                 <li key={route.host + route.path}>
-                  <div>{route.host + route.path}</div>
+                  <div>
+                    {route.host + route.path}
+                    <small>{route.redirect || `Port ${route.port}`}</small>
+                  </div>
+                  {!route.redirect && (
+                    <IconButton
+                      label={`Change the port of ${route.host}${route.path}`}
+                      icon={PencilIcon}
+                      onClick={() =>
+                        openDialog(<ChangePortDialog service={service} route={route} />)
+                      }
+                    />
+                  )}
                   <IconButton
                     label={`Remove ${route.host}${route.path}`}
                     icon={Trash2Icon}

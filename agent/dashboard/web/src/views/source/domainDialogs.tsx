@@ -1,3 +1,4 @@
+import type { ComponentProps } from "preact";
 import { useState } from "preact/hooks";
 import { navigate } from "wouter-preact/use-browser-location";
 import {
@@ -10,7 +11,13 @@ import {
 } from "@/generated";
 import { missingDomainGrants } from "@/model/git";
 import { nameOf } from "@/model/objects";
-import { addRoutes, copyRoutes, removeRoute, unpublishPort } from "@/model/source/routes";
+import {
+  addRoutes,
+  copyRoutes,
+  removeRoute,
+  setRoutePort,
+  unpublishPort,
+} from "@/model/source/routes";
 import { cluster, stackNameOf } from "@/state/cluster";
 import { isJob } from "@/state/status";
 import { canManage } from "@/state/user";
@@ -45,6 +52,26 @@ function publishedAmong(ports: PortSpec[], targets: number[]): number[] {
   );
   return [...new Set(targets)].filter((target) =>
     single.some(({ targetPort }) => targetPort === target),
+  );
+}
+
+/** Makes the stack's page check a route. */
+function requestCheck(host: string, path = "") {
+  navigate(`?check=${encodeURIComponent(host + path)}`, { replace: true });
+}
+
+function PortField(props: ComponentProps<"input">) {
+  return (
+    <InputField
+      {...props}
+      label="Container port"
+      name="port"
+      type="number"
+      min={1}
+      max={65535}
+      required
+      hint="The port on which the service speaks HTTP. It need not be published."
+    />
   );
 }
 
@@ -83,8 +110,7 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
       return edited;
     };
     return reviewEdit(stackNameOf(service), edit, {
-      onDeployed: () =>
-        navigate(`?check=${encodeURIComponent(route.host + (path ?? ""))}`, { replace: true }),
+      onDeployed: () => requestCheck(route.host, path),
       missingGrants: ({ grants }) => missingDomainGrants(grants, route.host),
     });
   };
@@ -143,17 +169,7 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
         </Notice>
       )}
       {!original && (
-        <InputField
-          label="Container port"
-          name="port"
-          type="number"
-          min={1}
-          max={65535}
-          required
-          value={port}
-          onInput={(event) => setTypedPort(event.currentTarget.value)}
-          hint="The port on which the service speaks HTTP. It need not be published."
-        />
+        <PortField value={port} onInput={(event) => setTypedPort(event.currentTarget.value)} />
       )}
       {published.length > 0 && (
         <Checkbox
@@ -170,6 +186,21 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
         <option value="internal">Internal CA</option>
         <option value="none">None (plain HTTP)</option>
       </SelectField>
+    </FormDialog>
+  );
+}
+
+export function ChangePortDialog({ service, route }: { service: Service; route: HttpRoute }) {
+  const { host, path, port } = route;
+  const submit: SubmitHandler = (field) =>
+    reviewEdit(
+      stackNameOf(service),
+      (project) => setRoutePort(project, service.shortName, route, Number(field("port"))),
+      { onDeployed: () => requestCheck(host, path === "/" ? "" : path) },
+    );
+  return (
+    <FormDialog title={`Change the port of ${host}${path}`} submitLabel="Review" onSubmit={submit}>
+      <PortField defaultValue={port} />
     </FormDialog>
   );
 }

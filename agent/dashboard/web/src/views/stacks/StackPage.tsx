@@ -70,9 +70,9 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
   const overview = (
     <>
       <GitNotice source={gitSource} />
+      <RequestedRouteCheck />
       <Rollout stack={stack} />
       <Operations stack={name} />
-      <RequestedRouteCheck />
       {stack.spec?.cloneOrigin && (
         <Notice tone="neutral" title={`This stack is a clone of ${stack.spec.cloneOrigin.stack}`}>
           It has its own data and inherits no ports, host names or backups. Its secrets may still

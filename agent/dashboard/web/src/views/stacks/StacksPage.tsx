@@ -1,6 +1,6 @@
 import { LayersIcon } from "lucide-preact";
 import { Link } from "wouter-preact";
-import type { Stack } from "@/generated";
+import type { RouteStatus, Stack } from "@/generated";
 import { formatPort } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
@@ -12,8 +12,11 @@ import { Page } from "@/ui/Page";
 import { Empty } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
-import { DeployButton } from "@/views/deploy/DeployButton";
+import { CatalogButton, DeployButton } from "@/views/deploy/DeployButton";
 import { gitBadge, UndeployedSources } from "@/views/git/summary";
+import { RouteLink, useRoutes } from "@/views/ingress/RouteTable";
+
+const MAX_URLS = 3;
 
 function taskCounts(stack: Stack): string {
   const services = servicesOfStack(stack.id);
@@ -22,7 +25,23 @@ function taskCounts(stack: Stack): string {
   return `${sum("running")} / ${sum("desired")}`;
 }
 
-const COLUMNS: Column<LiveStack>[] = [
+function Addresses({ stack, routes }: { stack: Stack; routes: RouteStatus[] }) {
+  const urls = routes.filter((route) => route.stack === nameOf(stack)).map(({ url }) => url);
+  const ports = servicesOfStack(stack.id).flatMap((service) => service.ports.map(formatPort));
+  return (
+    <div>
+      {urls.slice(0, MAX_URLS).map((url) => (
+        <div key={url}>
+          <RouteLink url={url} />
+        </div>
+      ))}
+      {urls.length > MAX_URLS && <small>and {urls.length - MAX_URLS} more</small>}
+      <Tags values={ports} />
+    </div>
+  );
+}
+
+const columnsOf = (routes: RouteStatus[]): Column<LiveStack>[] => [
   {
     title: "Name",
     cell: (stack) => <Link href={paths.stack(nameOf(stack))}>{nameOf(stack)}</Link>,
@@ -31,10 +50,10 @@ const COLUMNS: Column<LiveStack>[] = [
   { title: "Services", cell: ({ id }) => servicesOfStack(id).length },
   { title: "Tasks", cell: taskCounts },
   {
-    title: "Published ports",
-    cell: ({ id }) => (
-      <Tags values={servicesOfStack(id).flatMap(({ ports }) => ports.map(formatPort))} />
-    ),
+    title: "URLs and ports",
+    kind: "text",
+    cell: (stack) => <Addresses stack={stack} routes={routes} />,
+    sortKey: (stack) => routes.find((route) => route.stack === nameOf(stack))?.url,
   },
   { title: "Revision", cell: ({ revision }) => `#${revision}` },
   { title: "Git", cell: (stack) => gitBadge(nameOf(stack)) },
@@ -46,8 +65,9 @@ const COLUMNS: Column<LiveStack>[] = [
 ];
 
 export function StacksPage() {
+  const routes = useRoutes().data?.routes ?? [];
   const empty = (
-    <Empty icon={LayersIcon} title="No stacks yet">
+    <Empty icon={LayersIcon} title="No stacks yet" action={<CatalogButton />}>
       A stack is an application that is deployed from compose files or from Git.
     </Empty>
   );
@@ -61,7 +81,7 @@ export function StacksPage() {
       <Card>
         <Table
           rows={cluster.stacks.list}
-          columns={COLUMNS}
+          columns={columnsOf(routes)}
           rowKey={({ id }) => id}
           searchText={nameOf}
           empty={empty}

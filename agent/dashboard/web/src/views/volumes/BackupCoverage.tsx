@@ -2,7 +2,7 @@ import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { BackupCoverage, ClusterVolume } from "@/generated";
-import { isHostPath } from "@/model/objects";
+import { isGapOf } from "@/model/protection";
 import { Notice } from "@/ui/states";
 import { Message } from "@/ui/text";
 
@@ -17,9 +17,7 @@ export function useBackupCoverage(): BackupCoverage | undefined {
 
 /** Returns why the scheduled backups do not protect a volume. */
 export function gapOf(volume: ClusterVolume, coverage?: BackupCoverage): string | undefined {
-  const name = `${isHostPath(volume) ? "path" : "volume"} ${volume.name}`;
-  const subjects = [name, `${name} on node ${volume.nodeName}`];
-  return coverage?.gaps.find(({ subject }) => subjects.includes(subject))?.reason;
+  return coverage?.gaps.find((gap) => isGapOf(gap, volume))?.reason;
 }
 
 export function BackupGaps({ coverage }: { coverage: BackupCoverage }) {

@@ -1,0 +1,88 @@
+// Gives a title and a link to each finding in the cluster status, which `ctl status` prints too.
+// The managers decide what is unprotected.
+
+import {
+  type BackupCoverage,
+  type BackupGap,
+  type ClusterVolume,
+  type GetClusterStatusResponse,
+  type HealthCount,
+  VolumeProtection,
+} from "@/generated";
+import { capitalize, plural } from "./format";
+import { isHostPath } from "./objects";
+import { paths } from "./paths";
+
+/** The Backups page lists the others. */
+const MAX_BACKUP_GAPS = 5;
+
+export interface ProtectionGap {
+  title: string;
+  detail: string;
+  /** The page on which to close the gap. */
+  href: string;
+}
+
+export function isGapOf({ subject }: BackupGap, volume: ClusterVolume): boolean {
+  const name = `${isHostPath(volume) ? "path" : "volume"} ${volume.name}`;
+  return [name, `${name} on node ${volume.nodeName}`].includes(subject);
+}
+
+function policyGaps({ policy, backedUpAt }: BackupCoverage): ProtectionGap[] {
+  const href = "/backups";
+  if (!policy) {
+    const detail = "The cluster state and the local images are not backed up.";
+    return [{ title: "No backup policy", detail, href }];
+  }
+  if (backedUpAt) return [];
+  return [{ title: "No complete backup yet", detail: "The cluster cannot be restored.", href }];
+}
+
+function dataGaps(coverage: BackupCoverage, volumes: readonly ClusterVolume[]): ProtectionGap[] {
+  const listed = coverage.gaps.slice(0, MAX_BACKUP_GAPS).map((gap) => {
+    const volume = volumes.find((candidate) => isGapOf(gap, candidate));
+    return {
+      title: `Not covered by backups: ${gap.subject}`,
+      detail: capitalize(gap.reason),
+      href: volume ? paths.volume(volume.id) : "/backups",
+    };
+  });
+
+  const others = coverage.gaps.length - listed.length + coverage.omittedGaps;
+  if (others === 0) return listed;
+  return [
+    ...listed,
+    { title: `Not covered by backups: ${others} more`, detail: "", href: "/backups" },
+  ];
+}
+
+function mirrorGaps({ mirrors }: GetClusterStatusResponse): ProtectionGap[] {
+  return Object.entries(mirrors)
+    .filter(([, { protection }]) => protection !== VolumeProtection.PROTECTED)
+    .map(([name, { message }]) => ({
+      title: `Not protected by its mirror: volume ${name}`,
+      detail: capitalize(message),
+      href: paths.volume(name),
+    }));
+}
+
+function notifierGaps({ healthy, total }: HealthCount): ProtectionGap[] {
+  const href = "/alerts";
+  if (total === 0) return [{ title: "No notifiers", detail: "Nobody is told about alerts.", href }];
+  if (healthy === total) return [];
+  const title = `${total - healthy} of ${plural(total, "notifier")} failing`;
+  return [{ title, detail: "Alerts may not reach you.", href }];
+}
+
+/** Lists what is unprotected. The status of a limited viewer has none of these findings. */
+export function protectionGaps(
+  status: GetClusterStatusResponse,
+  volumes: readonly ClusterVolume[],
+): ProtectionGap[] {
+  const { backupCoverage: coverage, notifiers } = status;
+  return [
+    ...(coverage ? [...policyGaps(coverage), ...dataGaps(coverage, volumes)] : []),
+    ...mirrorGaps(status),
+    ...(notifiers ? notifierGaps(notifiers) : []),
+  ];
+}
