@@ -93,15 +93,43 @@ impl Tasks {
 
 /// Returns the services that any of `tasks` depends on. The members of a cycle stop together.
 fn needed_services<'a>(tasks: &[&'a Task]) -> BTreeSet<&'a str> {
-    let mut edges = BTreeSet::new();
+    let mut uses: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for task in tasks {
         // Managers of release 0.1 send no dependencies.
         let shared = task.colocated_tasks.iter().map(|colocated| &colocated.service);
         let used = task.dependencies.iter().chain(shared);
-        edges.extend(used.map(|used| (task.service_name.as_str(), used.as_str())));
+        uses.entry(task.service_name.as_str()).or_default().extend(used.map(String::as_str));
     }
-    let acyclic = edges.iter().filter(|(user, used)| !edges.contains(&(*used, *user)));
-    acyclic.map(|(_, used)| *used).collect()
+
+    let reached: BTreeMap<&str, BTreeSet<&str>> =
+        uses.keys().map(|service| (*service, all_used_by(service, &uses))).collect();
+    let mut needed = BTreeSet::new();
+    for (user, all_used) in &reached {
+        for used in all_used {
+            let is_in_same_cycle = reached.get(used).is_some_and(|back| back.contains(user));
+            if !is_in_same_cycle {
+                needed.insert(*used);
+            }
+        }
+    }
+    needed
+}
+
+/// Returns the services that `service` uses, directly or through others.
+fn all_used_by<'a>(
+    service: &str,
+    uses: &BTreeMap<&'a str, BTreeSet<&'a str>>,
+) -> BTreeSet<&'a str> {
+    let mut found = uses.get(service).cloned().unwrap_or_default();
+    let mut pending = Vec::from_iter(found.iter().copied());
+    while let Some(user) = pending.pop() {
+        for used in uses.get(user).into_iter().flatten() {
+            if found.insert(*used) {
+                pending.push(*used);
+            }
+        }
+    }
+    found
 }
 
 /// Waits until the step of the task `id` is later than `known`, and returns it.
@@ -137,5 +165,14 @@ mod tests {
     fn cycle_stops_before_its_dependencies() {
         let (a, b) = (task("a", &["a", "b", "db"]), task("b", &["a", "b", "db"]));
         assert_eq!(needed_services(&[&a, &b, &task("db", &[])]), ["db"].into());
+    }
+
+    #[test]
+    fn members_of_a_longer_cycle_stop_together() {
+        let (a, b, c) = (task("a", &["b"]), task("b", &["c"]), task("c", &["a", "db"]));
+        assert_eq!(needed_services(&[&a, &b, &c]), ["db"].into());
+
+        let web = task("web", &["a"]);
+        assert_eq!(needed_services(&[&web, &a, &b, &c]), ["a", "b", "c", "db"].into());
     }
 }
