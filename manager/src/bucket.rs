@@ -1,5 +1,7 @@
 //! Asks an S3 server what the bucket of the backups keeps of overwritten and deleted objects.
 
+mod minio;
+
 use std::time::Duration;
 
 use reqwest::Url;
@@ -62,7 +64,17 @@ async fn ask(address: &str, variables: &[u8]) -> Result<BucketStatus, BucketErro
         answer => answer?,
     };
     let lock = get(&bucket, &credentials, "object-lock").await;
-    classify(&versioning, lock)
+    let status = classify(&versioning, lock)?;
+    if status.protection() != BucketProtection::Locked {
+        return Ok(status);
+    }
+
+    let detail = match minio::is_exposed(&bucket).await {
+        Ok(false) => return Ok(status),
+        Ok(true) => minio::EXPOSED_DETAIL.to_owned(),
+        Err(error) => format!("its lock is unknown: {error}"),
+    };
+    Ok(BucketStatus { protection: BucketProtection::Versioned.into(), detail })
 }
 
 /// Parses `[SCHEME://]HOST/BUCKET[/PREFIX]`. As in restic, the scheme defaults to HTTPS.
