@@ -153,11 +153,16 @@ impl CommitArchive {
         id: &str,
         path: &str,
     ) -> Result<(Repository, File), FetchError> {
+        let lacks_token = self.source.remote.basic_auth.is_some() && remote.basic_auth.is_none();
+        let hint = if lacks_token { "; the token is not used for another owner" } else { "" };
+
         let Self { client, scope, downloads, files, .. } = self;
         let (url, role) = (remote.url.clone(), Role::Submodule(path));
         match Repository::fetch(client, scope, remote, id, role, downloads, *files).await {
             Ok((repository, _, archive)) => Ok((repository, archive)),
-            Err(FetchError::Remote(cause)) => Err(FetchError::Remote(format!("{url}: {cause}"))),
+            Err(FetchError::Remote(cause)) => {
+                Err(FetchError::Remote(format!("{url}: {cause}{hint}")))
+            }
             Err(error) => Err(error),
         }
     }

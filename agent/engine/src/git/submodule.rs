@@ -41,7 +41,24 @@ pub(super) async fn locate(
 
     let declared = declared_url(&settings, path).ok_or(SubmoduleError::NoUrl)?;
     let (url, parts) = resolve(&parent.remote.url, &parent.remote.parts, declared)?;
-    Ok((RemoteRepository { url, parts, ..parent.remote.clone() }, id.trim_end().to_owned()))
+    let mut remote = RemoteRepository { url, parts, ..parent.remote.clone() };
+    // A token often reads all that its user can, whereas a deploy key is added to each repository.
+    if !has_same_owner(&parent.remote.parts.path, &remote.parts.path) {
+        remote.basic_auth = None;
+    }
+    Ok((remote, id.trim_end().to_owned()))
+}
+
+/// Returns whether two repository paths start with the same user, organization or top-level group.
+fn has_same_owner(parent: &str, submodule: &str) -> bool {
+    let (parent, submodule) = (parent.to_ascii_lowercase(), submodule.to_ascii_lowercase());
+    // A server may decode these to "../".
+    let may_leave = ["%2e", "%2f", "%5c"].into_iter().any(|code| submodule.contains(code));
+    !may_leave && owner(&parent) == owner(&submodule)
+}
+
+fn owner(path: &str) -> Option<&str> {
+    path.trim_matches('/').split_once('/').map(|(owner, _)| owner)
 }
 
 /// Returns `remote` with ".git" appended, if it uses a token and lacks that suffix.
@@ -163,6 +180,21 @@ mod tests {
             }
         }
         assert_eq!(resolved(SCP, "../../-oProxyCommand"), Err(InvalidUrl));
+    }
+
+    #[test]
+    fn token_is_only_for_repositories_of_the_same_owner() {
+        for (parent, submodule, expected) in [
+            ("/acme/shop.git", "/acme/lib.git", true),
+            ("/acme/web/shop", "/Acme/tools/lib", true),
+            ("/shop.git", "/lib.git", true),
+            ("/acme/shop.git", "/bank/lib.git", false),
+            ("/acme/shop.git", "/acme-bank/lib.git", false),
+            ("/acme/shop.git", "/acme/%2E%2E/bank/lib.git", false),
+            ("/shop.git", "/bank/lib.git", false),
+        ] {
+            assert_eq!(has_same_owner(parent, submodule), expected, "{parent} {submodule}");
+        }
     }
 
     #[test]
