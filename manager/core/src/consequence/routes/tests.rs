@@ -184,6 +184,21 @@ fn port_that_is_not_left_out_is_harmless_or_needs_consent() {
 }
 
 #[test]
+fn port_does_not_bypass_the_rule_for_one_path() {
+    let admin = HttpRoute { path: "/admin".to_owned(), ..restricted() };
+    let current = app(&[route("a.lan"), admin]);
+
+    // Without a route, the port is the only way to the open paths.
+    for (routes, asks) in [(vec![route("a.lan")], false), (vec![], true)] {
+        let deployed = Fixture::new(&[with_port(&routes, port(8080)), current.clone()]);
+        for (fixture, outcome) in ways_back(&deployed) {
+            assert_eq!(outcome.asked == [Kind::PublicRoute], asks, "{outcome:?}");
+            assert!(asks || fixture.spec("app_web").ports.is_empty(), "{outcome:?}");
+        }
+    }
+}
+
+#[test]
 fn rule_that_cannot_be_kept_needs_consent() {
     let stripped = HttpRoute { path: "/app".to_owned(), strip_prefix: true, ..route("a.lan") };
     let admin = HttpRoute { path: "/app/admin".to_owned(), ..restricted() };

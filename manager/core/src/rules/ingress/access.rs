@@ -4,7 +4,8 @@
 //! that they serve, so a rule also survives if the earlier route has a wildcard or a shorter path.
 //! A backend that clients now reach only through restricted routes stays protected: its routes on
 //! other hosts get the rules too, and its port is not published. A route stays open if its location is
-//! public now, or if the earlier revision already had those rules beside it.
+//! public now, or if the earlier revision already had those rules beside it. If only some paths of a backend
+//! are restricted, those paths get the rules on the other hosts, and the port is not published either.
 
 mod comparison;
 mod layout;
@@ -62,6 +63,8 @@ pub(crate) struct CurrentRules<'a> {
     unchanged: Vec<&'a ServiceSpec>,
     /// One restricted route of each protected backend.
     guards: Vec<Routed<'a>>,
+    /// The restricted routes of the backends that are open at other paths.
+    path_guards: Vec<Routed<'a>>,
     ingress_ports: [u16; 2],
 }
 
@@ -80,8 +83,10 @@ impl<'a> CurrentRules<'a> {
 
         let current = Layout::new(services.iter().copied().map(|service| &*service.spec));
         let unchanged = services.into_iter().filter(|service| !is_replaced(service));
+        let guards = current.guards();
         Some(Self {
-            guards: current.guards(),
+            path_guards: current.path_guards(&guards),
+            guards,
             current,
             unchanged: unchanged.map(|service| &*service.spec).collect(),
             ingress_ports: super::settings(store).ports(),

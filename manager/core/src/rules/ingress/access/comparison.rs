@@ -85,14 +85,28 @@ pub(super) struct Comparison<'a> {
     next: Layout<'a>,
     /// The current route of each protected backend, by that backend's place in `next`.
     guards: BTreeMap<Backend<'a>, Routed<'a>>,
+    /// All restricted routes of those backends in `guards` that are open at other paths.
+    path_guards: BTreeMap<Backend<'a>, Vec<Routed<'a>>>,
 }
 
 impl<'a> Comparison<'a> {
     pub(super) fn new(rules: &'a CurrentRules<'a>, restored: &[&'a ServiceSpec]) -> Self {
         let next = Layout::new(rules.unchanged.iter().copied().chain(restored.iter().copied()));
         let remaining = rules.guards.iter().filter(|guard| next.specs.contains_key(guard.service));
-        let guards = remaining.filter_map(|guard| Some((next.backend(*guard)?, *guard))).collect();
-        Self { rules, restored: Layout::new(restored.iter().copied()), next, guards }
+        let mut guards: BTreeMap<Backend<'a>, Routed<'a>> =
+            remaining.filter_map(|guard| Some((next.backend(*guard)?, *guard))).collect();
+
+        let mut path_guards: BTreeMap<Backend<'a>, Vec<Routed<'a>>> = BTreeMap::new();
+        for guard in rules.path_guards.iter().copied() {
+            if next.specs.contains_key(guard.service)
+                && let Some(backend) = next.backend(guard)
+                && (path_guards.contains_key(&backend) || !guards.contains_key(&backend))
+            {
+                guards.entry(backend).or_insert(guard);
+                path_guards.entry(backend).or_default().push(guard);
+            }
+        }
+        Self { rules, restored: Layout::new(restored.iter().copied()), next, guards, path_guards }
     }
 
     /// Returns the rules that the restored routes lack.
@@ -128,8 +142,8 @@ impl<'a> Comparison<'a> {
         let mut budget = Budget::new(MAX_WORK);
         let mut overlaps = Vec::new();
         for restored in self.restored.all_routes() {
-            let guard = self.next.backend(restored).and_then(|backend| self.guards.get(&backend));
-            let Some(current) = guard.copied() else { continue };
+            let Some(backend) = self.next.backend(restored) else { continue };
+            let Some(current) = self.guards.get(&backend).copied() else { continue };
 
             let (host, path) = (restored.route.host.as_str(), restored.route.path.as_str());
             let served = now.routes.serving(host, path).copied();
@@ -143,10 +157,36 @@ impl<'a> Comparison<'a> {
                 continue;
             }
 
-            let overlap = Overlap { host, path, current, restored };
-            budget.spend(overlap.work())?;
-            if !self.restores_guard(current, &mut budget)? {
-                overlaps.push(overlap);
+            let found = match self.path_guards.get(&backend) {
+                Some(guards) => self.guarded_paths(restored, guards, &mut budget)?,
+                None => vec![Overlap { host, path, current, restored }],
+            };
+            for overlap in found {
+                budget.spend(overlap.work())?;
+                if !self.restores_guard(overlap.current, &mut budget)? {
+                    overlaps.push(overlap);
+                }
+            }
+        }
+        Ok(overlaps)
+    }
+
+    /// Returns the paths that `restored` serves, and that one of `guards` serves on its own host.
+    fn guarded_paths(
+        &self,
+        restored: Routed<'a>,
+        guards: &[Routed<'a>],
+        budget: &mut Budget,
+    ) -> Result<Vec<Overlap<'a>>, Exhausted> {
+        let host = restored.route.host.as_str();
+        let mut overlaps = Vec::new();
+        for current in guards.iter().copied() {
+            let (guarded, served) = (current.route.path.as_str(), restored.route.path.as_str());
+            let path = if guarded.len() > served.len() { guarded } else { served };
+            budget.spend(LOOKUP_WORK + path.len())?;
+
+            if self.rules.current.serves(current, path) && self.next.serves(restored, path) {
+                overlaps.push(Overlap { host, path, current, restored });
             }
         }
         Ok(overlaps)
@@ -272,7 +312,9 @@ impl<'a> Comparison<'a> {
                 if !reachable.contains(&backend) {
                     let has_rules =
                         guard.route.forward_auth.is_none() || has_auth_service(guard.route);
-                    if !(can_add_routes && has_rules && self.has_room_for(guard, backend)) {
+                    // The guard's route alone would not serve the backend's open paths.
+                    let is_enough = has_rules && !self.path_guards.contains_key(&backend);
+                    if !(can_add_routes && is_enough && self.has_room_for(guard, backend)) {
                         continue;
                     }
                     let mut route = guard.route.clone();

@@ -94,6 +94,12 @@ impl<'a> Layout<'a> {
         self.routes.0.values().flat_map(BTreeMap::values).copied()
     }
 
+    /// Returns whether `routed` gets the requests for `path` on its host.
+    pub(super) fn serves(&self, routed: Routed<'_>, path: &str) -> bool {
+        let serving = self.routes.serving(&routed.route.host, path);
+        serving.is_some_and(|serving| serving.route.path == routed.route.path)
+    }
+
     /// Returns the name of the service whose network namespace `service` uses.
     pub(super) fn namespace(&self, service: &'a str) -> &'a str {
         let next = |name: &&'a str| self.network_mode(name)?.service();
@@ -190,5 +196,29 @@ impl<'a> Layout<'a> {
             .into_values()
             .filter_map(|routes| routes.into_iter().min_by_key(|routed| routed.route.path.len()));
         widest.collect()
+    }
+
+    /// Returns the restricted routes of each backend that is only partly open, such as a public site
+    /// with a rule for `/admin`. `guards` are the result of [`Self::guards`].
+    pub(super) fn path_guards(&self, guards: &[Routed<'a>]) -> Vec<Routed<'a>> {
+        let mut partly_open = self.restricted_routes();
+        self.take_published(&mut partly_open);
+        partly_open.retain(|backend, _| !self.is_on_host(*backend));
+        for backend in guards.iter().filter_map(|guard| self.backend(*guard)) {
+            partly_open.remove(&backend);
+        }
+
+        let mut restricted = RouteIndex::new();
+        for routed in partly_open.values().flatten().copied() {
+            restricted.insert(&routed.route.host, &routed.route.path, routed);
+        }
+        // A host without any rule already leads to every path of its backend.
+        for whole in self.all_routes().filter(|routed| routed.route.path.len() <= 1) {
+            let has_rules = restricted.matching(&whole.route.host).next().is_some();
+            if !has_rules && let Some(backend) = self.backend(whole) {
+                partly_open.remove(&backend);
+            }
+        }
+        partly_open.into_values().flatten().collect()
     }
 }
