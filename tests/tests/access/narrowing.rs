@@ -83,6 +83,14 @@ fn limited_viewer_learns_nothing_about_other_stacks() {
     }
     assert!(!ann.must("node inspect m1").contains("vault"));
 
+    // The summaries neither fail nor present what is hidden as absent.
+    assert!(!ann.must("info").contains("vault"));
+    let status = ann.run("status");
+    assert!(
+        status.stdout.contains("Nodes:") && !status.stdout.contains("Notifiers:"),
+        "{status:?}"
+    );
+
     for line in [
         "stack ps vault",
         "stack logs vault",
