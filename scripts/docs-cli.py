@@ -18,9 +18,11 @@ NOTICE = "<!-- Generated from --help by `make docs-generate`. Do not edit. -->\n
 @functools.cache
 def help_text(command):
     program, *words = command.split()
+    # "ctl --help" is only an overview.
+    arguments = ["help", "--all"] if command == "ctl" else [*words, "--help"]
     # The help depends on environment variables and the terminal width, so hide both.
     text = subprocess.run(
-        [ROOT / "target/debug" / program, *words, "--help"],
+        [ROOT / "target/debug" / program, *arguments],
         env={}, stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", check=True,
     ).stdout
     return re.sub(r" +$", "", text, flags=re.M).strip()

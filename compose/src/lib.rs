@@ -109,7 +109,12 @@ pub fn load(
     options: &LoadOptions<'_>,
     read: ReadFile<'_>,
 ) -> Result<LoadedProject, Errors> {
-    let mut project = resolve(files, options, read)?;
+    let (mut project, versions) = resolve(files, options, read)?;
+    // The key is harmless, so a deploy does not mention it.
+    for location in versions {
+        project.log.warn(location, "version: is obsolete and has no effect; it can be removed");
+    }
+
     let warnings = project.log.finish()?;
     Ok(LoadedProject { project, warnings })
 }
@@ -130,7 +135,7 @@ pub fn load_stack(
     let read = |path: &str| {
         read(path).inspect(|text| drop(texts.borrow_mut().insert(path.to_owned(), text.clone())))
     };
-    let mut project = resolve(files, options, &read)?;
+    let (mut project, _) = resolve(files, options, &read)?;
 
     let mut log = std::mem::take(&mut project.log);
     if log.is_too_large() {
@@ -180,12 +185,12 @@ pub fn variables(
 }
 
 /// Merges `files` into a project. Fails only on invalid or empty YAML; other errors go to the
-/// project's log.
+/// project's log. Also returns the locations of the `version` keys.
 fn resolve(
     files: Vec<SourceFile>,
     options: &LoadOptions<'_>,
     read: ReadFile<'_>,
-) -> Result<Project, Errors> {
+) -> Result<(Project, Vec<syntax_tree::SourceLocation>), Errors> {
     let mut loader = Loader::new(read);
     // Parse every file before checking for failures, so that all syntax errors are reported.
     let parsed: Vec<_> = files.into_iter().map(|file| loader.parse(file)).collect();
@@ -215,7 +220,7 @@ fn resolve(
         );
     }
 
-    let Loader { log, environments, .. } = loader;
+    let Loader { log, environments, versions, .. } = loader;
     let dir = options.working_dir;
-    Ok(Project::new(root, name, options.profiles, dir, environments, log, read))
+    Ok((Project::new(root, name, options.profiles, dir, environments, log, read), versions))
 }

@@ -36,6 +36,8 @@ pub(crate) struct Loader<'a> {
     pub(crate) environments: Environments,
     /// Cache of included projects.
     included: BTreeMap<IncludeKey, Node>,
+    /// The locations of the obsolete `version` keys.
+    pub(crate) versions: Vec<SourceLocation>,
 }
 
 /// Cache key of an included project: parent environment index, directory, compose files and env
@@ -79,6 +81,7 @@ impl<'a> Loader<'a> {
     pub(crate) fn new(files: ReadFile<'a>) -> Self {
         Self {
             log: Log::default(),
+            versions: Vec::new(),
             files,
             file_indexes: BTreeMap::new(),
             bases: BTreeMap::new(),
@@ -175,8 +178,7 @@ impl<'a> Loader<'a> {
 
         let version = document.as_map_mut().and_then(|entries| entries.swap_remove("version"));
         if let Some(version) = version {
-            let rule = "version: is obsolete and has no effect; it can be removed";
-            self.log.warn(version.location, rule);
+            self.versions.push(version.location);
         }
         document
     }

@@ -48,6 +48,14 @@ pub struct Stack {
 }
 
 impl Stack {
+    /// Returns the short names of the services whose `restart` key has the value `policy`.
+    #[must_use]
+    pub fn services_with_restart(&self, policy: &str) -> Vec<&str> {
+        let services = self.project.services();
+        let matching = services.filter(|(_, node)| node.text_of("restart") == Some(policy));
+        matching.map(|(key, _)| key.name.as_str()).collect()
+    }
+
     /// Returns the project that the stack was converted from.
     #[must_use]
     pub fn project(&self) -> &Project {

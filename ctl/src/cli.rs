@@ -8,6 +8,7 @@ pub(crate) mod bool_flag;
 pub(crate) mod completion;
 pub(crate) mod connection;
 pub(crate) mod docker_config;
+pub(crate) mod guess;
 pub(crate) mod help;
 pub(crate) mod known_names;
 pub(crate) mod lazy_args;

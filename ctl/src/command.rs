@@ -51,8 +51,8 @@ use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::lazy_args::LazyArgs;
 use crate::cli::{
-    bool_flag, completion, docker_config, help, lazy_args, man_pages, older_agent, rules, suggest,
-    unsupported,
+    bool_flag, completion, docker_config, guess, help, lazy_args, man_pages, older_agent, rules,
+    suggest, unsupported,
 };
 use crate::client::{Client, ReadConsistency};
 pub(crate) use crate::ui::listing::{ListArgs, Listing};
@@ -133,8 +133,8 @@ enum Command {
     /// Manage where alerts are sent
     #[command(subcommand)]
     Notify(LazyArgs<notify::Command>),
-    /// Manage the backups of the cluster and its data
-    #[command(subcommand)]
+    /// Back up and restore the cluster, stacks and volumes
+    #[command(subcommand, after_help = backup::RELATED_COMMANDS)]
     Backup(LazyArgs<backup::BackupCommand>),
     /// Manage the cluster
     #[command(subcommand)]
@@ -166,7 +166,7 @@ enum Command {
     /// Manage networks
     #[command(subcommand)]
     Network(LazyArgs<network::Command>),
-    /// Manage volumes on this node
+    /// Manage, move and back up volumes
     #[command(subcommand)]
     Volume(LazyArgs<volume::Command>),
     /// Manage images on this node
@@ -252,6 +252,13 @@ impl Cli {
             crate::host::credentials::set_config_dir(dir);
         }
 
+        if help::is_full_list_requested(&words)
+            && let Err(help) =
+                help::with_groups(Self::command()).try_get_matches_from(["ctl", "--help"])
+        {
+            return Err(help);
+        }
+
         let command = bool_flag::allow_values(lazy_args::build_for(&words, Self::command));
         docker_config::add_prune_filters(&command, &mut words);
         let command = docker_config::apply_defaults(command, &words);
@@ -266,7 +273,7 @@ impl Cli {
         };
 
         let render_help =
-            |words| help::with_groups(Self::command()).try_get_matches_from(words).err();
+            |words| help::with_overview(Self::command()).try_get_matches_from(words).err();
         Err(match error.kind() {
             // Parse again so that help shows boolean flags without their optional values.
             ErrorKind::DisplayHelp => render_help(words).unwrap_or(error),
@@ -275,7 +282,7 @@ impl Cli {
                 words.push("-h".into());
                 render_help(words).unwrap_or(error)
             }
-            _ => unsupported::explain(error, &words),
+            _ => guess::explain(unsupported::explain(error, &words), &words),
         })
     }
 }

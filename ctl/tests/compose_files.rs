@@ -185,3 +185,10 @@ fn project_dir_follows_logical_pwd() {
         assert_eq!(sources(&model), [here, project.path("releases/shared")]);
     }
 }
+
+#[test]
+fn config_reports_the_obsolete_version_key() {
+    let project = Project::new(&[("compose.yml", "version: '3.9'\nservices: {a: {image: a}}")]);
+    let output = project.config("", &[], &[]);
+    assert!(output.warnings.contains("version: is obsolete"), "{}", output.warnings);
+}

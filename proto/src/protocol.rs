@@ -64,7 +64,9 @@ pub enum Feature {
     SnapshotRecords,
     /// The recovery key can be replaced, and nodes also read the repositories of earlier keys.
     KeyRotation,
-    /// An alert stores the actions that its next step recommends.
+    /// A revision's source records what its deploy has reported, and how it spells restart policies.
+    SourceNotes,
+    /// Alerts and the statuses of tasks store the actions that they recommend.
     AlertRemedies,
 }
 

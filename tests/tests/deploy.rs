@@ -7,6 +7,7 @@ mod examples;
 mod postgres_rollback;
 mod progress;
 mod project_files;
+mod quiet_output;
 mod round_trips;
 mod services;
 mod socket_example;

@@ -187,7 +187,9 @@ async fn submit(
                 return Ok(());
             }
         }
-        stack.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
+        for warning in crate::new_warnings(&client, stack).await {
+            note(format!("warning: {warning}"));
+        }
     }
 
     let mut preview = Preview {

@@ -157,27 +157,26 @@ pub enum MountNotice {
 }
 
 impl MountNotice {
-    fn write(&self, f: &mut fmt::Formatter<'_>, list: &str) -> fmt::Result {
+    /// Returns the statement about the mounts in `list`.
+    pub(crate) fn describe(&self, list: &str) -> String {
         match self {
-            Self::PinnedToNode { node } => write!(f, "Pinned to node {node}: {list}"),
-            Self::PinnedToData => write!(f, "Pinned to the node that has the data: {list}"),
-            Self::Copied => write!(
-                f,
+            Self::PinnedToNode { node } => format!("Pinned to node {node}: {list}"),
+            Self::PinnedToData => format!("Pinned to the node that has the data: {list}"),
+            Self::Copied => format!(
                 "Copied to the nodes: {list}; changes need another deploy, unless the mount has \
                  x-shoal-live"
             ),
-            Self::InVolume => write!(f, "Stored in the cluster: {list}"),
-            Self::CopiedToVolume => write!(f, "Too large for all nodes, so copied to one: {list}"),
+            Self::InVolume => format!("Stored in the cluster: {list}"),
+            Self::CopiedToVolume => format!("Too large for all nodes, so copied to one: {list}"),
             Self::KeptOnNode => {
-                write!(f, "Using the existing data on its node instead of the local files: {list}")
+                format!("Using the existing data on its node instead of the local files: {list}")
             }
-            Self::PerNode => write!(f, "Separate on each node, and not copied: {list}"),
-            Self::WritableCopy => write!(
-                f,
+            Self::PerNode => format!("Separate on each node, and not copied: {list}"),
+            Self::WritableCopy => format!(
                 "warning: each task gets a temporary copy of {list}; set x-shoal-live on a mount \
                  whose writes must persist"
             ),
-            Self::Replaced => write!(f, "Replaced on the host, so tasks restart: {list}"),
+            Self::Replaced => format!("Replaced on the host, so tasks restart: {list}"),
         }
     }
 }
@@ -212,7 +211,7 @@ impl fmt::Display for Event {
                         )
                     })
                     .collect();
-                notice.write(f, &entries.join(", "))
+                f.write_str(&notice.describe(&entries.join(", ")))
             }
             Self::PathDeleted { path } => {
                 write!(f, "warning: {path} no longer exists and will be created empty")

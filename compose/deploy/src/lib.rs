@@ -19,6 +19,7 @@ pub mod checkout;
 pub mod default_files;
 mod error;
 mod event;
+mod known_notices;
 pub mod pin_images;
 mod project;
 mod project_mounts;
@@ -31,6 +32,7 @@ pub mod upload;
 
 pub use error::DeployError;
 pub use event::{Event, EventSink, MountNotice};
+pub use known_notices::new_warnings;
 pub use project::{load, read_files};
 pub use project_mounts::tree_digest;
 pub use project_source::{

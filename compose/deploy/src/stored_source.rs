@@ -50,7 +50,15 @@ pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource
         uploaded: false,
         commit: source.git_sync().map(|(_, commit)| commit),
         builds: builds.collect(),
+        known_notices: Vec::new(),
+        unless_stopped: Vec::new(),
     }
+}
+
+/// Returns the full names of the services with `restart: unless-stopped`.
+pub(crate) fn unless_stopped(stack: &Stack) -> Vec<String> {
+    let services = stack.services_with_restart("unless-stopped");
+    services.into_iter().map(|service| format!("{}_{service}", stack.spec.name)).collect()
 }
 
 fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {

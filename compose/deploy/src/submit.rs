@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_compose::Stack;
+use shoal_proto::Feature;
 use shoal_proto::api::consequence::ConsentRequired;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
@@ -17,6 +18,7 @@ use shoal_proto::v1::{
 use shoal_rpc::client::Client;
 use tonic::{Code, Status};
 
+use crate::known_notices::KnownNotices;
 use crate::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pull_private, resolve_digests};
 use crate::project_mounts::{self, ResolvedMounts};
 use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, stored_source};
@@ -314,6 +316,15 @@ async fn prepare(
     stored.uploaded = options.is_upload;
     stack.mark_omitted_replicas();
     stored_source::mounted::store(source, stack, &mut stored);
+
+    // Report only what is new. The callers do the same for the warnings about the files.
+    let mut known = KnownNotices::new(&state.stack);
+    known.retain_new(&mut mounts.notices);
+    known.new_warnings(&stack.warnings);
+    if Feature::SourceNotes.is_in(state.stack.cluster_protocol) {
+        stored.known_notices = known.into_hashes();
+        stored.unless_stopped = stored_source::unless_stopped(stack);
+    }
 
     let mut request = new_request(source, &stack.spec, stored, state, options, events);
     request.abandoned_paths = std::mem::take(&mut mounts.abandoned);

@@ -25,6 +25,7 @@ use shoal_rpc::client::{Client, Presence, Wait};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Request, Response, Status};
 
+use crate::known_notices::KnownNotices;
 use crate::pin_images::ResolvePolicy;
 use crate::stored_source::relative;
 use crate::stored_source::variables::hidden_values;
@@ -95,7 +96,8 @@ impl Projects for ProjectService {
             plan.warnings.extend(
                 hidden_values(&upload).iter().map(|warning| loader.shorten(&warning.message)),
             );
-            Ok::<_, DeployError>((plan, stack.warnings))
+            let warnings = KnownNotices::new(&state.stack).new_warnings(&stack.warnings);
+            Ok::<_, DeployError>((plan, warnings))
         };
         let planned = planned.await;
 
@@ -141,8 +143,8 @@ impl Projects for ProjectService {
         let mut deployed = deployed.map_err(|error| to_status(&loader, error))?;
 
         notes.report(&loader, &mut deployed.warnings, &mut deployed.notes);
-        let diagnostics =
-            convert_diagnostics(&loader, DiagnosticSeverity::Warning, &stack.warnings);
+        let warnings = KnownNotices::new(&state.stack).new_warnings(&stack.warnings);
+        let diagnostics = convert_diagnostics(&loader, DiagnosticSeverity::Warning, &warnings);
         Ok(Response::new(DeployProjectResponse { deployed: Some(deployed), diagnostics }))
     }
 }

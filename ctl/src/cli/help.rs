@@ -1,7 +1,26 @@
 //! Groups the top-level commands under headings, as `docker --help` does. Clap has headings only
-//! for options.
+//! for options. `ctl --help` shows an overview, and `ctl help --all` every command.
+
+use std::ffi::OsString;
 
 use clap::Command;
+
+/// The headings and commands of the overview, which must fit in 60 lines.
+const OVERVIEW: [(&str, &[&str]); 2] = [
+    (
+        "Application Commands",
+        &[
+            "stack", "service", "ingress", "secret", "volume", "backup", "build", "run", "exec",
+            "logs",
+        ],
+    ),
+    ("Cluster Commands", &["status", "alerts", "dashboard", "node", "cluster", "user", "context"]),
+];
+
+const OVERVIEW_FOOTER: &str =
+    "Run 'ctl help --all' for all commands and global options, such as --host.
+Docker's commands, such as ps, pull and inspect, work as usual.
+";
 
 /// The headings and their commands, in display order.
 const GROUPS: [(&str, &[&str]); 6] = [
@@ -69,14 +88,32 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
 ];
 
-/// Replaces the flat command list in the help of `root` with one list per heading.
+/// Returns whether the command line is `ctl help --all`, or another spelling of it.
+pub(crate) fn is_full_list_requested(words: &[OsString]) -> bool {
+    let [_, help, all] = words else { return false };
+    (help == "help" || help == "--help") && (all == "--all" || all == "-a")
+}
+
+/// Makes the help of `root` list only the most common commands.
+pub(crate) fn with_overview(root: Command) -> Command {
+    with_lists(root, &OVERVIEW, OVERVIEW_FOOTER)
+}
+
+/// Makes the help of `root` list all commands and the global options.
 pub(crate) fn with_groups(root: Command) -> Command {
+    let style = *root.get_styles().get_header();
+    with_lists(root, &GROUPS, &format!("{style}Global Options:{style:#}\n{{options}}\n\n"))
+}
+
+/// Replaces the flat command list in the help of `root` with one list per heading. `footer` is a
+/// part of a clap help template.
+fn with_lists(root: Command, groups: &[(&str, &[&str])], footer: &str) -> Command {
     // Building adds the `help` command.
     let mut built = root.clone();
     built.build();
     let style = *root.get_styles().get_header();
     let mut template = "{before-help}{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
-    for (heading, names) in GROUPS {
+    for (heading, names) in groups {
         let commands = names.iter().filter_map(|name| built.find_subcommand(name));
         let list = Command::new("")
             .subcommands(
@@ -88,14 +125,12 @@ pub(crate) fn with_groups(root: Command) -> Command {
             .render_help();
         template += &format!("{style}{heading}:{style:#}\n{}\n", list.ansi());
     }
-    template += &format!("{style}Global Options:{style:#}\n{{options}}\n\n");
+    template += footer;
     root.help_template(template + "Run 'ctl COMMAND --help' for more information on a command.")
 }
 
 #[cfg(test)]
 mod tests {
-    use std::ffi::OsString;
-
     use clap::CommandFactory;
 
     use super::*;
@@ -113,18 +148,33 @@ mod tests {
         assert_eq!(grouped, visible);
     }
 
-    #[test]
-    fn help_lists_each_command_under_its_heading() {
-        for line in ["ctl", "ctl -h", "ctl --help", "ctl help"] {
-            let help =
-                Cli::parse_args(line.split(' ').map(OsString::from)).unwrap_err().to_string();
-            for (heading, names) in GROUPS {
-                let (_, rest) = help.split_once(&format!("{heading}:")).expect(line);
-                let section = rest.split("Commands:").next().unwrap();
-                for name in names {
-                    assert!(section.contains(&format!("\n  {name}")), "{name}: {help}");
-                }
+    fn help(line: &str) -> String {
+        Cli::parse_args(line.split(' ').map(OsString::from)).unwrap_err().to_string()
+    }
+
+    fn assert_lists(help: &str, groups: &[(&str, &[&str])]) {
+        for (heading, names) in groups {
+            let (_, rest) = help.split_once(&format!("{heading}:")).expect(help);
+            let section = rest.split("Commands:").next().unwrap();
+            for name in *names {
+                assert!(section.contains(&format!("\n  {name}")), "{name}: {help}");
             }
         }
+    }
+
+    #[test]
+    fn overview_fits_in_60_lines_and_leads_to_the_rest() {
+        for line in ["ctl", "ctl -h", "ctl --help", "ctl help"] {
+            let help = help(line);
+            assert_lists(&help, &OVERVIEW);
+            assert!(help.lines().count() <= 60 && help.contains("ctl help --all"), "{help}");
+        }
+    }
+
+    #[test]
+    fn full_help_lists_each_command_under_its_heading() {
+        let help = help("ctl help --all");
+        assert_lists(&help, &GROUPS);
+        assert!(help.contains("--context") && !help.contains("volumes on this node"), "{help}");
     }
 }

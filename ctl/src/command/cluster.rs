@@ -47,7 +47,10 @@ pub(crate) enum Command {
     Unlock(Unlock),
     /// Show or rotate the unlock key
     UnlockKey(UnlockKey),
-    /// Back up the cluster state to a file; restore it with "agent --restore FILE"
+    /// Back up the cluster state to a file, with no volumes or images
+    ///
+    /// The file has the stacks, secrets, users and keys, but none of the applications' data. To back up
+    /// volumes and built images too, use "ctl backup". Restore the file with "agent --restore FILE".
     Backup(backup::Backup),
     /// Restore a cluster on this empty host. Nothing runs until "resume" or "drill"
     Restore(restore::Restore),

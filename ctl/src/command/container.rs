@@ -10,6 +10,7 @@ mod from_service;
 pub(super) mod health;
 pub(super) mod host_config;
 mod ignored_flags;
+mod joined_task;
 pub(super) mod lifecycle;
 pub(super) mod limits;
 mod links_volumes_from;

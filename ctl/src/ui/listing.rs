@@ -1,7 +1,5 @@
 //! Prints lists as a table, as JSON or through a template, using Docker's field names.
 
-mod fit;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -105,6 +103,15 @@ impl Table<'_> {
         self.headers.iter().find(|(field, _)| *field == name).map_or("", |(_, head)| *head)
     }
 
+    /// Prints the default columns. A narrow terminal omits the `optional` fields first.
+    fn print(&self, rows: &[Row], optional: &[&str]) -> anyhow::Result<()> {
+        let heads: Vec<&str> = self.shown.iter().map(|name| self.header(name)).collect();
+        let optional: Vec<&str> = optional.iter().map(|name| self.header(name)).collect();
+        let cells = |row: &Row| self.shown.iter().map(|name| row.cell(name)).collect();
+        let rows: Vec<Vec<String>> = rows.iter().map(cells).collect();
+        output::table_with_optional(&heads, &rows, &optional)
+    }
+
     /// Returns the value that a `table` template renders as its header row.
     fn header_row(&self) -> Value {
         let heads = self.headers.iter().map(|(name, head)| (*name, Value::from(*head)));
@@ -148,12 +155,7 @@ impl Format {
 
     pub(crate) fn print(&self, table: Table<'_>, rows: &[Row]) -> anyhow::Result<()> {
         match self {
-            Self::Table | Self::Api => {
-                let heads: Vec<&str> = table.shown.iter().map(|name| table.header(name)).collect();
-                let cells = |row: &Row| table.shown.iter().map(|name| row.cell(name)).collect();
-                let rows: Vec<Vec<String>> = rows.iter().map(cells).collect();
-                output::table(&heads, &rows)
-            }
+            Self::Table | Self::Api => table.print(rows, &[]),
             Self::Json => {
                 rows.iter().try_for_each(|row| output::raw_line(row.fields.to_json_text()))
             }
@@ -181,8 +183,8 @@ fn render(template: &Template, value: &Value) -> anyhow::Result<String> {
 }
 
 impl ListArgs {
-    /// Prints like [`Self::print`], but fits the default table to the terminal. The `optional`
-    /// fields are omitted in their order, as far as necessary.
+    /// Prints like [`Self::print`]. On a narrow terminal, the default table omits the `optional`
+    /// fields in their order, as far as necessary.
     pub(crate) fn print_fitted<'a, M: Message + Name + 'a>(
         &self,
         table: Table<'_>,
@@ -190,12 +192,10 @@ impl ListArgs {
         rows: &[Row],
         messages: impl IntoIterator<Item = &'a M>,
     ) -> anyhow::Result<()> {
-        let width = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(0, |size| size.ws_col);
-        if width == 0 || self.quiet || !matches!(self.listing.format, Format::Table) {
+        if self.quiet || !matches!(self.listing.format, Format::Table) {
             return self.print(table, rows, messages);
         }
-        let (heads, lines) = fit::fit(table, optional, rows, width.into());
-        output::table(&heads, &lines)
+        table.print(rows, optional)
     }
 
     /// Prints only the IDs with `--quiet`; otherwise calls [`Listing::print`].

@@ -190,8 +190,22 @@ pub(crate) fn new_screen(is_first: bool) -> anyhow::Result<()> {
 }
 
 /// Prints a table as Docker does, with columns three spaces apart and at least ten characters wide.
+/// If stdout is a terminal, the table is fitted to its width.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> anyhow::Result<()> {
-    lines(render(head, rows).trim_end())
+    table_with_optional(head, rows, &[])
+}
+
+/// Prints like [`table`]. A narrow terminal first omits the columns with the `optional` headers.
+pub(super) fn table_with_optional(
+    head: &[&str],
+    rows: &[Vec<String>],
+    optional: &[&str],
+) -> anyhow::Result<()> {
+    let text = match rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| size.ws_col) {
+        0 => render(head, rows),
+        width => super::fit::fit(head, rows, optional, width.into()),
+    };
+    lines(text.trim_end())
 }
 
 /// Prints tab-separated lines as an aligned table.

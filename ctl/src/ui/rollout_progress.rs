@@ -309,9 +309,12 @@ fn undo_message(stack: &str, rollout: &StackRollout) -> String {
         (StackRolloutState::RollbackFailed, revision) => {
             format!("the deploy failed, and so did the rollback of {stack} to revision {revision}")
         }
+        (_, 0) if rollout.changed || rollout.revision <= 1 => {
+            format!("stack {stack} has no earlier revision that worked; deploy a fix")
+        }
         (_, 0) => format!(
-            "nothing to roll back: stack {stack} has no earlier revision that worked, or this deploy \
-             did not change it; to undo an earlier deploy, run \"ctl stack rollback {stack}\""
+            "this deploy did not change {stack}; to undo an earlier deploy, run \"ctl stack \
+             rollback {stack}\""
         ),
         _ => format!("the deploy was not rolled back, because another request has changed {stack}"),
     }

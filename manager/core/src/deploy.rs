@@ -8,6 +8,7 @@ mod error;
 mod followed_images;
 mod host_warnings;
 mod implicit_stack;
+mod known_warnings;
 mod label;
 mod manual_scale;
 mod mirror;

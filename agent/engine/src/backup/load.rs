@@ -65,8 +65,23 @@ pub(crate) async fn load(
     };
     let errors =
         errors.map_err(|error| BackupError::Load { volume, reason: format!("{error:#}") })?;
-    let errors = errors.split_whitespace().collect::<Vec<_>>().join(" ");
-    Ok((!errors.is_empty()).then(|| format!("the load command succeeded, but reported:\n{errors}")))
+    Ok(warning(&errors))
+}
+
+/// Returns a warning with the unexpected `errors` of a load command that has succeeded.
+fn warning(errors: &str) -> Option<String> {
+    let unexpected = errors.lines().filter(|line| !is_initial_object(line));
+    let text = unexpected.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ");
+    (!text.is_empty()).then(|| format!("the load command succeeded, but reported:\n{text}"))
+}
+
+/// Returns whether `line` is PostgreSQL's error about a role or database that the image has created
+/// in the empty volume. A `pg_dumpall` script creates them again (PostgreSQL manual, pg_dumpall,
+/// "Notes").
+fn is_initial_object(line: &str) -> bool {
+    let Some((_, message)) = line.split_once("ERROR:") else { return false };
+    let words: Vec<&str> = message.split_whitespace().collect();
+    matches!(words[..], ["role" | "database", _, "already", "exists"])
 }
 
 /// Loads the dump once the database is ready, and stops the database. Returns the end of the load
@@ -165,4 +180,20 @@ async fn wait(
 /// show only to the service's owners.
 fn failure(code: i32, output: &str) -> String {
     format!("exit code {code}\n{output}").trim_end().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unexpected_errors_of_a_load_are_reported() {
+        let expected = "ERROR:  role \"postgres\" already exists\n\
+                        psql:<stdin>:9: ERROR:  database \"shop\" already exists\n";
+        assert_eq!(warning(expected), None);
+
+        let errors = format!("{expected}ERROR:  relation \"orders\" already exists\n");
+        let text = warning(&errors).unwrap();
+        assert!(text.ends_with(":\nERROR: relation \"orders\" already exists"), "{text}");
+    }
 }

@@ -48,8 +48,9 @@ pub(crate) async fn watch(node: &Node, has_stuck_log: &(dyn Fn() -> bool + Sync)
             if changed {
                 match &reason {
                     None => tracing::info!("the disk is writable again"),
+                    // The managers raise an alert. A logged error would outlast it as a note.
                     Some(reason) => {
-                        tracing::error!(%reason, "this node is not accepting new tasks")
+                        tracing::warn!(%reason, "this node is not accepting new tasks")
                     }
                 }
                 *before = reason;

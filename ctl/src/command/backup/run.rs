@@ -25,6 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Options for `ctl backup run` and `ctl stack backup`.
 #[derive(Debug, Args)]
+#[group(skip)]
 pub(crate) struct Run {
     /// Print the backup's ID and do not wait for it
     #[arg(short, long)]

@@ -19,7 +19,9 @@ pub(crate) struct Backup {
 
 pub(super) async fn run(client: &mut Client, command: &Backup) -> anyhow::Result<()> {
     let size = save(client, &command.file).await?;
-    output::line(format!("{} ({size} bytes)", command.file.display()))
+    output::line(format!("{} ({size} bytes)", command.file.display()))?;
+    output::note("The file has no volumes or images. To back them up too, use \"ctl backup\".");
+    Ok(())
 }
 
 /// Writes a backup to `path`, and returns its size in bytes.

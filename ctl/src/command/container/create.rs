@@ -47,6 +47,8 @@ pub(super) async fn create(
     let mut config = options.config()?;
     if let Some(service) = like {
         ServiceTemplate::load(client, &service, &config).await?.apply(&mut config)?;
+    } else if let Some(spec) = &config.spec {
+        super::joined_task::select_node(client, spec).await?;
     }
     change(&mut config);
     let spec = config.spec.get_or_insert_default();

@@ -1,7 +1,8 @@
 //! Implements `ctl ps`, which lists containers.
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use shoal_docker::filter::{Filter, ancestor, container as filter};
@@ -11,20 +12,24 @@ use shoal_docker::text::command_line;
 use shoal_proto::ByteSize;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{ContainerMountInfo, ContainerSummary, ListContainersRequest};
+use shoal_proto::v1::{
+    ContainerMountInfo, ContainerSummary, GetInfoRequest, ListContainersRequest,
+};
 
 use super::port;
 use crate::client::Client;
 use crate::command::ListArgs;
 use crate::command::image::short_id;
 use crate::template::quoted;
-use crate::ui::listing::{Row, Table, label, labels};
+use crate::ui::listing::{Format, Row, Table, label, labels};
 use crate::ui::{output, time};
 
 /// Width to which commands are truncated.
 const MAX_COMMAND_WIDTH: usize = 20;
 /// Width to which mount names are truncated.
 const MAX_MOUNT_WIDTH: usize = 15;
+/// How long the hint about other nodes may delay the command.
+const HINT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// List containers.
 #[derive(Debug, Args)]
@@ -81,8 +86,25 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitC
     let columns = if args.size { TABLE.shown.len() } else { TABLE.shown.len() - 1 };
     let table = Table { shown: &TABLE.shown[..columns], ..TABLE };
     let rows: Vec<Row> = shown.iter().map(|container| row(container, args.no_trunc)).collect();
-    args.ids.print(table, &rows, &shown)?;
+    args.ids.print_fitted(table, &["Command", "RunningFor"], &rows, &shown)?;
+
+    let is_for_a_person =
+        std::io::stdout().is_terminal() && matches!(args.ids.listing.format, Format::Table);
+    if is_for_a_person && filters.is_empty() && !args.ids.quiet {
+        note_other_nodes(client).await;
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Says where to find the containers of other nodes, if the cluster has any such nodes.
+async fn note_other_nodes(client: &mut Client) {
+    let info = tokio::time::timeout(HINT_TIMEOUT, client.control.get_info(GetInfoRequest {})).await;
+    if matches!(info, Ok(Ok(info)) if info.get_ref().nodes > 1) {
+        output::note(
+            "These are this node's containers; for all nodes, use \"ctl stack ps STACK\" or \
+             \"ctl node ps NODE\".",
+        );
+    }
 }
 
 pub(in crate::command) const TABLE: Table<'_> = Table {

@@ -72,13 +72,14 @@ pub(crate) async fn report_routes(client: &mut Client, stack: String) {
             )
     };
 
-    let listed = loop {
+    let mut listed = loop {
         let Ok(listed) = client.ingress.list_routes(request.clone()).await else { return };
         if started.elapsed() >= LISTEN_TIMEOUT || !listed.get_ref().routes.iter().any(may_open) {
             break listed;
         }
         tokio::time::sleep(LISTEN_POLL_INTERVAL).await;
     };
+    listed.get_mut().routes.iter_mut().for_each(forget_earlier_requests);
     print_remarks(listed.get_ref());
 
     let is_pending = |status: &RouteStatus| {
@@ -90,6 +91,15 @@ pub(crate) async fn report_routes(client: &mut Client, stack: String) {
     };
     if listed.get_ref().routes.iter().any(is_pending) {
         output::note("Certificates are pending; \"ctl ingress ls\" shows the result");
+    }
+}
+
+/// Clears a failure that describes the requests of the last minute, and therefore the tasks that a
+/// deploy has just replaced. If the failure lasts, it raises an alert.
+fn forget_earlier_requests(route: &mut RouteStatus) {
+    use RouteFailure::{ServerErrors, Timeout, WriteErrors};
+    if matches!(route.failure(), ServerErrors | WriteErrors | Timeout) {
+        route.error.clear();
     }
 }
 

@@ -33,8 +33,9 @@ impl Managers {
     pub(super) fn warn_if_two(&self) {
         if self.0.len() == 2 {
             output::note(
-                "warning: the cluster has two managers, and loses its quorum if either fails; add \
-                 a third, which can be small and drained, or demote one",
+                "warning: the cluster has two managers, and loses its quorum if either fails; it \
+                 then cannot deploy, replace tasks, or fail over volumes and addresses. Add a \
+                 third, which can be small and drained, or demote one",
             );
         }
     }

@@ -142,7 +142,8 @@ impl From<ResolvePolicy> for pin_images::ResolvePolicy {
 }
 
 impl Deploy {
-    /// Loads the compose files and the files they reference. Warnings go to stderr.
+    /// Loads the compose files and the files they reference. Prints warnings only on failure, which
+    /// they may explain.
     pub(crate) fn load(&self) -> anyhow::Result<LoadedStack> {
         if let Some(name) = &self.name
             && self.files.is_default()
@@ -151,10 +152,13 @@ impl Deploy {
             bail!("invalid stack name {name}; did you mean -f {name}?");
         }
 
-        let mut loaded = self.files.stack(self.name.as_deref())?;
+        let mut loaded = self.files.stack_without_warnings(self.name.as_deref())?;
         // An export's files are read in `prepare`, because omitted files come from the cluster.
-        if loaded.source.exported.is_none() {
-            read_files(&loaded.source, &mut loaded.stack)?;
+        if loaded.source.exported.is_none()
+            && let Err(error) = read_files(&loaded.source, &mut loaded.stack)
+        {
+            loaded.source.warn(&loaded.stack.warnings);
+            return Err(error.into());
         }
         Ok(loaded)
     }
@@ -251,6 +255,9 @@ pub(super) async fn run(
     args: &Deploy,
     mut loaded: LoadedStack,
 ) -> anyhow::Result<ExitCode> {
+    let warnings = shoal_deploy::new_warnings(client, &loaded.stack).await;
+    loaded.source.warn(&warnings);
+
     let prepared = match args.prepare(client, &mut loaded, Tagging::Tagged).await? {
         ControlFlow::Continue(prepared) => prepared,
         ControlFlow::Break(code) => return Ok(code),

@@ -182,10 +182,16 @@ impl ProjectInput {
 impl Files {
     /// Loads the files as a deployable stack. Warnings go to stderr.
     pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<LoadedStack> {
-        let opened = self.open()?;
-        let stack = shoal_deploy::load(&opened, name)?;
-        opened.warn(&stack.warnings);
-        Ok(LoadedStack { source: opened, stack })
+        let loaded = self.stack_without_warnings(name)?;
+        loaded.source.warn(&loaded.stack.warnings);
+        Ok(loaded)
+    }
+
+    /// Loads the files as a deployable stack, and leaves printing its warnings to the caller.
+    pub(super) fn stack_without_warnings(&self, name: Option<&str>) -> anyhow::Result<LoadedStack> {
+        let source = self.open()?;
+        let stack = shoal_deploy::load(&source, name)?;
+        Ok(LoadedStack { source, stack })
     }
 
     /// Reads the compose files and their variables. If they belong to an export, its manifest

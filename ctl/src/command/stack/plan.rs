@@ -56,6 +56,9 @@ impl Plan {
         client: &mut Client,
         mut loaded: LoadedStack,
     ) -> anyhow::Result<ExitCode> {
+        // A deploy gives each of these warnings only once, so this is where to read them again.
+        loaded.source.warn(&loaded.stack.warnings);
+
         let Prepared { state, mut options, .. } =
             match self.deploy.prepare(client, &mut loaded, Tagging::Untagged).await? {
                 ControlFlow::Continue(prepared) => prepared,

@@ -20,6 +20,15 @@ use crate::store::{Object, Service, Volume};
 use crate::volume::mounts;
 use crate::volume_operation::backup::policy;
 
+/// Returns whether a stack's own volume has only `dump` and `load` in its policy. The cluster's
+/// policy then still decides where and when it is backed up, and which snapshots are kept.
+fn sets_only_commands(volume: &StackVolume) -> bool {
+    let Some(backup) = &volume.backup else { return false };
+    let rest = shoal_proto::v1::BackupPolicy { dump: None, load: None, ..backup.clone() };
+    let is_own = !volume.external && !volume.is_path();
+    is_own && backup.dump.is_some() && rest == shoal_proto::v1::BackupPolicy::default()
+}
+
 impl Policy<'_> {
     /// Checks that the user may give `service` this mount.
     pub(super) fn check_mount(&self, service: &Service, mount: &Mount) -> Result<(), Denied> {
@@ -85,6 +94,7 @@ impl Policy<'_> {
         }
         match &backup.repository {
             Some(repository) => self.check_repository(Some(repository))?,
+            None if sets_only_commands(volume) => {}
             None => self.require_cluster_backups("x-shoal-backup")?,
         }
         let commands = backup.dump.iter().chain(&backup.load);
@@ -105,11 +115,11 @@ impl Policy<'_> {
         if policy::cluster_policy(self.store).is_none() || new.clone_origin.is_some() {
             return Ok(());
         }
-        for volume in old {
+        for volume in old.iter().filter(|volume| !sets_only_commands(volume)) {
             let Some(backup) = &volume.backup else { continue };
             // A host path is declared only for its policy, so it stays in use without an entry.
             let loses_policy = match new.volumes.iter().find(|other| other.name == volume.name) {
-                Some(declared) => declared.backup.is_none(),
+                Some(declared) => declared.backup.is_none() || sets_only_commands(declared),
                 None => volume.is_path(),
             };
             if loses_policy {

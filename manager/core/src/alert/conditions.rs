@@ -3,7 +3,9 @@
 //! A changed summary costs a Raft write, so summaries contain no counters or times.
 
 mod backup;
+mod backup_causes;
 mod edge;
+mod effects;
 mod git_source;
 mod host;
 mod image;
@@ -87,6 +89,8 @@ pub(super) struct Problem {
     pub(super) is_expected: bool,
     /// Parts of the summary whose addition to an active alert is announced again.
     pub(super) news: Vec<String>,
+    /// The problems that explain this problem if they exist. Causes must not form a cycle.
+    causes: Vec<ProblemKey>,
 }
 
 impl Problem {
@@ -125,6 +129,7 @@ pub(super) fn scan(
     store.git_sources().for_each(|source| scan.git_source(source));
     store.volumes().for_each(|volume| scan.volume(volume));
     scan.cluster_backups();
+    scan.backup_causes();
     store.snapshot_records().for_each(|record| scan.snapshot_record(record));
     store.certificates().for_each(|certificate| scan.certificate(certificate));
     scan.finish()
@@ -197,6 +202,7 @@ struct Scan<'a> {
 impl Scan<'_> {
     /// Returns the problems that were found, without what some manager could not store.
     fn finish(mut self) -> BTreeMap<ProblemKey, Problem> {
+        self.fold_effects();
         let mut problems = std::mem::take(&mut self.problems);
         problems.retain(|(condition, _), _| self.supports(*condition));
         if !Feature::AlertRemedies.is_in(cluster_protocol(self.store)) {
@@ -210,7 +216,13 @@ impl Scan<'_> {
         let key = key(&alert);
         let grace_period = grace_period(self.store, alert.condition);
         self.problems.remove(&key);
-        let problem = Problem { alert, grace_period, is_expected: false, news: Vec::new() };
+        let problem = Problem {
+            alert,
+            grace_period,
+            is_expected: false,
+            news: Vec::new(),
+            causes: Vec::new(),
+        };
         self.problems.entry(key).or_insert(problem)
     }
 

@@ -1,4 +1,5 @@
 mod backups;
+mod effects;
 mod jobs;
 mod managers;
 mod mirrors;

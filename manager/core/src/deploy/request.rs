@@ -5,7 +5,7 @@ use shoal_proto::v1::{DeployStackRequest, GitSourceSpec, StackSpec};
 
 use super::{
     DeployError, DeploySummary, WriterOptions, apply_mirrors, check_writers, deploy_stack,
-    isolate_clone, keep_followed_images, keep_rotated_secrets, keep_stopped,
+    isolate_clone, keep_followed_images, keep_rotated_secrets, keep_stopped, known_warnings,
 };
 use crate::clock_random::Context;
 use crate::image::registry_auth;
@@ -51,6 +51,7 @@ pub fn decide_deploy(
 
     let warnings = check_writers(store, writer_options(request), context, changes)?;
     summary.warnings.splice(..0, warnings);
+    known_warnings::remove(store, &spec.name, &mut summary, context);
     summary.warnings.extend(merged.warnings);
     apply_mirrors(store, &mut summary, context, changes)?;
     summary.notes.extend(merged.notes);

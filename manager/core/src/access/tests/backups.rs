@@ -30,6 +30,34 @@ fn overriding_the_cluster_policy_needs_the_grant() {
 }
 
 #[test]
+fn dump_needs_no_grant_unless_it_replaces_other_settings() {
+    let mut cluster = cluster();
+    let mut object = (**cluster.store.cluster().unwrap()).clone();
+    object.state.backup.get_or_insert_default().policy = Some(v1::BackupPolicy::default());
+    cluster.put(object);
+
+    let plain = with_volume("a", "a_data");
+    let with_policy = |policy: v1::BackupPolicy| {
+        let mut spec = plain.clone();
+        spec.volumes[0].backup = Some(policy);
+        spec
+    };
+    let command = vec!["pg_dumpall".into()];
+    let dump = v1::BackupDump { service: "a_web".into(), command, ..Default::default() };
+    let only_dump = v1::BackupPolicy { dump: Some(dump), ..Default::default() };
+    let scheduled = v1::BackupPolicy { schedule: "0 * * * *".into(), ..only_dump.clone() };
+    let [only_dump, scheduled] = [only_dump, scheduled].map(with_policy);
+
+    assert_eq!(try_deploy(&mut cluster, &only_dump, &[]), "ok");
+    deploy_as_admin(&mut cluster, only_dump.clone());
+    assert_eq!(try_deploy(&mut cluster, &plain, &[]), "ok");
+    assert_eq!(try_deploy(&mut cluster, &scheduled, &[]), "backup=/backups");
+
+    deploy_as_admin(&mut cluster, scheduled);
+    assert_eq!(try_deploy(&mut cluster, &only_dump, &[]), "backup=/backups");
+}
+
+#[test]
 fn load_command_cannot_run_as_a_foreign_service() {
     let (mut cluster, mut spec) = (cluster(), with_volume("a", "a_data"));
     deploy_as_admin(&mut cluster, stack_spec("b", &["db"]));

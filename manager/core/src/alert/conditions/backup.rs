@@ -17,6 +17,7 @@ use shoal_proto::v1::{
 use shoal_proto::volume::snapshot::CLUSTER_REPOSITORY;
 use shoal_proto::{Advice, Timestamp, advice};
 
+use super::backup_causes::has_only_volume_failures;
 use super::{Scan, subject};
 use crate::alert::cause::Cause;
 use crate::alert::next_step;
@@ -149,10 +150,10 @@ impl Scan<'_> {
             );
         }
 
-        if !status.error.is_empty() && !store.is_paused() {
+        if !status.error.is_empty() && !store.is_paused() && !has_only_volume_failures(store) {
             // The error may quote a dump command.
             let cause = Cause::withheld(&status.error);
-            let step = "Fix the cause, then run `ctl backup run`.";
+            let step = advice!("Fix the cause, then run `{run}`.", run = RemedyKind::Backups.of(""));
             self.report_failure(
                 BackupFailed,
                 subject,

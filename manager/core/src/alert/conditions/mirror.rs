@@ -9,6 +9,7 @@ use shoal_proto::v1::MirrorVerificationResult::{Different, Equal, Repaired, Unsp
 use shoal_proto::v1::{AlertSeverity, MirrorStatus, VolumeMirror, VolumeProtection, VolumeState};
 
 use super::Scan;
+use super::effects::node_down;
 use crate::alert::next_step;
 use crate::mirror;
 use crate::rules::node_shutdown::RETURN_TIMEOUT;
@@ -63,6 +64,7 @@ impl Scan<'_> {
 
         let text = format!("is degraded: {reason}");
         let problem = self.report(MirrorDegraded, self.volume_subject(volume), &text, step);
+        problem.causes.extend(volume.standby().map(node_down));
         if device.planned && !has_stalled {
             problem.grace_period = RETURN_TIMEOUT;
             problem.is_expected = is_resyncing;

@@ -13,6 +13,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{Timestamp, advice};
 
+use super::effects::node_down;
 use super::{Scan, subject};
 use crate::alert::cause::Cause;
 use crate::alert::next_step;
@@ -152,6 +153,10 @@ impl Scan<'_> {
         let subject = self.service_subject(service);
         let step = next_step::unschedulable(store, task);
         let problem = self.report(ServiceUnschedulable, subject, &text, step);
+        if !is_outage && !service.is_job() {
+            let lost = store.service_tasks(service.id).filter(|other| store.is_lost(other));
+            problem.causes.extend(lost.filter_map(|other| other.node).map(node_down));
+        }
         if host.is_some() {
             problem.grace_period = REBOOT_PERIOD;
         } else if planned::awaits_predecessor(store, task) {

@@ -164,5 +164,7 @@ pub(super) fn source(original: &Original<'_>, names: CloneNames<'_>) -> Option<S
         builds: old.builds,
         uploaded: false,
         commit: old.commit,
+        known_notices: Vec::new(),
+        unless_stopped: Vec::new(),
     })
 }

@@ -200,7 +200,24 @@ pub(super) fn between(
         action: difference.action().into(),
         fields: difference.fields(&secrets, reveal),
     });
-    objects.collect()
+    let mut objects: Vec<ObjectDiff> = objects.collect();
+    objects.iter_mut().for_each(|object| spell_restart_policy(object, sources));
+    objects
+}
+
+/// Shows a service's restart policy as the old and the new source spell it. A spec has one value
+/// for `always` and `unless-stopped`.
+fn spell_restart_policy(object: &mut ObjectDiff, sources: [Option<&StackSource>; 2]) {
+    let Some(field) = object.fields.iter_mut().find(|field| field.path == "restart") else {
+        return;
+    };
+
+    for (value, source) in [&mut field.before, &mut field.after].into_iter().zip(sources) {
+        let is_listed = source.is_some_and(|source| source.unless_stopped.contains(&object.name));
+        if is_listed && value.as_deref() == Some("always") {
+            *value = Some("unless-stopped".to_owned());
+        }
+    }
 }
 
 /// Names the changed services in one line, or the other objects if no service has changed.

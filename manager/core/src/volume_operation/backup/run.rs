@@ -134,11 +134,15 @@ pub fn running(store: &Store) -> Option<&v1::BackupRun> {
     unfinished(store).next().map(|record| &record.run)
 }
 
+/// Returns the latest backup of the whole cluster that has ended and was not canceled.
+pub(crate) fn last_ended(store: &Store) -> Option<&v1::BackupRun> {
+    runs_of(store, WHOLE_CLUSTER).find(|run| run.ended_at.is_some() && run.cancellation.is_empty())
+}
+
 /// Summarizes the backups of the whole cluster.
 #[must_use]
 pub fn status(store: &Store) -> BackupStatus {
-    let ended = runs_of(store, WHOLE_CLUSTER)
-        .find(|run| run.ended_at.is_some() && run.cancellation.is_empty());
+    let ended = last_ended(store);
     let succeeded = runs_of(store, WHOLE_CLUSTER).find(|run| run.phase() == Phase::Succeeded);
     let result = succeeded.and_then(|run| run.saved.as_ref()?.result.clone());
     BackupStatus {

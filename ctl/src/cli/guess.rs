@@ -1,0 +1,212 @@
+//! Names the right command for a natural guess, such as `ctl rollback` or `ctl backup restore`.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Command, CommandFactory, Error};
+
+use super::unsupported;
+use crate::command::Cli;
+
+/// A guess: the command before it, its words, and the commands that it may mean.
+struct Guess(&'static str, &'static [&'static str], &'static [&'static str]);
+
+/// Stands for any word that is not a misspelled subcommand.
+const ANY: &str = "*";
+/// Maximum number of commands that an error names.
+const MAX_NAMED: usize = 4;
+
+const BACKUPS: &[&str] =
+    &["backup run", "stack backup STACK", "volume backup VOLUME", "backup policy set LOCATION"];
+const RESTORES: &[&str] = &["stack restore STACK", "volume restore VOLUME", "cluster restore"];
+const ROUTES: &[&str] = &["ingress ls", "ingress check HOST", "dashboard"];
+const CERTIFICATES: &[&str] = &["ingress ls", "ingress renew HOST", "cluster ca"];
+const JOINS: &[&str] = &["node add HOST", "cluster join-token"];
+const DEPLOYS: &[&str] = &["stack deploy"];
+const SHELLS: &[&str] = &["exec -it STACK_SERVICE sh"];
+const STACK_DETAILS: &[&str] = &["stack services STACK", "stack ps STACK", "stack history STACK"];
+
+/// The guesses that the names in the command tree do not answer.
+const GUESSES: &[Guess] = &[
+    Guess("", &["deploy", "apply", "redeploy"], DEPLOYS),
+    Guess("", &["down", "destroy", "undeploy"], &["stack rm STACK", "stack stop STACK"]),
+    Guess("", &["delete"], &["stack rm STACK", "service rm SERVICE", "rm CONTAINER"]),
+    Guess(
+        "",
+        &["rollback", "undo", "revert"],
+        &["stack rollback STACK", "service rollback SERVICE"],
+    ),
+    Guess("", &["restore", "recover"], RESTORES),
+    Guess("", &["snapshot", "snapshots"], &["backup ls", "volume snapshots VOLUME", "backup run"]),
+    Guess("", &["scale"], &["service scale SERVICE=N"]),
+    Guess("", &["app", "apps", "project", "projects"], &["stack ls", "stack deploy"]),
+    Guess("", &["domain", "domains", "route", "routes", "proxy", "url", "urls"], ROUTES),
+    Guess("", &["cert", "certs", "certificate", "certificates", "tls", "ssl"], CERTIFICATES),
+    Guess("", &["upgrade"], &["cluster upgrade", "image updates", "stack deploy"]),
+    Guess("", &["join"], JOINS),
+    Guess("", &["install"], &["stack init --template NAME", "stack deploy", "node add HOST"]),
+    Guess("", &["template", "templates", "catalog"], &["stack init --template NAME"]),
+    Guess("", &["server", "servers", "host", "hosts", "machine"], &["node ls", "node add HOST"]),
+    Guess("", &["shell", "sh", "ssh", "console"], SHELLS),
+    Guess("", &["task", "tasks", "pods"], &["stack ps STACK", "service ps SERVICE", "node ps"]),
+    Guess("", &["job", "jobs", "cron"], &["service runs", "service restart SERVICE"]),
+    Guess("", &["git"], &["stack deploy --git URL STACK", "stack source ls"]),
+    Guess("", &["env"], &["service update --env-add NAME=VALUE SERVICE", "docker-env"]),
+    Guess("", &["health", "doctor", "check"], &["status", "node check", "ingress check HOST"]),
+    Guess("", &["ui", "web"], &["dashboard"]),
+    Guess("", &["describe", "get", "show"], &["inspect NAME", "stack ls", "service ls"]),
+    Guess(
+        "",
+        &["notifier", "notifiers", "notification", "notifications"],
+        &["notify ls", "notify add"],
+    ),
+    Guess("", &["sso"], &["oidc"]),
+    Guess("backup", &["restore", "recover"], RESTORES),
+    Guess("backup", &["status", "show"], &["backup ls", "backup policy show"]),
+    Guess("backup", &["rm", "remove", "delete", "prune"], &["backup forget"]),
+    Guess("backup", &["cancel", "stop"], &["operation cancel"]),
+    Guess("backup", &["create", "now", "stack", "volume", "cluster", "schedule", ANY], BACKUPS),
+    Guess("stack", &["exec", "shell"], SHELLS),
+    Guess("stack", &["run"], &["run --like STACK_SERVICE"]),
+    Guess("stack", &["scale"], &["service scale STACK_SERVICE=N"]),
+    Guess("stack", &["create", "add", "apply", "update", "upgrade", "redeploy"], DEPLOYS),
+    Guess("stack", &["inspect", "status", "show", "info"], STACK_DETAILS),
+    Guess("stack", &["diff"], &["stack plan"]),
+    Guess("stack logs", &[ANY], &["service logs STACK_SERVICE"]),
+    Guess("stack ps", &[ANY], &["service ps STACK_SERVICE"]),
+    Guess("service", &["exec", "shell"], SHELLS),
+    Guess("service", &["run"], &["service restart SERVICE", "run --like SERVICE"]),
+    Guess("ps", &[ANY], &["stack ps STACK", "service ps SERVICE"]),
+    Guess("status", &[ANY], STACK_DETAILS),
+    Guess("cluster", &["join", "add", "init"], JOINS),
+    Guess("cluster", &["status", "info"], &["status", "cluster inspect"]),
+    Guess("cluster", &["leave"], &["node rm NODE"]),
+    Guess("node", &["join"], JOINS),
+    Guess("node", &["upgrade"], &["cluster upgrade"]),
+    Guess("registry", &["login"], &["login --cluster REGISTRY"]),
+    Guess("registry", &["logout"], &["logout --cluster REGISTRY"]),
+];
+
+/// Replaces a clap error about an unknown command or an extra argument, if it is clear which
+/// commands the user may mean. `words` is the raw command line.
+pub(crate) fn explain(error: Error, words: &[OsString]) -> Error {
+    let (context, noun) = match error.kind() {
+        ErrorKind::InvalidSubcommand => (ContextKind::InvalidSubcommand, "unknown command"),
+        ErrorKind::UnknownArgument => (ContextKind::InvalidArg, "unexpected argument"),
+        _ => return error,
+    };
+    let Some(ContextValue::String(typed)) = error.get(context) else { return error };
+    if typed.starts_with('-') {
+        return error;
+    }
+
+    let root = Cli::command();
+    let before = words.iter().take_while(|word| *word != typed.as_str());
+    let before: Vec<OsString> = before.cloned().collect();
+    let parent = unsupported::path(&root, &before).join(" ");
+
+    let mut meant = listed(&parent, typed);
+    if meant.is_empty() && error.kind() == ErrorKind::InvalidSubcommand {
+        meant = found_elsewhere(&root, &parent, typed);
+    }
+    if meant.is_empty() && error.get(ContextKind::SuggestedSubcommand).is_none() {
+        meant = listed(&parent, ANY);
+    }
+    if meant.is_empty() {
+        return error;
+    }
+
+    let commands = meant.join("\n  ctl ");
+    Error::raw(error.kind(), format!("{noun} {typed:?}; did you mean:\n  ctl {commands}\n"))
+}
+
+/// Returns the commands that [`GUESSES`] has for the word `typed` after the command `parent`.
+fn listed(parent: &str, typed: &str) -> Vec<String> {
+    let guess = GUESSES.iter().find(|guess| guess.0 == parent && guess.1.contains(&typed));
+    guess.iter().flat_map(|guess| guess.2).map(|command| (*command).to_owned()).collect()
+}
+
+/// Returns the commands that `typed` names in its other grammatical number, or in another group.
+fn found_elsewhere(root: &Command, parent: &str, typed: &str) -> Vec<String> {
+    let group = parent.split_whitespace().try_fold(root, |group, name| group.find_subcommand(name));
+    let other_number = typed.strip_suffix('s').map_or_else(|| format!("{typed}s"), str::to_owned);
+    if let Some(command) = group.and_then(|group| group.find_subcommand(&other_number)) {
+        let name = format!("{parent} {}", command.get_name()).trim_start().to_owned();
+        return match command.find_subcommand("ls") {
+            Some(_) => vec![format!("{name} ls"), format!("{name} --help")],
+            None => vec![name],
+        };
+    }
+
+    // Within a group, a verb of another group would act on the wrong kind of object.
+    let groups = root.get_subcommands().filter(|_| parent.is_empty());
+    let groups = groups.filter(|group| group.find_subcommand(typed).is_some());
+    groups.take(MAX_NAMED).map(|group| format!("{} {typed}", group.get_name())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error(line: &str) -> String {
+        let words = ["ctl"].into_iter().chain(line.split(' ')).map(OsString::from);
+        Cli::parse_args(words).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn natural_guess_names_the_right_command() {
+        for (line, meant) in [
+            ("backup restore shop", "ctl stack restore"),
+            ("backup shop", "ctl stack backup"),
+            ("restore shop", "ctl stack restore"),
+            ("deploy", "ctl stack deploy"),
+            ("up", "ctl stack deploy"),
+            ("rollback shop", "ctl stack rollback"),
+            ("scale", "ctl service scale"),
+            ("stack exec shop web sh", "ctl exec -it"),
+            ("stack logs shop web", "ctl service logs"),
+            ("registry login", "ctl login --cluster"),
+            ("ps shop", "ctl stack ps"),
+            ("domain", "ctl ingress ls"),
+            ("cert", "ctl ingress renew"),
+            ("users", "ctl user ls"),
+            ("secrets ls", "ctl secret ls"),
+            ("alert", "ctl alerts"),
+            ("upgrade", "ctl cluster upgrade"),
+            ("join", "ctl node add"),
+            ("install", "ctl stack init"),
+            ("drain node-1", "ctl node drain"),
+            ("--host unix:///a whoami", "ctl token whoami"),
+            ("backup polcy", "policy"),
+        ] {
+            assert!(error(line).contains(meant), "{line}: {}", error(line));
+        }
+    }
+
+    #[test]
+    fn every_named_command_exists() {
+        let root = Cli::command();
+        for line in GUESSES.iter().flat_map(|guess| guess.2) {
+            let is_name = |word: &&str| word.starts_with(|letter: char| letter.is_lowercase());
+            let mut names = line.split(' ').take_while(is_name);
+            let found = names.try_fold(&root, |group, name| group.find_subcommand(name));
+            assert!(found.is_some(), "{line}");
+        }
+    }
+
+    #[test]
+    fn help_of_backup_leads_to_every_backup_and_restore() {
+        let help = error("backup --help");
+        for group in Cli::command().get_subcommands() {
+            for verb in ["backup", "restore"] {
+                let line = format!("ctl {} {verb}", group.get_name());
+                assert!(group.find_subcommand(verb).is_none() || help.contains(&line), "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn help_of_the_state_backup_says_what_it_omits() {
+        assert!(error("cluster backup --help").contains("no volumes"));
+    }
+}
