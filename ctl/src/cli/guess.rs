@@ -13,6 +13,13 @@ struct Guess(&'static str, &'static [&'static str], &'static [&'static str]);
 
 /// Stands for any word that is not a misspelled subcommand.
 const ANY: &str = "*";
+/// Verbs of other tools, and the verb that a group has instead.
+const SYNONYMS: [(&[&str], &str); 4] = [
+    (&["add", "new"], "create"),
+    (&["delete", "del", "destroy"], "rm"),
+    (&["show", "get", "describe"], "inspect"),
+    (&["edit", "set", "change"], "update"),
+];
 /// Maximum number of commands that an error names.
 const MAX_NAMED: usize = 4;
 
@@ -126,11 +133,15 @@ fn listed(parent: &str, typed: &str) -> Vec<String> {
     guess.iter().flat_map(|guess| guess.2).map(|command| (*command).to_owned()).collect()
 }
 
-/// Returns the commands that `typed` names in its other grammatical number, or in another group.
+/// Returns the commands that `typed` names as a synonym, in its other grammatical number, or in
+/// another group.
 fn found_elsewhere(root: &Command, parent: &str, typed: &str) -> Vec<String> {
     let group = parent.split_whitespace().try_fold(root, |group, name| group.find_subcommand(name));
     let other_number = typed.strip_suffix('s').map_or_else(|| format!("{typed}s"), str::to_owned);
-    if let Some(command) = group.and_then(|group| group.find_subcommand(&other_number)) {
+    let synonym = SYNONYMS.iter().find(|(verbs, _)| verbs.contains(&typed));
+    let verb =
+        synonym.filter(|_| !parent.is_empty()).map_or(other_number.as_str(), |found| found.1);
+    if let Some(command) = group.and_then(|group| group.find_subcommand(verb)) {
         let name = format!("{parent} {}", command.get_name()).trim_start().to_owned();
         return match command.find_subcommand("ls") {
             Some(_) => vec![format!("{name} ls"), format!("{name} --help")],
@@ -169,6 +180,8 @@ mod tests {
             ("ps shop", "ctl stack ps"),
             ("domain", "ctl ingress ls"),
             ("cert", "ctl ingress renew"),
+            ("user add ann", "ctl user invite"),
+            ("secret delete key", "ctl secret rm"),
             ("users", "ctl user ls"),
             ("secrets ls", "ctl secret ls"),
             ("alert", "ctl alerts"),
