@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use shoal_proto::api::grant::missing_grant_message;
 use shoal_proto::spec::platform::Platform;
+use shoal_proto::v1::Remedy;
 
 use crate::layer::{LayerError, PackError};
 use crate::oci::digest::Digest;
@@ -175,6 +176,15 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 }
 
 impl ImageError {
+    /// Returns the action that the message recommends, if any.
+    #[must_use]
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::Registry(error) | Self::Unavailable(error) => error.remedy(),
+            _ => None,
+        }
+    }
+
     /// Returns whether a pull of `image` failed because the nodes that supply it were unavailable.
     #[must_use]
     pub fn is_cluster_outage(&self, image: &crate::oci::reference::Reference) -> bool {

@@ -6,6 +6,7 @@ use shoal_core::rules::lookup::{self, LookupError};
 use shoal_core::store::Store;
 use shoal_core::volume_operation::backup::policy::{self, PolicyError, PolicyUpdate};
 use shoal_core::volume_operation::backup::run;
+use shoal_proto::StatusExt as _;
 use shoal_proto::v1::backup_policies_server::BackupPolicies;
 use shoal_proto::v1::{self, BackupCoverage, RecoveryMode};
 use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey, VOLUME_REPOSITORIES};
@@ -206,7 +207,7 @@ fn find_key(
     request: &v1::GetBackupKeyRequest,
 ) -> Result<v1::GetBackupKeyResponse, Status> {
     let known =
-        &policy::config(store).ok_or_else(|| refused(PolicyError::NoClusterPolicy))?.repositories;
+        &policy::config(store).ok_or_else(|| to_status(PolicyError::NoClusterPolicy))?.repositories;
     let location = request.location.trim_end_matches('/');
     let Some(found) =
         known.iter().rfind(|repository| location.is_empty() || repository.location == location)
@@ -251,8 +252,9 @@ fn refused(error: impl ToString) -> Status {
 }
 
 fn to_status(error: PolicyError) -> Status {
-    match error {
-        PolicyError::NoClusterPolicy | PolicyError::Upgrade(_) => refused(error),
+    let status = match &error {
+        PolicyError::NoClusterPolicy | PolicyError::Upgrade(_) => refused(&error),
         _ => Status::invalid_argument(error.to_string()),
-    }
+    };
+    status.with_optional_remedy(error.remedy())
 }

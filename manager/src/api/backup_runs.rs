@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use shoal_core::store::Store;
 use shoal_core::volume_operation::backup::record::mark_backups;
 use shoal_core::volume_operation::backup::run::{self, RunError, contents};
+use shoal_proto::StatusExt as _;
 use shoal_proto::v1::backup_runs_server::BackupRuns;
 use shoal_proto::v1::{self, BackupRun, BackupSecrets, BackupSummary, ClusterRepositoryRequest};
 use tonic::{Code, Request, Response, Status};
@@ -100,6 +101,8 @@ impl BackupRuns for Api {
 fn run_status(error: RunError) -> Status {
     match error {
         RunError::Lookup(error) => not_found(error),
+        RunError::NoPolicy => Status::failed_precondition(error.to_string())
+            .with_remedy(&v1::RemedyKind::SetBackupPolicy.of("")),
         other => Status::failed_precondition(other.to_string()),
     }
 }

@@ -65,8 +65,10 @@ fn secret_conflict(message: String, names: &[String]) -> Status {
 pub(super) fn deploy_status(error: DeployError) -> Status {
     let message = error.to_string();
     match error {
+        DeployError::Backup { error, .. } => {
+            Status::invalid_argument(message).with_optional_remedy(error.remedy())
+        }
         DeployError::Spec(_)
-        | DeployError::Backup { .. }
         | DeployError::SameName { .. }
         | DeployError::NotReplicated { .. }
         | DeployError::Immutable { .. }

@@ -36,11 +36,7 @@ impl Selection {
 }
 
 fn to_status(error: RunStateError) -> Status {
-    let status = Status::failed_precondition(error.to_string());
-    match error.remedy() {
-        Some(remedy) => status.with_remedy(&remedy),
-        None => status,
-    }
+    Status::failed_precondition(error.to_string()).with_optional_remedy(error.remedy())
 }
 
 impl Api {

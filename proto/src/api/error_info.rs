@@ -46,6 +46,16 @@ pub trait StatusExt: Sized {
         self.with_detail("remedy", kind)
             .with_detail("remedy_name", &remedy.name)
             .with_detail("remedy_command", &remedy.command)
+            .with_detail("remedy_command_note", &remedy.command_note)
+    }
+
+    /// Like [`Self::with_remedy`], for an error that may recommend nothing.
+    #[must_use]
+    fn with_optional_remedy(self, remedy: Option<Remedy>) -> Self {
+        match remedy {
+            Some(remedy) => self.with_remedy(&remedy),
+            None => self,
+        }
     }
 
     /// Names the invalid request field, or a compose file path such as `services/web/ports`.

@@ -66,6 +66,14 @@ impl From<&str> for Advice {
     }
 }
 
+impl Remedy {
+    /// Marks a passage of the message that only explains the command, such as its flags.
+    #[must_use]
+    pub fn with_note(self, note: &str) -> Self {
+        Self { command_note: note.to_owned(), ..self }
+    }
+}
+
 impl RemedyKind {
     /// Returns this action for the object `name`, which may be empty, with its usual command.
     #[must_use]
@@ -77,7 +85,12 @@ impl RemedyKind {
     /// Returns this action for the object `name`, with another command than the usual one.
     #[must_use]
     pub fn with_command(self, name: &str, command: &str) -> Remedy {
-        Remedy { kind: self.into(), name: name.to_owned(), command: command.to_owned() }
+        Remedy {
+            kind: self.into(),
+            name: name.to_owned(),
+            command: command.to_owned(),
+            command_note: String::new(),
+        }
     }
 
     fn subcommand(self) -> &'static str {
@@ -119,6 +132,11 @@ impl RemedyKind {
             Self::MoveVolume => "volume move",
             Self::VerifyVolume => "volume verify",
             Self::RemoveVolume => "volume rm",
+            Self::AddRegistryLogin => "login",
+            Self::SetBackupPolicy => "backup policy set",
+            Self::Backups => "backup run",
+            Self::CreateSecret => "secret create",
+            Self::SyncSource => "stack sync",
         }
     }
 }

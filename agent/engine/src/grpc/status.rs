@@ -139,7 +139,8 @@ fn image(error: &ImageError, message: String) -> Status {
             | RegistryError::BadCredentials { .. }
             | RegistryError::LoginRefused { .. } => Status::permission_denied(message),
             _ => Status::unknown(message),
-        },
+        }
+        .with_optional_remedy(error.remedy()),
         ImageError::OtherStack { grant, .. } => Status::permission_denied(message).with_object(
             shoal_proto::v1::ErrorReason::PermissionRequired,
             "grant",

@@ -161,7 +161,7 @@ async fn resolve_or_pull_image(node: &Node, task: &Task) -> Result<Image, TaskEr
             && node.peers.borrow().len() > 1
             && first_failure.get_or_insert_with(Instant::now).elapsed() < IMAGE_SOURCE_TIMEOUT;
         if !may_recover {
-            return Err(rejected(error));
+            return Err(error.into());
         }
         tokio::time::sleep(IMAGE_RETRY_INTERVAL).await;
     }

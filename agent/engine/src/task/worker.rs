@@ -10,8 +10,9 @@ mod supervise;
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
+use shoal_image::ImageError;
 use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{ContainerSpec, Network, Task, TaskActivity, TaskState, TaskStatus};
+use shoal_proto::v1::{ContainerSpec, Network, Remedy, Task, TaskActivity, TaskState, TaskStatus};
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
 use tokio::sync::{mpsc, watch};
 
@@ -23,6 +24,8 @@ use crate::node::{Node, TaskRequest};
 pub(super) enum TaskError {
     /// The task cannot be started: [`TaskState::Rejected`].
     Rejected(String),
+    /// Like [`Self::Rejected`], because a registry needs the login that the remedy names.
+    NeedsLogin(String, Box<Remedy>),
     /// The task failed while starting: [`TaskState::Failed`], with Docker's exit code.
     Failed(String, i32),
     /// The task was shut down.
@@ -31,7 +34,10 @@ pub(super) enum TaskError {
 
 impl From<anyhow::Error> for TaskError {
     fn from(error: anyhow::Error) -> Self {
-        Self::Rejected(error.to_string())
+        match error.downcast_ref::<ImageError>().and_then(ImageError::remedy) {
+            Some(login) => Self::NeedsLogin(error.to_string(), Box::new(login)),
+            None => Self::Rejected(error.to_string()),
+        }
     }
 }
 
@@ -86,8 +92,10 @@ pub(super) async fn run(
         // The host is shutting down. The next agent resumes the task with its container stopped.
         return;
     }
-    let was_cut_short =
-        matches!(outcome, Err(TaskError::Rejected(_)) | Ok(StopReason::Exited(None)));
+    let was_cut_short = matches!(
+        outcome,
+        Err(TaskError::Rejected(_) | TaskError::NeedsLogin(..)) | Ok(StopReason::Exited(None))
+    );
     if node.stopping.is_cancelled() && was_cut_short {
         // The agent's own stop breaks pulls and runtime calls. The next agent repeats them.
         return std::future::pending().await;

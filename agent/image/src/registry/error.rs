@@ -12,6 +12,7 @@ use crate::oci::digest::Digest;
 use crate::oci::reference::Reference;
 use shoal_files::truncate_text::excerpt;
 use shoal_proto::spec::image_name::CLUSTER;
+use shoal_proto::v1::{Remedy, RemedyKind};
 
 /// An error from a registry request.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -111,11 +112,15 @@ fn retry_hint(after: &Option<Duration>) -> String {
     }
 }
 
+fn login_remedy(host: &str) -> Remedy {
+    RemedyKind::AddRegistryLogin.of(host).with_note(&format!(
+        ", with --cluster to share the login with all nodes (Docker clients: \"docker login {host}\")"
+    ))
+}
+
 fn login_hint(host: &str) -> String {
-    format!(
-        "\"ctl login {host}\", with --cluster to share the login with all nodes \
-         (Docker clients: \"docker login {host}\")"
-    )
+    let Remedy { command, command_note, .. } = login_remedy(host);
+    format!("\"{command}\"{command_note}")
 }
 
 fn ca_hint(put_at: &Option<PathBuf>) -> String {
@@ -126,6 +131,20 @@ fn ca_hint(put_at: &Option<PathBuf>) -> String {
 }
 
 impl RegistryError {
+    /// Returns the login that the message recommends, if any.
+    #[must_use]
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::Denied { host, .. } if host != CLUSTER => Some(login_remedy(host)),
+            Self::BadCredentials { host, .. } => Some(login_remedy(host)),
+            Self::MirrorDenied { mirror, .. } => {
+                let command = format!("ctl login --cluster {mirror}");
+                Some(RemedyKind::AddRegistryLogin.with_command(mirror, &command))
+            }
+            _ => None,
+        }
+    }
+
     /// Adapts the error to a login, for which logging in is no remedy.
     pub(crate) fn during_login(self) -> Self {
         match self {
@@ -273,6 +292,21 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn denied_access_states_the_login_that_it_quotes() {
+        let denied = |host: &str| RegistryError::Denied {
+            host: host.to_owned(),
+            repository: "app".to_owned(),
+            reason: String::new(),
+        };
+
+        let remedy = denied("hub").remedy().unwrap();
+        let advice = format!("\"ctl login hub\"{}", remedy.command_note);
+        assert_eq!(remedy.command, "ctl login hub");
+        assert!(denied("hub").to_string().ends_with(&advice));
+        assert_eq!(denied(CLUSTER).remedy(), None);
+    }
 
     #[test]
     fn refused_login_does_not_recommend_a_login() {

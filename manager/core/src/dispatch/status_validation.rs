@@ -4,7 +4,9 @@
 use std::time::SystemTime;
 
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{Health, PortSpec, RoutedPort, Semantics, TaskState, TaskStatus};
+use shoal_proto::v1::{
+    Health, PortSpec, Remedy, RemedyKind, RoutedPort, Semantics, TaskState, TaskStatus,
+};
 
 pub use crate::node::{ObservedError, check_description, check_name};
 use crate::store::Task;
@@ -47,9 +49,20 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
         ..*port
     });
 
+    // A node has no other action to recommend.
+    let login =
+        report.remedy.as_ref().filter(|remedy| remedy.kind() == RemedyKind::AddRegistryLogin);
+    let remedy = login.map(|login| Remedy {
+        kind: login.kind,
+        name: truncate(&login.name, MAX_NAME_LEN),
+        command: truncate(&login.command, MAX_TEXT_LEN),
+        command_note: truncate(&login.command_note, MAX_TEXT_LEN),
+    });
+
     let is_compose = task.spec.semantics() == Semantics::Compose;
     Some(TaskStatus {
         since,
+        remedy,
         routed_ports: routed_ports.collect(),
         health_command: truncate(&report.health_command, MAX_TEXT_LEN),
         message: truncate(&report.message, MAX_TEXT_LEN),

@@ -48,6 +48,7 @@ export function errorInfo(error: unknown): ErrorInfo {
     kind: RemedyKind[metadata.get("remedy") as keyof typeof RemedyKind],
     name: metadata.get("remedy_name") ?? "",
     command: metadata.get("remedy_command") ?? "",
+    commandNote: metadata.get("remedy_command_note"),
   };
   return {
     reason: ErrorReason[text(info.value, 1) as keyof typeof ErrorReason],

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { RemedyKind } from "@/generated";
-import { adviceParts, type Remedy } from "./advice";
+import { adviceParts, quotedIn, type Remedy } from "./advice";
 
 const logs = { kind: RemedyKind.SERVICE_LOGS, name: "a_b", command: "ctl service logs a_b" };
 const tasks = { kind: RemedyKind.SERVICE_TASKS, name: "a_b", command: "ctl service ps a_b" };
@@ -47,4 +47,22 @@ test("a message stays as it is without a remedy, or with one of a newer release"
   const message = "Read `ctl service logs a_b`.";
   assert.equal(markdown(message, []), message);
   assert.equal(markdown(message, [{ ...logs, kind: 9999 as RemedyKind }]), message);
+});
+
+test("the note about a command goes with the command", () => {
+  const login = {
+    kind: RemedyKind.ADD_REGISTRY_LOGIN,
+    name: "hub",
+    command: "ctl login hub",
+    commandNote: ", with --cluster to share it",
+  };
+  assert.equal(
+    markdown('needs a login: "ctl login hub", with --cluster to share it', [login]),
+    "needs a login: [Add login on the Registries page](/registries)",
+  );
+});
+
+test("a message gets only the shared remedies that it quotes in full", () => {
+  assert.deepEqual(quotedIn('see "ctl node check"', [checks, logs]), [checks]);
+  assert.deepEqual(quotedIn("see `ctl service logs a_bc`", [checks, logs]), []);
 });

@@ -4,7 +4,7 @@ import { type Remedy as ApiRemedy, RemedyKind } from "@/generated";
 import { capitalize } from "./format";
 import { paths } from "./paths";
 
-export type Remedy = Pick<ApiRemedy, "kind" | "name" | "command">;
+export type Remedy = Pick<ApiRemedy, "kind" | "name" | "command"> & { commandNote?: string };
 
 /** Text, code, or a link, which may replace `code`. */
 export interface AdvicePart {
@@ -80,9 +80,21 @@ const TARGETS: Record<RemedyKind, Target | undefined> = {
   [RemedyKind.MOVE_VOLUME]: [volume("page"), "Move"],
   [RemedyKind.VERIFY_VOLUME]: [volume("page"), "Verify"],
   [RemedyKind.REMOVE_VOLUME]: [volume("page"), "Delete"],
+  [RemedyKind.ADD_REGISTRY_LOGIN]: [page("Registries"), "Add login"],
+  [RemedyKind.SET_BACKUP_POLICY]: [page("Backups")],
+  [RemedyKind.BACKUPS]: [page("Backups")],
+  [RemedyKind.CREATE_SECRET]: [page("Secrets"), "Create secret"],
+  [RemedyKind.SYNC_SOURCE]: [gitTab, "Sync now"],
 };
 
 const QUOTED = /(`[^`]+`|"ctl [^"]+")/;
+
+/** Selects those of several messages' remedies whose commands `message` quotes. */
+export function quotedIn(message: string, remedies: readonly Remedy[]): Remedy[] {
+  const isQuoted = ({ command }: Remedy) =>
+    message.includes(`"${command}"`) || message.includes(`\`${command}\``);
+  return remedies.filter(isQuoted);
+}
 
 interface Destination {
   text: string;
@@ -116,6 +128,13 @@ function leadIn(text: string, { href, isButton }: Destination): string {
   return text.replace(/\b(\w+) $/, (_, word) => `${words[word] ?? word} `);
 }
 
+/** Removes the passages that only explain a command which a view replaces. */
+function withoutNotes(message: string, remedies: readonly Remedy[]): string {
+  return remedies
+    .filter(({ kind }) => TARGETS[kind])
+    .reduce((text, { commandNote = "" }) => text.replaceAll(commandNote, ""), message);
+}
+
 /**
  * Splits a message into parts. A remedy replaces the command that it names, or else follows the
  * message. Other commands stay as they are. Nothing links to `location`, the current path.
@@ -125,7 +144,7 @@ export function adviceParts(
   remedies: readonly Remedy[],
   location: string,
 ): AdvicePart[] {
-  const parts: AdvicePart[] = message
+  const parts: AdvicePart[] = withoutNotes(message, remedies)
     .split(QUOTED)
     .map((text, index) => (index % 2 ? { code: text.slice(1, -1) } : { text }));
   const commands = parts.map(({ code }) => code);

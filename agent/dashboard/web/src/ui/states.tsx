@@ -11,7 +11,7 @@ import {
 import type { ComponentChildren } from "preact";
 import type { Query } from "@/api/hooks";
 import type { NodeError } from "@/generated";
-import type { Remedy } from "@/model/advice";
+import { quotedIn, type Remedy } from "@/model/advice";
 import { plural } from "@/model/format";
 import type { Tone } from "@/state/status";
 import { Message } from "./text";
@@ -115,10 +115,17 @@ export function MissingNodes({ errors }: { errors: NodeError[] }) {
   return <p class="footnote">Excludes {nodes}, which did not respond.</p>;
 }
 
+interface NoticesProps {
+  tone: Tone;
+  messages: (string | undefined)[];
+  /** What the messages can recommend. Each gets the remedies that it quotes. */
+  remedies?: Remedy[];
+}
+
 /** Shows a notice for each distinct, non-empty message. */
-export function Notices({ tone, messages }: { tone: Tone; messages: (string | undefined)[] }) {
+export function Notices({ tone, messages, remedies = [] }: NoticesProps) {
   return [...new Set(messages)].filter(Boolean).map((message) => (
-    <Notice key={message} tone={tone}>
+    <Notice key={message} tone={tone} remedies={quotedIn(message ?? "", remedies)}>
       {message}
     </Notice>
   ));

@@ -6,6 +6,7 @@ import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
 import { now } from "@/state/page";
+import { isAdmin } from "@/state/user";
 
 /** A relative time, unless it is `exact`. The tooltip has the full date. */
 export function Time({ value, exact }: { value?: Timestamp; exact?: boolean }) {
@@ -36,6 +37,7 @@ export function Message({ text: message, remedies = [] }: MessageProps) {
   const here = remedies.length > 0 ? byName(location) : location;
   return adviceParts(message, remedies, here).map(({ text, code, href }) => {
     if (!href) return text ?? <code key={code}>{code}</code>;
+    if (href === "/registries" && !isAdmin()) return `${text} (admins only)`;
     return (
       <Link key={text} class="advice" href={href} title={code}>
         {text}

@@ -148,6 +148,10 @@ impl Worker {
                 (TaskState::Failed, "failed", error)
             }
             Err(TaskError::Rejected(error)) => (TaskState::Rejected, "rejected", error),
+            Err(TaskError::NeedsLogin(error, login)) => {
+                self.status.remedy = Some(*login);
+                (TaskState::Rejected, "rejected", error)
+            }
         }
     }
 

@@ -153,7 +153,8 @@ impl Scan<'_> {
         if !status.error.is_empty() && !store.is_paused() && !has_only_volume_failures(store) {
             // The error may quote a dump command.
             let cause = Cause::withheld(&status.error);
-            let step = advice!("Fix the cause, then run `{run}`.", run = RemedyKind::Backups.of(""));
+            let step =
+                advice!("Fix the cause, then run `{run}`.", run = RemedyKind::Backups.of(""));
             self.report_failure(
                 BackupFailed,
                 subject,

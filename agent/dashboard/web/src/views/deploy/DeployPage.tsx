@@ -97,7 +97,7 @@ function DeployForm({ original }: { original: Draft }) {
   return (
     <Page {...heading} actions={actions}>
       {planning.error && (
-        <Notice tone="bad" title="Cannot plan the deploy">
+        <Notice tone="bad" title="Cannot plan the deploy" remedies={planning.remedies}>
           {planning.error}
         </Notice>
       )}

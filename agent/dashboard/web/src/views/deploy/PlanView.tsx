@@ -1,5 +1,6 @@
 import { DiffAction, type StackPlan, type TaskPlan } from "@/generated";
 import { plural } from "@/model/format";
+import { deployRemedies } from "@/model/remedies";
 import { Card } from "@/ui/Card";
 import { Notice, Notices } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
@@ -35,12 +36,14 @@ export function PlanView({ plan }: { plan: StackPlan }) {
       (tasks) =>
         `${plural(tasks.unschedulable, "task")} of ${tasks.service} cannot be scheduled: ${tasks.unschedulableReason}`,
     );
+  const services = plan.changes.filter(({ kind }) => kind === "service").map(({ name }) => name);
+  const remedies = deployRemedies("", services, []);
   return (
     <>
       <RemovalNotice services={removedServices(plan)} />
       <Notices tone="bad" messages={unschedulable} />
-      <Notices tone="warning" messages={plan.warnings} />
-      <Notices tone="neutral" messages={plan.notes} />
+      <Notices tone="warning" messages={plan.warnings} remedies={remedies} />
+      <Notices tone="neutral" messages={plan.notes} remedies={remedies} />
       {plan.orphanedServices.length > 0 && (
         <Notice tone="neutral">
           These services are not in the compose file and keep running:{" "}

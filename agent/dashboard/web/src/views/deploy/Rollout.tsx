@@ -13,9 +13,11 @@ import {
   type Stack,
   StackRolloutState,
 } from "@/generated";
+import { quotedIn } from "@/model/advice";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
+import { remediesOfStack } from "@/state/remedies";
 import type { Status } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { IconButton } from "@/ui/Button";
@@ -74,9 +76,11 @@ export function Rollout({ stack }: { stack: Stack }) {
   const action = rollout.restoredRevision
     ? `rollback to revision ${rollout.restoredRevision}`
     : `deploy of revision ${rollout.revision}`;
+  const reasons = [...rollout.reasons, ...rollout.rollbackReasons].join("; ");
+  const remedies = quotedIn(reasons, remediesOfStack(nameOf(stack)));
   return (
-    <Notice tone="bad" title={`The ${action} ${failure}`}>
-      {[...rollout.reasons, ...rollout.rollbackReasons].join("; ")}
+    <Notice tone="bad" title={`The ${action} ${failure}`} remedies={remedies}>
+      {reasons}
     </Notice>
   );
 }
@@ -105,6 +109,7 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
     [deployed],
   );
 
+  const remedies = remediesOfStack(nameOf(deployed.stack));
   const status = STATES[progress.data?.state ?? RolloutState.IN_PROGRESS];
   const actions = (
     <span class="row" role="status">
@@ -127,13 +132,18 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
                 detail={`${activity && `${activity} · `}${up} of ${desired}`}
               />
             ))}
-            <Notices tone={status.tone === "bad" ? "bad" : "warning"} messages={reasons} />
+            <Notices
+              tone={status.tone === "bad" ? "bad" : "warning"}
+              messages={reasons}
+              remedies={remedies}
+            />
             <Notices
               tone="warning"
               messages={[...deployed.warnings, ...services.flatMap(({ warnings }) => warnings)]}
+              remedies={remedies}
             />
             <Notices tone="warning" messages={rollout?.alreadyFailing.map(alreadyFailing) ?? []} />
-            <Notices tone="neutral" messages={deployed.notes} />
+            <Notices tone="neutral" messages={deployed.notes} remedies={remedies} />
           </>
         )}
       </Loaded>

@@ -1,8 +1,10 @@
 // Explains the state of a Git source, and what its last sync has found.
 
 import { type GitSource, GitSourceState, type GitSync } from "@/generated";
+import { quotedIn } from "@/model/advice";
 import { capitalize } from "@/model/format";
 import { summarizeMissing } from "@/model/gitAnswers";
+import { remediesOfStack } from "@/state/remedies";
 import { canManage } from "@/state/user";
 import { DialogButton } from "@/ui/Dialog";
 import { Notice } from "@/ui/states";
@@ -112,10 +114,11 @@ function StateNotice({ source }: { source: GitSource }) {
     [GitSourceState.HELD]: ["The sync is postponed", capitalize(source.hold)],
     [GitSourceState.UNREACHABLE]: ["Cannot read the repository", source.pollError],
   };
-  const [title, detail] = explanations[state] ?? [];
+  const [title, detail = ""] = explanations[state] ?? [];
+  const remedies = quotedIn(detail, remediesOfStack(stack));
   return (
     title && (
-      <Notice tone={gitStatus(source).tone} title={title}>
+      <Notice tone={gitStatus(source).tone} title={title} remedies={remedies}>
         {detail}
       </Notice>
     )

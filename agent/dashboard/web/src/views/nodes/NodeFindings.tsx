@@ -4,6 +4,7 @@ import { api } from "@/api/client";
 import { useAction } from "@/api/hooks";
 import { type CheckNodesResponse, type Finding, FindingSeverity, type Node } from "@/generated";
 import { capitalize } from "@/model/format";
+import { findingRemedies } from "@/model/remedies";
 import { isAdmin } from "@/state/user";
 import { Badge } from "@/ui/Badge";
 import { Button } from "@/ui/Button";
@@ -23,7 +24,13 @@ const COLUMNS: Column<Finding>[] = [
     },
   },
   { title: "Problem", kind: "text", cell: ({ problem }) => capitalize(problem) },
-  { title: "Fix", kind: "text", cell: ({ fix }) => <Message text={capitalize(fix)} /> },
+  {
+    title: "Fix",
+    kind: "text",
+    cell: (finding) => (
+      <Message text={capitalize(finding.fix)} remedies={findingRemedies(finding)} />
+    ),
+  },
 ];
 
 /** Lists the findings that a node reports, or those of a full check once an admin has run it. */

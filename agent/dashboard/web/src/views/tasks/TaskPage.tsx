@@ -2,6 +2,7 @@ import { Health, type Task, TaskState } from "@/generated";
 import { sentenceCase, shortId } from "@/model/format";
 import { taskName } from "@/model/objects";
 import { paths } from "@/model/paths";
+import { taskRemedies } from "@/model/remedies";
 import { cluster, stackOfTask } from "@/state/cluster";
 import { taskReason, taskStatus } from "@/state/status";
 import { canManage, canReadLogs } from "@/state/user";
@@ -62,7 +63,7 @@ function TaskProperties({ task }: { task: Task }) {
       <Property name="Health check">{sentenceCase(Health[status?.health ?? Health.NONE])}</Property>
       <Property name="Exit code">{status?.exitCode}</Property>
       <Property name="Details">
-        <Message text={taskReason(task)} />
+        <Message text={taskReason(task)} remedies={taskRemedies(task)} />
       </Property>
     </Properties>
   );

@@ -5,6 +5,7 @@ import { Control, type Task } from "@/generated";
 import { plural } from "@/model/format";
 import { shortenLine, toLogLine } from "@/model/logs";
 import { newestFirst, sortedBy, taskName } from "@/model/objects";
+import { taskRemedies } from "@/model/remedies";
 import { stackOfTask, tasksOfService } from "@/state/cluster";
 import { hasFailed, isCurrent, isProblem, taskReason, taskStatus } from "@/state/status";
 import { canReadLogs } from "@/state/user";
@@ -63,9 +64,14 @@ function TaskProblem({ task, others }: { task: Task; others: number }) {
           {others > 0 && ` and ${plural(others, "other task")}`}
         </strong>
         <p>
-          <Message text={taskReason(task)} />
+          <Message text={taskReason(task)} remedies={taskRemedies(task)} />
         </p>
-        {predecessor && <p class="muted">Previous task: {taskReason(predecessor)}</p>}
+        {predecessor && (
+          <p class="muted">
+            Previous task:{" "}
+            <Message text={taskReason(predecessor)} remedies={taskRemedies(predecessor)} />
+          </p>
+        )}
         {checked && <HealthCheckResults task={checked} />}
         {logged.status?.containerId && canReadLogs(stackOfTask(task)) && (
           <LogExcerpt task={logged.id} />

@@ -4,6 +4,7 @@ import { Link } from "wouter-preact";
 import type { Task } from "@/generated";
 import { nameOf, newestFirst, sortedBy, taskName } from "@/model/objects";
 import { paths } from "@/model/paths";
+import { taskRemedies } from "@/model/remedies";
 import { cluster, stackOfTask } from "@/state/cluster";
 import { isCurrent, isRunning, taskReason, taskStatus } from "@/state/status";
 import { canManage } from "@/state/user";
@@ -23,7 +24,8 @@ const COLUMNS: Column<Task>[] = [
   {
     title: "Details",
     kind: "text",
-    cell: (task) => (taskReason(task) ? <Message text={taskReason(task)} /> : null),
+    cell: (task) =>
+      taskReason(task) ? <Message text={taskReason(task)} remedies={taskRemedies(task)} /> : null,
   },
   {
     title: "Actions",

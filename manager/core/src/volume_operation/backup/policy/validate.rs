@@ -3,7 +3,9 @@
 use std::time::SystemTime;
 
 use shoal_proto::api::time::std_duration;
-use shoal_proto::v1::{BackupPolicy, BackupRepository, PayloadKind, StackSpec, StackVolume};
+use shoal_proto::v1::{
+    BackupPolicy, BackupRepository, PayloadKind, Remedy, RemedyKind, StackSpec, StackVolume,
+};
 use shoal_proto::volume::recovery_key::RecoveryKeyError;
 
 use super::{all, schedule, secret_names};
@@ -62,6 +64,24 @@ pub enum PolicyError {
     Timeout,
     #[error("stack {0} already has a backup policy for this volume")]
     Duplicate(String),
+}
+
+impl PolicyError {
+    /// Returns the action that the message recommends, if any.
+    #[must_use]
+    pub fn remedy(&self) -> Option<Remedy> {
+        let set_policy = RemedyKind::SetBackupPolicy;
+        match self {
+            Self::Missing(_) => {
+                Some(set_policy.of("").with_note(", or use --repository and --password-secret"))
+            }
+            Self::NoClusterPolicy => {
+                Some(set_policy.with_command("", "ctl backup policy set REPOSITORY"))
+            }
+            Self::Secret(_) => Some(RemedyKind::CreateSecret.of("")),
+            _ => None,
+        }
+    }
 }
 
 /// Validates the policies of a stack that is being deployed. An error comes with the volume's name.
