@@ -20,7 +20,8 @@ unpack_testing() {
     echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror testing main" >"$dir/apt/sources.list"
 
     local apt=(apt-get -q -o APT::Sandbox::User=root -o Acquire::Languages=none -o Dir::Cache="$dir/apt"
-        -o Dir::Etc::SourceList="$dir/apt/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$dir/apt/lists")
+        -o Dir::Etc::SourceList="$dir/apt/sources.list" -o Dir::Etc::SourceParts=-
+        -o Dir::State::Lists="$dir/apt/lists")
     (cd "$dir/apt/debs" && "${apt[@]}" update >/dev/null && "${apt[@]}" download "$@" >/dev/null) ||
         fail "cannot download these packages from Debian testing (see above): $*"
 
@@ -39,6 +40,7 @@ ln -sr "$home"/testing/usr/{bin/{docker,containerd,containerd-shim-runc-v2},sbin
 ln -sr "$home/stable/usr/bin/tini-static" "$home/bin/docker-init"
 ln -sr "$home/testing/usr/libexec/docker/cli-plugins/docker-buildx" "$home/config/cli-plugins"
 
-version=$("$home/bin/dockerd" --version | grep -oE '[0-9]+' | sed -n 1p) || fail "dockerd from Debian testing does not run here"
+version=$("$home/bin/dockerd" --version | grep -oE '[0-9]+' | sed -n 1p) ||
+    fail "dockerd from Debian testing does not run here"
 [ "$version" -ge $min_version ] || fail "Debian testing has Docker $version, but $min_version or later is required"
 touch "$home/complete"

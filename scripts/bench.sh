@@ -3,13 +3,15 @@
 # parts whose names start with one of them, and leaves the page alone. Each part is a process that
 # writes to target/bench, so a failure affects no other part. Slow results are not failures.
 # The argument `targets` stands for the parts that have targets.
-# FROM: a Git revision to measure too, for the table of targets. Its results are kept and reused.
+# FROM: a Git revision at which to measure the parts whose targets are relative to it, and the parts
+# that are named in the arguments. Its programs and results are kept and reused.
 # SHOAL_BENCH_RUNS: samples per figure. SHOAL_BENCH_ALONE=1: skip Docker and the other peers.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 # PROGRAM[/ARGUMENT], and the section of the page.
 parts="\
+cluster/application A real application
 cluster/rollout Rollouts on three nodes
 cluster/leader Failover
 host/containers Containers on one node
@@ -53,8 +55,8 @@ results=$PWD/target/bench
 # Time limit of one part.
 limit=30m
 
-read -ra target_parts < <(scripts/bench-page.py --target-parts)
-[ "$*" != targets ] || set -- "${target_parts[@]}"
+{ read -ra target_parts && read -ra from_parts; } < <(scripts/bench-page.py --target-parts)
+if [ "$*" = targets ]; then set -- "${target_parts[@]}"; else from_parts+=("$@"); fi
 if [ $# -gt 0 ]; then
     for name; do
         grep -q "^$name" <<<"$parts" || fail "unknown part $name; valid values: $(cut -d' ' -f1 <<<"$parts" | xargs)"
@@ -69,22 +71,28 @@ need_programs
 ! is_selected cluster/mirror || scripts/mirror-vm.sh || say "cluster/mirror lacks its programs"
 ! is_selected cluster/dashboard || need_browser
 # Docker decompresses layers with pigz if it finds the program.
-need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry docker-registry nsenter util-linux \
+need busybox busybox-static nft nftables ip iproute2 curl curl nsenter util-linux \
     dnsmasq dnsmasq-base rsync rsync pigz pigz wrk wrk h2load nghttp2-client openssl openssl python3 python3
 need mkfs.ext4 e2fsprogs wg wireguard-tools /usr/share/doc/wireguard-go wireguard-go
-(need restic restic mkfs.btrfs btrfs-progs && need_rclone) || say "cluster/backup lacks its programs"
+! is_selected cluster/backup || (need restic restic mkfs.btrfs btrfs-progs && need_rclone) ||
+    say "cluster/backup lacks its programs"
 PATH=$PWD/target/rclone/bin:$PATH
 # Under systemd, these packages would start their daemons.
-peers=(dockerd docker.io)
+peers=()
 ! is_selected 'host/images|host/builds' || peers+=(podman podman)
 ! is_selected cluster/ingress || peers+=(nginx nginx caddy caddy)
 [ -d /run/systemd/system ] || (need "${peers[@]}") || say "some peers are not available"
-(need_docker_clients) || say "the current Docker clients and Traefik are not available"
+! is_selected 'config|host/docker-api|host/docker-build|cluster/ingress|cluster/migrate' || (need_docker_clients) ||
+    say "the current Docker clients and Traefik are not available"
+# dockerd needs iptables.
+(need iptables iptables && scripts/bench-docker.sh) || say "Docker is not available"
+docker=$PWD/target/bench-docker/bin
 # The Docker CLI that matches the daemon comes first, but Compose 1 is too slow to be a fair peer.
 clients=$PWD/target/test-images/docker-clients/bin
-export PATH=$PATH:/usr/sbin:$clients
+export PATH=$docker:$PATH:/usr/sbin:$clients
 compose_path=$clients:/usr/libexec/docker/cli-plugins
 examples/images/pack.sh target/test-images nginx python postgres
+! is_selected cluster/application || examples/images/pack.sh target/test-images webapp
 examples/hello/image.sh >target/test-images/hello.tar
 
 # The programs that measure a library in process are examples, which share the agent's release build.
@@ -109,9 +117,8 @@ if [ -n "${FROM:-}" ]; then
     work=$PWD/target/bench-from
     old=$work/$commit
     if ! [ -x "$old/ctl" ]; then
-        build_revision "$commit" "$work" --workspace --release --bin agent --bin ctl --example rules --example scale
-        install -D -t "$old/examples" "$work"/build/release/examples/{rules,scale}
-        install -t "$old" "$work"/build/release/{agent,ctl}
+        build_revision "$commit" "$work" --workspace --release --bin agent --bin ctl
+        install -D -t "$old" "$work"/build/release/{agent,ctl}
     fi
 fi
 
@@ -119,30 +126,39 @@ fi
 mkdir -p "$results"
 environment=$(PATH=$compose_path:$PATH scripts/bench-page.py --environment)
 mapfile -t settings < <(env | grep '^SHOAL_BENCH_')
-# measure RESULTS BINARIES: runs $part with the programs in the directory BINARIES, under target.
+settings+=("SHOAL_TEST_PROGRAMS=$docker")
+# measure RESULTS BINARIES REVISION: runs $part with the programs in the directory BINARIES, under target.
 measure() {
     local file=$1/${part/\//-}.jsonl started=$SECONDS path=$PATH program argument executable
     IFS=/ read -r program argument <<<"$part"
     [ "$program" != config ] || path=$compose_path
     [ "$part" != cluster/address ] || path=$path:$PWD/target/programs/bin
     executable=$(grep -E "/$program(-[0-9a-f]+)?$" <<<"$programs")
-    [[ $executable != */release/examples/* ]] || executable=target/$2/examples/$program
-    echo "{\"part\": \"$part\", \"section\": \"$section\", \"environment\": $environment}" >"$file"
+    echo "{\"part\": \"$part\", \"section\": \"$section\", \"revision\": \"$3\"," \
+        "\"environment\": $environment}" >"$file"
     as_root timeout --foreground $limit env PATH="$path" SHOAL_PROFILE="$2" "${settings[@]}" \
         SHOAL_BENCH_RESULTS="$file" "$executable" ${argument:+"$argument"} </dev/null &&
         echo "{\"seconds\": $((SECONDS - started))}" >>"$file"
 }
+# Whether to measure $part at FROM. Only the parts that drive agents can use other programs.
+is_compared_with_old() {
+    [[ $old && $part =~ ^(host|cluster|network)/ ]] && grep -q "${from_parts[@]/#/-e^}" <<<"$part"
+}
 failed=()
 while read -r part section; do
-    if [[ $old && " ${target_parts[*]} " = *" $part "* ]] && ! grep -qs '^{"seconds"' "$old/${part/\//-}.jsonl"; then
-        say "measuring $part at $FROM"
-        measure "$old" "bench-from/$commit" || say "$part failed at $FROM"
+    if is_compared_with_old; then
+        name=${part/\//-}
+        if ! grep -qs '^{"seconds"' "$old/$name.jsonl"; then
+            say "measuring $part at $FROM"
+            measure "$old" "bench-from/$commit" "$commit" || say "$part failed at $FROM"
+        fi
+        cp "$old/$name.jsonl" "$results/$name.before.jsonl"
     fi
     say "measuring $part"
-    measure "$results" release || failed+=("$part")
+    measure "$results" release "" || failed+=("$part")
 done <<<"$parts"
 
-[ $# -gt 0 ] || scripts/bench-page.py "$results" ${old:+"$old"}
-! is_selected "$(IFS='|' && echo "${target_parts[*]}")" || scripts/bench-page.py --targets "$results" ${old:+"$old"}
+[ $# -gt 0 ] || scripts/bench-page.py "$results"
+! is_selected "$(IFS='|' && echo "${target_parts[*]}")" || scripts/bench-page.py --targets "$results"
 [ ${#failed[@]} = 0 ] ||
     fail "some parts failed; repeat them with: scripts/bench.sh ${failed[*]} && scripts/bench-page.py target/bench"

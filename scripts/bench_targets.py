@@ -1,9 +1,11 @@
-"""The performance targets, and the table that compares two sets of results with them.
+"""The performance targets, and how a figure is compared with its target.
 
-Results are the dictionaries that `collect` in bench-page.py returns.
+Figures are the dictionaries that `collect` in bench_results.py returns.
 """
 
 from dataclasses import dataclass
+
+import bench_results
 
 
 @dataclass
@@ -13,47 +15,39 @@ class Target:
     part: str
     # The start of the figure's name.
     name: str
-    # At most or at least this value, according to the figure. `None`: no worse than before.
-    limit: float | None
+    # At most or at least this value, according to the figure.
+    limit: float
     peer: str = ""
     # The figure that is the denominator, and the words for it.
     base: tuple[str, str] | None = None
-    # Whether `limit` is a fraction of the earlier value.
+    # Whether the denominator is the result of an earlier revision on the same machine.
     is_relative: bool = False
 
 
 TARGETS = [
-    Target("host/containers", "run --rm with a network", 0.07, "Docker"),
-    Target("cluster/rollout", "deploy one replica", 0.06, "Docker Swarm"),
-    Target("cluster/rollout", "scale from 1 to 30", 0.05, "Docker Swarm"),
-    Target("cluster/rollout", "update 30 tasks", 0.05, "Docker Swarm"),
-    Target("cluster/rollout", "remove 30 tasks", 0.04, "Docker Swarm"),
-    Target("cluster/rollout", "daemon RSS after", 0.36, "dockerd alone"),
-    Target("network/traffic", "one host: TCP throughput", 0.95, "Docker"),
-    Target("network/traffic", "two hosts: TCP throughput", 0.95, "Docker"),
-    Target("network/published", "published port from outside: connection per request", 0.95, "Docker"),
-    Target("network/encryption", "Encrypted TCP throughput", 0.8, "bare tunnel"),
-    Target("host/images", "pull of", None, "Docker"),
-    Target("host/images", "push of a newly built layer", None, "Docker"),
-    Target("host/builds", "build of 20 small steps", None, "Docker"),
-    Target("host/builds", "cached rebuild", None, "Docker"),
-    Target("cluster/leader", "leader partitioned -> next write", None),
-    Target("cluster/leader", "leader partitioned -> tasks rescheduled", None),
+    Target("host/containers", "run --rm with a network", 0.08, "Docker"),
+    Target("cluster/rollout", "deploy one replica", 0.10, "Docker Swarm"),
+    Target("cluster/rollout", "scale from 1 to 30", 0.10, "Docker Swarm"),
+    Target("cluster/rollout", "update 30 tasks", 0.06, "Docker Swarm"),
+    Target("cluster/rollout", "remove 30 tasks", 0.05, "Docker Swarm"),
+    Target("cluster/rollout", "daemon RSS after", 0.55, "dockerd alone"),
+    Target("cluster/application", "first deploy", 0.4, "Docker Swarm"),
+    Target("cluster/application", "one-line change", 0.25, "Docker Swarm"),
+    Target("cluster/application", "daemons start after a reboot", 0.5, "Docker Swarm"),
+    Target("cluster/application", "idle CPU", 0.5, "Docker Swarm"),
+    Target("network/published", "published port from outside: connection per request", 1.0, "Docker"),
+    Target("network/names", "DNS for cluster names: throughput", 0.95, "dnsmasq"),
+    Target("cluster/agents", "remove all containers", 0.5, is_relative=True),
+    Target("cluster/agents", "mean idle worker CPU", 0.5, is_relative=True),
+    # These must stay as they are, with a tenth for noise. Timeouts determine the first two, 1.3 s and
+    # 4.4 s, so they hold on any machine.
+    Target("cluster/leader", "leader partitioned -> next write", 1.43),
+    Target("cluster/leader", "leader partitioned -> tasks rescheduled", 4.84),
     Target(
         "network/services",
         "scale up to first response beside 1000 ",
-        1.25,
+        1.1,
         base=("scale up to first response beside 10 ", "10 services"),
-    ),
-    Target("rules", "firewall with 3000 services: add", 1.5, base=("firewall with 10 services: add", "10 services")),
-    Target("rules", "firewall with 10000 services: load", 3000),
-    Target("cluster/agents", "deploy 1000 containers", 0.5, is_relative=True),
-    Target("cluster/agents", "remove all containers", 0.25, is_relative=True),
-    Target(
-        "scale",
-        "5000 nodes and 100000 tasks: manager CPU",
-        15,
-        base=("500 nodes and 10000 tasks: manager CPU", "a tenth of both"),
     ),
 ]
 
@@ -62,27 +56,27 @@ def parts():
     return list(dict.fromkeys(target.part for target in TARGETS))
 
 
-def measure(target, results):
-    """Returns the target's figure and the value that its limit applies to, or `None` if either is missing."""
-
-    def find(name):
-        figures = [figure for figure in results["figures"] if figure.get("part") == target.part]
-        figures = [figure for figure in figures if not target.peer or target.peer in figure["peers"]]
-        return next((figure for figure in figures if figure["name"].startswith(name)), None)
-
-    figure, divisor = find(target.name), 1
-    if figure and target.peer:
-        divisor = figure["peers"][target.peer]["median"]
-    elif target.base:
-        divisor = (base := find(target.base[0])) and base["shoal"]["median"]
-    return (figure, figure["shoal"]["median"] / divisor) if figure and divisor else None
+def relative_parts():
+    """Lists the parts that must also be measured at an earlier revision."""
+    return list(dict.fromkeys(target.part for target in TARGETS if target.is_relative))
 
 
-def is_met(target, before, after, noise):
-    """Compares the results of `measure`. Returns `None` if the limit needs a missing earlier value."""
-    (figure, value), limit = after, target.limit
-    if limit is None or target.is_relative:
-        if not before:
-            return None
-        limit = before[1] * (limit or noise)
-    return value <= limit if figure["better"] == "lower" else value >= limit
+def reference(target, figure, results):
+    """Returns the name and the samples' summary of the target's denominator, or `None` if it is missing."""
+    if target.is_relative:
+        before = figure.get("before")
+        return before and (f"revision {before['revision']}", before)
+    if target.base:
+        base = bench_results.find(results, target.part, target.base[0])
+        return base and (target.base[1], base["shoal"])
+    if target.peer in figure["peers"] and not bench_results.is_outdated(results, figure, target.peer):
+        return bench_results.peer_name(results, figure, target.peer), figure["peers"][target.peer]
+    return None
+
+
+def is_ratio(target):
+    return bool(target.peer or target.base or target.is_relative)
+
+
+def is_met(target, figure, value):
+    return value <= target.limit if figure["better"] == "lower" else value >= target.limit

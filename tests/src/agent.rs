@@ -419,7 +419,8 @@ impl Agent {
         self.restart();
     }
 
-    fn halt(&mut self) {
+    /// Simulates a reboot without the restart. The node's switch port becomes free.
+    pub fn halt(&mut self) {
         self.kill("-9");
         self.kill_containers();
         self.remove_tunnel();

@@ -47,6 +47,12 @@ impl Figure {
         self
     }
 
+    /// Adds a JSON object with the timeline of one run of Shoal and of each peer, by name.
+    pub fn timelines(mut self, json: &str) -> Self {
+        self.fields.push(format!("\"timelines\": {json}"));
+        self
+    }
+
     pub fn record(self) {
         let Some(path) = std::env::var_os("SHOAL_BENCH_RESULTS") else { return };
         let (fields, peers) = (self.fields.join(", "), self.peers.join(", "));

@@ -144,6 +144,18 @@ fn kilobytes(file: &str, names: &[&str]) -> f64 {
         .sum()
 }
 
+/// Returns the total CPU time of the processes and their finished children, in seconds.
+pub fn cpu_seconds(pids: &[u32]) -> f64 {
+    let mut ticks = 0.0;
+    for pid in pids {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        // Fields 14 to 17 of proc_pid_stat(5), in hundredths of a second. Field 2 may have spaces.
+        let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(4);
+        ticks += fields.map(|field| field.parse::<f64>().unwrap()).sum::<f64>();
+    }
+    ticks / 100.0
+}
+
 /// Returns the PIDs of processes whose command line contains all of `words`.
 pub fn processes(words: &[&str]) -> Vec<u32> {
     let entries = std::fs::read_dir("/proc").unwrap().flatten();

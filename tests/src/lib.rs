@@ -7,6 +7,7 @@ mod agent;
 pub mod api_client;
 mod api_port;
 pub mod backup_lab;
+pub mod bench_docker;
 pub mod bench_results;
 pub mod bench_stats;
 mod browser;

@@ -7,7 +7,7 @@ use std::fmt::Write;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use shoal_tests::bench_stats::{Report, anonymous_kilobytes, rss_megabytes, seconds};
+use shoal_tests::bench_stats::{Report, anonymous_kilobytes, cpu_seconds, rss_megabytes, seconds};
 use shoal_tests::{Agent, TestCluster};
 
 const MANAGERS: u8 = 3;
@@ -130,15 +130,9 @@ fn running(manager: &Agent) -> Option<usize> {
 
 /// Returns the mean CPU use of the processes and their finished children over ten seconds.
 fn cpu_percent(pids: &[u32]) -> f64 {
-    let ticks = |pid: &u32| -> f64 {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        // Fields 14 to 17 of proc_pid_stat(5), in hundredths of a second.
-        stat.split(' ').skip(13).take(4).map(|field| field.parse::<f64>().unwrap()).sum()
-    };
-    let total = || pids.iter().map(ticks).sum::<f64>();
-    let before = total();
+    let before = cpu_seconds(pids);
     let elapsed = seconds(|| sleep(Duration::from_secs(10)));
-    (total() - before) / elapsed / pids.len() as f64
+    (cpu_seconds(pids) - before) / elapsed / pids.len() as f64 * 100.0
 }
 
 /// Polls slowly, to leave the cores to the cluster.

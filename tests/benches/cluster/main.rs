@@ -1,9 +1,9 @@
-//! Cluster benchmarks. The first two use three managers and compare with Docker Swarm if it is
-//! installed.
+//! Cluster benchmarks. The first three use three managers and compare with Docker Swarm.
 //!
 //! - `leader`: time from losing the leader until writes succeed and its tasks are rescheduled, and
 //!   from its return until its stale containers are removed.
 //! - `rollout`: creating, scaling and updating a service.
+//! - `application`: deploying, changing and rebooting Django and PostgreSQL, and their idle cost.
 //! - `pulls`: 20 agents pulling the same image concurrently.
 //! - `ingress`: the HTTP ingress, compared with nginx, Caddy and Traefik.
 //! - `hostile`: the HTTP ingress under 1,000 hostile connections.
@@ -22,6 +22,7 @@
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // Benchmark code.
 
 mod agents;
+mod application;
 mod concurrent_pulls;
 mod dashboard;
 mod floating_address;
@@ -38,13 +39,13 @@ mod volume_move;
 use std::time::{Duration, Instant};
 
 use shoal_tests::bench_stats::{Report, wait};
-use shoal_tests::{Agent, TestCluster};
+use shoal_tests::{Agent, Registry, TestCluster};
 use swarm::Swarm;
 
 /// Default number of runs per measurement. Override with `SHOAL_BENCH_RUNS`.
 const RUNS: usize = 5;
-/// Number of runs for Docker Swarm, which takes a minute per run.
-pub(crate) const PEER_RUNS: usize = 3;
+/// Maximum number of runs of `retry`, which has no peer.
+const MAX_RETRY_RUNS: usize = 3;
 const TASKS: usize = 6;
 
 fn main() {
@@ -56,6 +57,9 @@ fn main() {
     if is_selected("leader") || is_selected("rollout") {
         compare_with_swarm(runs);
     }
+    if is_selected("application") {
+        application::measure(runs);
+    }
     if is_selected("pulls") {
         concurrent_pulls::measure();
     }
@@ -66,7 +70,7 @@ fn main() {
         ingress::measure_attack(runs);
     }
     if is_selected("retry") {
-        ingress_failover::measure(runs.min(PEER_RUNS));
+        ingress_failover::measure(runs.min(MAX_RETRY_RUNS));
     }
     if is_selected("address") {
         floating_address::measure(runs);
@@ -97,11 +101,12 @@ fn main() {
 fn compare_with_swarm(runs: usize) {
     let mut report = Report::with_peer(runs, "Docker Swarm");
     let shoal = Shoal::start();
-    let peer = Swarm::start();
+    let mut registry = Registry::new();
+    let peer = Swarm::start(&mut registry);
     let (mut own, mut peers) = (FailoverTimes::default(), FailoverTimes::default());
-    for run in 0..if is_selected("leader") { runs } else { 0 } {
+    for _ in 0..if is_selected("leader") { runs } else { 0 } {
         shoal.lose_leader(&mut own);
-        if let Some(peer) = peer.as_ref().filter(|_| run < PEER_RUNS) {
+        if let Some(peer) = &peer {
             peer.lose_leader(&mut peers);
         }
     }

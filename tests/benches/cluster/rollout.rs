@@ -9,8 +9,8 @@ use serde_json::Value;
 use shoal_tests::Agent;
 use shoal_tests::bench_stats::{Report, rss_megabytes, seconds, wait};
 
+use crate::Shoal;
 use crate::swarm::Swarm;
-use crate::{PEER_RUNS, Shoal};
 
 const REPLICAS: usize = 30;
 const NAME: &str = "roll";
@@ -52,28 +52,26 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, peer: Option<&Swarm>) 
     let (mut own, mut peers) = (Times::default(), Times::default());
     for run in 0..report.runs {
         run_once(shoal, run, &mut own);
-        if let Some(peer) = peer.filter(|_| run < PEER_RUNS) {
+        if let Some(peer) = peer {
             run_once(peer, run, &mut peers);
         }
     }
-    let mut add = |name: &str, own, peers, target| {
-        report.add(name, own, peer.map(|_| peers), target);
-    };
-    add("deploy one replica, s", own.create, peers.create, "<= 0.06 x");
-    add("scale from 1 to 30 replicas, s", own.up, peers.up, "<= 0.05 x");
-    add("update 30 tasks at once, s", own.update, peers.update, "<= 0.05 x");
-    add("remove 30 tasks, s", own.down, peers.down, "<= 0.04 x");
+    let mut add = |name: &str, own, peers| report.add(name, own, peer.map(|_| peers), "");
+    add("deploy one replica, s", own.create, peers.create);
+    add("scale from 1 to 30 replicas, s", own.up, peers.up);
+    add("update 30 tasks at once, s", own.update, peers.update);
+    add("remove 30 tasks, s", own.down, peers.down);
     let agent = shoal.first_manager();
-    let [dockerd, containerd] = peer.map(Swarm::daemon_megabytes).unwrap_or_default();
+    let [dockerd, containerd] =
+        peer.map(|peer| peer.daemons[0].daemon_megabytes()).unwrap_or_default();
     add(
         "daemon RSS after these rollouts, MB; vs. dockerd alone",
         vec![rss_megabytes(&[agent.pid()])],
         vec![dockerd],
-        "<= 0.36 x",
     );
     let with_proxy = rss_megabytes(&[vec![agent.pid()], agent.proxies()].concat());
     let daemons = vec![dockerd + containerd];
-    add("daemon and DNS proxy RSS after these rollouts, MB", vec![with_proxy], daemons, "");
+    add("daemon and DNS proxy RSS after these rollouts, MB", vec![with_proxy], daemons);
 }
 
 fn run_once(cluster: &impl Rollout, run: usize, times: &mut Times) {

@@ -1,63 +1,69 @@
 //! A three-manager Docker Swarm on its own virtual switch.
 
-use std::fs;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use shoal_tests::bench_stats::{processes, rss_megabytes, wait};
-use shoal_tests::{Host, Switch, hello_tar};
+use shoal_tests::bench_docker::{BenchDocker, REGISTRY};
+use shoal_tests::bench_stats::wait;
+use shoal_tests::{Host, Registry, Switch, hello_tar};
 
 use crate::{FailoverTimes, TASKS};
 
-pub(crate) const IMAGE: &str = "192.0.2.14:5999/hello:latest";
+pub(crate) const IMAGE: &str = "192.0.2.14:5998/hello:latest";
 
 pub(crate) struct Swarm {
-    switch: Switch,
-    hosts: Vec<Host>,
-    dir: tempfile::TempDir,
-    children: Vec<Child>,
+    /// The managers `d0` to `d2`, which run on `hosts`.
+    pub(crate) daemons: Vec<BenchDocker>,
+    pub(crate) hosts: Vec<Host>,
+    /// The registry has its own host, so that pulls do not time out during a partition.
+    pub(crate) registry_host: Host,
+    pub(crate) switch: Switch,
 }
 
 impl Swarm {
-    /// Starts the swarm. Returns `None` if Docker is not installed or `SHOAL_BENCH_ALONE` is set.
-    pub(crate) fn start() -> Option<Self> {
-        let needed = ["/usr/sbin/dockerd", "/usr/bin/docker-registry"];
-        if std::env::var_os("SHOAL_BENCH_ALONE").is_some()
-            || !needed.iter().all(|path| Path::new(path).exists())
-        {
-            println!("docker is not installed or is disabled; skipping the comparison");
+    /// Starts a swarm without images, and serves `registry` on its switch. Returns `None` if Docker
+    /// is not available.
+    pub(crate) fn start_empty(registry: &mut Registry) -> Option<Self> {
+        if !BenchDocker::is_available() {
             return None;
         }
-        let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
         let switch = Switch::new();
-        // The registry has its own host, so that pulls do not time out during a partition.
-        let hosts = (1..=4).map(|number| switch.host(number)).collect();
-        let mut swarm = Self { switch, hosts, dir, children: Vec::new() };
-        swarm.start_registry();
-        for number in 0..3 {
-            swarm.start_daemon(number);
+        let registry_host = switch.host(4);
+        assert_eq!(registry.serve_external(&registry_host), REGISTRY);
+
+        let hosts: Vec<Host> = (1..=3).map(|number| switch.host(number)).collect();
+        let start = |number: usize| BenchDocker::start(&hosts[number], &format!("d{number}"));
+        let daemons = (0..hosts.len()).map(start).collect();
+        let swarm = Self { daemons, hosts, registry_host, switch };
+
+        let first = swarm.hosts[0].address();
+        swarm.must(0, &["swarm", "init", "--advertise-addr", first]);
+        let token = swarm.must(0, &["swarm", "join-token", "-q", "manager"]);
+        for (daemon, host) in swarm.daemons.iter().zip(&swarm.hosts).skip(1) {
+            let (own, manager) = (host.address(), format!("{first}:2377"));
+            daemon.must(&[
+                "swarm",
+                "join",
+                "--advertise-addr",
+                own,
+                "--token",
+                token.trim(),
+                &manager,
+            ]);
         }
+        Some(swarm)
+    }
+
+    /// Starts a swarm like [`Self::start_empty`], with [`IMAGE`] on every node and a service `web`.
+    pub(crate) fn start(registry: &mut Registry) -> Option<Self> {
+        let swarm = Self::start_empty(registry)?;
         let tar = hello_tar();
         let cmd = r#"CMD ["/hello","counter"]"#;
         swarm.must(0, &["import", "--change", cmd, tar.to_str().unwrap(), IMAGE]);
         swarm.must(0, &["push", "-q", IMAGE]);
-        swarm.must(0, &["swarm", "init", "--advertise-addr", "192.0.2.11"]);
-        let token = swarm.must(0, &["swarm", "join-token", "-q", "manager"]);
         for number in 1..3 {
-            let address = format!("192.0.2.{}", 11 + number);
-            let join = [
-                "swarm",
-                "join",
-                "--advertise-addr",
-                &address,
-                "--token",
-                token.trim(),
-                "192.0.2.11:2377",
-            ];
-            swarm.must(number, &join);
             swarm.must(number, &["pull", "-q", IMAGE]);
         }
+
         let tasks = TASKS.to_string();
         swarm.must(
             0,
@@ -87,69 +93,14 @@ impl Swarm {
         Some(swarm)
     }
 
-    fn path(&self, name: &str) -> String {
-        self.dir.path().join(name).display().to_string()
-    }
-
-    fn spawn(&mut self, mut command: Command, log: &str) {
-        let log = fs::File::create(self.path(log)).unwrap();
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        self.children.push(command.spawn().unwrap());
-    }
-
-    fn start_registry(&mut self) {
-        let config = format!(
-            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\n\
-             http: {{addr: 192.0.2.14:5999}}\n",
-            self.path("registry"),
-        );
-        fs::write(self.path("registry.yml"), config).unwrap();
-        let mut command = self.hosts[3].command("docker-registry");
-        command.args(["serve", &self.path("registry.yml")]);
-        self.spawn(command, "registry.log");
-    }
-
-    fn start_daemon(&mut self, number: usize) {
-        let dir = self.path(&format!("d{number}"));
-        fs::create_dir(&dir).unwrap();
-        // No resolver listens on loopback, so DNS lookups fail immediately.
-        fs::write(format!("{dir}/resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
-        let script = format!(
-            "mount --bind {dir}/resolv.conf /etc/resolv.conf && exec dockerd --data-root \
-             {dir}/data --exec-root {dir}/exec --host unix://{dir}/docker.sock --pidfile \
-             {dir}/pid --insecure-registry 192.0.2.14:5999 --log-level error"
-        );
-        let mut command = self.hosts[number].command("unshare");
-        // Give each daemon a distinct hostname.
-        let script = format!("hostname d{number} && {script}");
-        command.args(["-m", "-u", "sh", "-c", &script]);
-        self.spawn(command, &format!("d{number}.log"));
-        wait("dockerd responds", || self.docker(number, &["version"]).is_some());
-    }
-
+    /// Runs `docker` against a node. Returns its stdout, or `None` if it fails or hangs.
     pub(crate) fn docker(&self, number: usize, args: &[&str]) -> Option<String> {
-        self.docker_within("10", number, args)
-    }
-
-    fn docker_within(&self, seconds: &str, number: usize, args: &[&str]) -> Option<String> {
-        let socket = format!("unix://{}", self.path(&format!("d{number}/docker.sock")));
-        let mut command = Command::new("timeout");
-        command.args([seconds, "docker", "--host", &socket]).args(args).stdin(Stdio::null());
-        let output = command.output().unwrap();
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+        let output = self.daemons[number].run_within(10, args);
+        (output.code == 0).then_some(output.stdout)
     }
 
     pub(crate) fn must(&self, number: usize, args: &[&str]) -> String {
-        self.docker(number, args).unwrap_or_else(|| {
-            let log = fs::read_to_string(self.path(&format!("d{number}.log"))).unwrap();
-            panic!("docker {args:?}\n{log}")
-        })
-    }
-
-    /// Returns the RSS of the first node's dockerd and that of its containerd, in MiB.
-    pub(crate) fn daemon_megabytes(&self) -> [f64; 2] {
-        let dir = self.path("d0/");
-        ["dockerd", "containerd\0--config"].map(|name| rss_megabytes(&processes(&[name, &dir])))
+        self.daemons[number].must(args)
     }
 
     /// Returns the node name of each running task.
@@ -188,10 +139,8 @@ impl Swarm {
         self.switch.plug(host, false);
         let cut = Instant::now();
         // A request that was forwarded to the lost leader hangs, so retry early.
-        while self
-            .docker_within("1", other, &["node", "update", "--label-add", "key=value", &name])
-            .is_none()
-        {
+        let write = ["node", "update", "--label-add", "key=value", &name];
+        while self.daemons[other].run_within(1, &write).code != 0 {
             assert!(cut.elapsed() < Duration::from_secs(120));
         }
         times.first_write.push(cut.elapsed().as_secs_f64());
@@ -218,18 +167,9 @@ impl Swarm {
 
 impl Drop for Swarm {
     fn drop(&mut self) {
-        let _ = self.docker(0, &["service", "rm", "web"]);
-        for number in 0..3 {
-            for line in self.docker(number, &["ps", "-aq"]).unwrap_or_default().lines() {
-                let _ = self.docker(number, &["rm", "-f", line]);
-            }
-        }
-        for number in 0..3 {
-            let _ = self.docker(number, &["swarm", "leave", "-f"]);
-        }
-        for child in &mut self.children {
-            let _ = Command::new("kill").arg(child.id().to_string()).status();
-            let _ = child.wait();
+        // Otherwise the managers would replace the containers that the daemons remove.
+        for service in self.docker(0, &["service", "ls", "-q"]).unwrap_or_default().lines() {
+            let _ = self.docker(0, &["service", "rm", service]);
         }
     }
 }

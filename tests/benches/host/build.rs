@@ -15,8 +15,6 @@ use crate::shoal::Shoal;
 const STEPS: usize = 20;
 const FILES: usize = 50_000;
 const FILES_PER_DIR: usize = 500;
-/// Maximum runs per measurement, because other builders can take minutes.
-const MAX_RUNS: usize = 3;
 /// Time to let context files age. The next build rereads files with a very recent mtime, which real
 /// projects rarely have.
 const MIN_FILE_AGE: Duration = Duration::from_secs(3);
@@ -28,8 +26,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
     let archive = shoal.import_busybox();
     let contexts = Contexts::write(dir.path());
-    // The classic builder is deprecated and much slower, so it is no fair peer.
-    match docker.filter(|docker| docker.has_buildkit()) {
+    match docker {
         Some(docker) => {
             docker.must(&["import", &archive, "busybox"]);
             let build = |context: &Path, argument: &str| docker.build(context, argument);
@@ -82,7 +79,7 @@ impl Contexts {
     /// Compares Shoal with the builder called `name`. Build arguments and file contents include
     /// `name` to avoid cache hits from an earlier comparison.
     fn measure(&self, report: &mut Report, shoal: &Shoal, name: &str, peer: Option<Builder<'_>>) {
-        let runs = report.runs.min(MAX_RUNS);
+        let runs = report.runs;
         let build_args: Vec<String> = (0..runs).map(|arg| format!("TURN={name}-{arg}")).collect();
         let both = |context: &Path, arg: &str| {
             let own = seconds(|| shoal.build(context, arg));

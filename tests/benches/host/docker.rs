@@ -2,14 +2,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 
-use shoal_tests::{Host, hello_tar};
-
+use shoal_tests::bench_docker::BenchDocker;
 use shoal_tests::bench_stats::{self, wait};
+use shoal_tests::{BackgroundProcess, Host, hello_tar};
 
-/// The client packaged with the daemon. Another client on PATH may lack a matching builder.
-const CLIENT: &str = "/usr/bin/docker";
 /// Address of a local registry, needed because Swarm contacts the registry for every task.
 const REGISTRY: &str = "127.0.0.1:5999";
 const IMAGE: &str = "127.0.0.1:5999/hello:latest";
@@ -18,67 +15,28 @@ const FILE: &str = "services:\n  web:\n    image: 127.0.0.1:5999/hello:latest\n 
                     command: [/hello, counter]\n    deploy: {endpoint_mode: dnsrr}\n";
 
 pub(crate) struct Docker {
+    daemon: BenchDocker,
+    _registry: BackgroundProcess,
     host: Host,
-    dir: tempfile::TempDir,
-    children: Vec<Child>,
-    has_buildkit: bool,
 }
 
 impl Docker {
-    /// Starts the daemon. Returns `None` if Docker is not installed or comparisons are disabled.
+    /// Starts the daemon. Returns `None` if Docker is not available.
     pub(crate) fn start() -> Option<Self> {
-        let needed = [CLIENT, "/usr/sbin/dockerd", "/usr/bin/docker-registry"];
-        if crate::is_shoal_only() || !needed.iter().all(|path| Path::new(path).exists()) {
+        if !BenchDocker::is_available() {
             return None;
         }
-        let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
-        let mut docker = Self { host: Host::new(), dir, children: Vec::new(), has_buildkit: true };
-        docker.start_registry();
-        docker.start_daemon();
+        let host = Host::new();
+        let daemon = BenchDocker::start(&host, "docker");
+        let docker = Self { _registry: start_registry(&host, daemon.dir()), daemon, host };
+
         docker.import();
-        docker.find_buildkit();
         docker.must(&["swarm", "init", "--advertise-addr", "127.0.0.1"]);
         Some(docker)
     }
 
     fn path(&self, name: &str) -> String {
-        self.dir.path().join(name).display().to_string()
-    }
-
-    fn start_registry(&mut self) {
-        let config = format!(
-            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: {REGISTRY}}}\n",
-            self.path("registry"),
-        );
-        fs::write(self.path("registry.yml"), config).unwrap();
-        let mut command = self.host.command("docker-registry");
-        command.args(["serve", &self.path("registry.yml")]);
-        self.spawn(command, "registry.log");
-    }
-
-    fn spawn(&mut self, mut command: Command, log: &str) {
-        let log = fs::File::create(self.path(log)).unwrap();
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        self.children.push(child);
-    }
-
-    fn start_daemon(&mut self) {
-        // No resolver listens on loopback, so DNS lookups fail immediately.
-        fs::write(self.path("resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
-        let script = format!(
-            "mount --bind {0}/resolv.conf /etc/resolv.conf && exec dockerd --data-root {0}/data \
-             --exec-root {0}/exec --host unix://{0}/docker.sock --pidfile {0}/pid --log-level error",
-            self.dir.path().display()
-        );
-        let mut command = self.host.command("unshare");
-        command.args(["-m", "sh", "-c", &script]);
-        self.spawn(command, "daemon.log");
-        wait("dockerd responds", || self.docker(&["version"]).is_some());
+        self.daemon.dir().join(name).display().to_string()
     }
 
     fn import(&self) {
@@ -88,29 +46,12 @@ impl Docker {
         self.must(&["push", "-q", IMAGE]);
     }
 
-    fn docker(&self, args: &[&str]) -> Option<String> {
-        let socket = format!("unix://{}", self.path("docker.sock"));
-        let output = Command::new(CLIENT)
-            .args(["--host", &socket])
-            .env("DOCKER_BUILDKIT", if self.has_buildkit { "1" } else { "0" })
-            .args(args)
-            .stdin(Stdio::null())
-            .output()
-            .unwrap();
-        if !output.status.success() && self.children.len() > 2 {
-            eprintln!("docker {args:?}: {}", String::from_utf8_lossy(&output.stderr));
-        }
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
-    }
-
     pub(crate) fn must(&self, args: &[&str]) -> String {
-        self.docker(args).unwrap_or_else(|| {
-            panic!("docker {args:?}\n{}", fs::read_to_string(self.path("daemon.log")).unwrap())
-        })
+        self.daemon.must(args)
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
-        self.path("docker.sock").into()
+        self.daemon.socket()
     }
 
     pub(crate) fn host(&self) -> &Host {
@@ -129,7 +70,7 @@ impl Docker {
 
     pub(crate) fn deploy(&self) {
         fs::write(self.path("bench.yml"), format!("version: \"3.8\"\n{FILE}")).unwrap();
-        self.must(&["stack", "deploy", "-c", &self.path("bench.yml"), "bench"]);
+        self.must(&["stack", "deploy", "--detach", "-c", &self.path("bench.yml"), "bench"]);
         self.wait_for(1);
     }
 
@@ -142,7 +83,7 @@ impl Docker {
 
     pub(crate) fn remove(&self) {
         // Removal sometimes fails right after a deploy.
-        wait("docker removes the stack", || self.docker(&["stack", "rm", "bench"]).is_some());
+        wait("docker removes the stack", || self.daemon.run(&["stack", "rm", "bench"]).code == 0);
         wait("docker's stack is gone", || self.containers() == 0);
         wait("the stack's network is removed", || {
             self.must(&["network", "ls", "-q", "--filter", "name=bench_"]).is_empty()
@@ -160,18 +101,6 @@ impl Docker {
         }
     }
 
-    /// Detects BuildKit support, which requires the buildx plugin since Docker 23.
-    fn find_buildkit(&mut self) {
-        let context = self.path("empty");
-        fs::create_dir(&context).unwrap();
-        fs::write(format!("{context}/Dockerfile"), "FROM scratch\nLABEL a=b\n").unwrap();
-        self.has_buildkit = self.docker(&["build", "-q", &context]).is_some();
-    }
-
-    pub(crate) fn has_buildkit(&self) -> bool {
-        self.has_buildkit
-    }
-
     pub(crate) fn build(&self, context: &Path, argument: &str) {
         let context = context.to_str().unwrap();
         self.must(&["build", "-q", "--build-arg", argument, "-t", "bench", context]);
@@ -183,19 +112,11 @@ impl Docker {
     }
 
     pub(crate) fn run_to_completion(&self) {
-        assert!(self.exit_code(&["run", "--rm", IMAGE, "/hello"]) == Some(2));
+        assert_eq!(self.daemon.run(&["run", "--rm", IMAGE, "/hello"]).code, 2);
     }
 
     pub(crate) fn exec(&self) {
-        assert!(self.exit_code(&["exec", "bench", "/hello"]) == Some(2));
-    }
-
-    /// Runs `docker`, discards its output and returns the exit code.
-    fn exit_code(&self, args: &[&str]) -> Option<i32> {
-        let socket = format!("unix://{}", self.path("docker.sock"));
-        let mut command = Command::new(CLIENT);
-        command.args(["--host", &socket]).args(args).stdin(Stdio::null());
-        command.output().unwrap().status.code()
+        assert_eq!(self.daemon.run(&["exec", "bench", "/hello"]).code, 2);
     }
 
     pub(crate) fn pull(&self, image: &str) {
@@ -207,32 +128,30 @@ impl Docker {
     }
 
     pub(crate) fn rss_megabytes(&self) -> f64 {
-        let dir = self.path("");
-        let daemon = bench_stats::processes(&["dockerd", &dir]);
-        let containerd = bench_stats::processes(&["containerd\0--config", &dir]);
-        bench_stats::rss_megabytes(&[daemon, containerd].concat())
+        self.daemon.daemon_megabytes().iter().sum()
     }
 
     pub(crate) fn shim_private_kilobytes(&self) -> f64 {
-        let dir = self.path("exec");
-        bench_stats::private_kilobytes(&bench_stats::processes(&["containerd-shim", &dir]))
+        bench_stats::private_kilobytes(&self.daemon.processes("containerd-shim"))
     }
 
     pub(crate) fn shim_pss_kilobytes(&self) -> f64 {
-        let dir = self.path("exec");
-        bench_stats::proportional_kilobytes(&bench_stats::processes(&["containerd-shim", &dir]))
+        bench_stats::proportional_kilobytes(&self.daemon.processes("containerd-shim"))
     }
 }
 
-impl Drop for Docker {
-    fn drop(&mut self) {
-        for line in self.docker(&["ps", "-aq"]).unwrap_or_default().lines() {
-            self.docker(&["rm", "-f", line]);
-        }
-        self.docker(&["swarm", "leave", "-f"]);
-        for child in &mut self.children {
-            let _ = Command::new("kill").arg(child.id().to_string()).status();
-            let _ = child.wait();
-        }
-    }
+/// Serves a registry at [`REGISTRY`], with its files in `dir`.
+fn start_registry(host: &Host, dir: &Path) -> BackgroundProcess {
+    let config = format!(
+        "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: {REGISTRY}}}\n",
+        dir.join("registry").display(),
+    );
+    let file = dir.join("registry.yml");
+    fs::write(&file, config).unwrap();
+
+    let program = shoal_prereq::program("docker-registry");
+    let registry = host.start(&program, &["serve", file.to_str().unwrap()]);
+    let url = format!("http://{REGISTRY}/v2/");
+    wait("the registry responds", || !host.run("curl", &["-s", &url]).is_empty());
+    registry
 }

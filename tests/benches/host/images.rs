@@ -127,7 +127,7 @@ fn measure_pushes(
         seconds(push)
     };
     let (mut own, mut peer) = (Vec::new(), Vec::new());
-    for run in 0..report.runs.min(3) {
+    for run in 0..report.runs {
         prepare(run);
         own.push(to_empty_registry(shoal.host(), &|| shoal.push(image)));
         if let Some(docker) = docker {
@@ -175,7 +175,7 @@ fn compare_with_daemonless(runs: usize, shoal: &Shoal, image: &str, megabytes: u
             assert!(command.status().unwrap().success(), "{script}");
         };
         let (mut own, mut peer) = (Vec::new(), Vec::new());
-        for _ in 0..runs.min(3) {
+        for _ in 0..runs {
             own.push(seconds(|| shoal.pull(image)));
             shoal.remove_image(image);
             peer.push(seconds(|| run(&pull)));

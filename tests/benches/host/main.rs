@@ -40,9 +40,8 @@ fn main() {
     let is_compared =
         !std::env::args().skip(1).eq(["metrics"]) && !std::env::args().skip(1).eq(["readiness"]);
     let docker = is_compared.then(Docker::start).flatten();
-    match &docker {
-        Some(docker) => println!("comparing with docker {}", docker.version()),
-        None => println!("docker is not installed or is disabled; skipping the comparison"),
+    if let Some(docker) = &docker {
+        println!("comparing with docker {}", docker.version());
     }
     let mut report = Report::new(runs);
     if is_selected("containers") {
@@ -116,8 +115,7 @@ fn scales(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let (mut peer_up, mut peer_down, mut peer_memory) = (Vec::new(), Vec::new(), Vec::new());
     let mut shims = (Vec::new(), Vec::new());
     let mut shares = (Vec::new(), Vec::new());
-    // Limit the runs because Docker takes about 15 seconds to scale.
-    for _ in 0..report.runs.min(3) {
+    for _ in 0..report.runs {
         up.push(seconds(|| shoal.scale(SCALE_REPLICAS)));
         memory.push(shoal.rss_megabytes());
         shims.0.push(shoal.shim_private_kilobytes());
@@ -164,7 +162,7 @@ fn run_and_exec(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
         }
     }
     let baseline = |samples| docker.map(|_| samples);
-    report.add("run --rm with a network, ms", own, baseline(peer), "<= 0.07 x");
+    report.add("run --rm with a network, ms", own, baseline(peer), "");
     report.add("exec, ms", own_exec, baseline(peer_exec), "");
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
         docker.must(&["import", &archive, "busybox"]);
     }
     let (mut own, mut peer) = (Vec::new(), Vec::new());
-    for _ in 0..report.runs.min(3) {
+    for _ in 0..report.runs {
         own.push(ship(&Rsyslog::start(shoal.host()), lines, |args| shoal.must(args)));
         if let Some(docker) = docker {
             peer.push(ship(&Rsyslog::start(docker.host()), lines, |args| docker.must(args)));

@@ -1,47 +1,39 @@
 //! Docker baseline: two daemons on a switch that form a swarm to provide an overlay network. Uses
 //! standalone containers on user-defined networks, so it works on kernels without IPVS.
 
-use std::fs;
 use std::net::Ipv4Addr;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
 
-use shoal_tests::bench_stats::wait;
+use shoal_tests::bench_docker::BenchDocker;
 use shoal_tests::{Host, Switch, hello_tar};
 
 use crate::namespace::{Endpoint, Namespace, Pair};
 use crate::shoal::{PORT, TARGET};
 
-const NODES: usize = 2;
 const IMAGE: &str = "hello";
 
 pub(crate) struct Docker {
-    dir: tempfile::TempDir,
-    children: Vec<Child>,
+    daemons: Vec<BenchDocker>,
     hosts: Vec<Host>,
     client: Host,
     _switch: Switch,
 }
 
 impl Docker {
-    /// Starts the daemons. Returns `None` if Docker is not installed.
+    /// Starts the daemons. Returns `None` if Docker is not available.
     pub(crate) fn start() -> Option<Self> {
-        if std::env::var_os("SHOAL_BENCH_ALONE").is_some()
-            || !Path::new("/usr/sbin/dockerd").exists()
-        {
-            println!("docker is not installed: skipping the comparison");
+        if !BenchDocker::is_available() {
             return None;
         }
-        let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
         let switch = Switch::new();
-        let hosts = (1..=2).map(|number| switch.host(number)).collect();
-        let client = switch.host(9);
-        let mut docker = Self { dir, children: Vec::new(), hosts, client, _switch: switch };
+        let hosts: Vec<Host> = (1..=2).map(|number| switch.host(number)).collect();
+        let start = |number: usize| BenchDocker::start(&hosts[number], &format!("d{number}"));
+        let daemons = (0..hosts.len()).map(start).collect();
+        let docker = Self { daemons, hosts, client: switch.host(9), _switch: switch };
+
         let tar = hello_tar();
         let cmd = r#"CMD ["/hello","counter"]"#;
-        for number in 0..NODES {
-            docker.start_daemon(number);
-            docker.must(number, &["import", "--change", cmd, tar.to_str().unwrap(), IMAGE]);
+        for daemon in &docker.daemons {
+            daemon.must(&["import", "--change", cmd, tar.to_str().unwrap(), IMAGE]);
         }
         docker.must(0, &["network", "create", "near"]);
         let version = docker.must(0, &["version", "--format", "{{.Server.Version}}"]);
@@ -49,48 +41,18 @@ impl Docker {
         Some(docker)
     }
 
-    fn path(&self, name: &str) -> String {
-        self.dir.path().join(name).display().to_string()
-    }
-
-    fn start_daemon(&mut self, number: usize) {
-        let dir = self.path(&format!("d{number}"));
-        fs::create_dir(&dir).unwrap();
-        // No resolver listens on this address, so lookups fail immediately.
-        fs::write(format!("{dir}/resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
-        // Give each daemon its own hostname.
-        let script = format!(
-            "hostname d{number} && mount --bind {dir}/resolv.conf /etc/resolv.conf && exec dockerd \
-             --data-root {dir}/data --exec-root {dir}/exec --host unix://{dir}/docker.sock \
-             --pidfile {dir}/pid --log-level error"
-        );
-        let log = fs::File::create(self.path(&format!("d{number}.log"))).unwrap();
-        let mut command = self.hosts[number].command("unshare");
-        command.args(["-m", "-u", "sh", "-c", &script]).stdin(Stdio::null());
-        command.stdout(log.try_clone().unwrap()).stderr(log);
-        self.children.push(command.spawn().unwrap());
-        wait("dockerd responds", || self.docker(number, &["version"]).is_ok());
-    }
-
     /// Runs a docker command. Returns stdout on success and stderr on failure.
     fn docker(&self, number: usize, args: &[&str]) -> Result<String, String> {
-        let socket = format!("unix://{}", self.path(&format!("d{number}/docker.sock")));
-        let mut command = Command::new("timeout");
-        command.args(["30", "docker", "--host", &socket]).args(args).stdin(Stdio::null());
-        let output = command.output().unwrap();
-        if output.status.success() {
-            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        let output = self.daemons[number].run_within(30, args);
+        if output.code == 0 {
+            Ok(output.stdout)
         } else {
-            let error = String::from_utf8_lossy(&output.stderr);
-            Err(format!("docker {}: {}", args.join(" "), error.trim()))
+            Err(format!("docker {}: {}", args.join(" "), output.stderr.trim()))
         }
     }
 
     fn must(&self, number: usize, args: &[&str]) -> String {
-        self.docker(number, args).unwrap_or_else(|error| {
-            let log = fs::read_to_string(self.path(&format!("d{number}.log"))).unwrap();
-            panic!("{error}\n{log}")
-        })
+        self.daemons[number].must(args)
     }
 
     fn run(
@@ -155,17 +117,7 @@ impl Docker {
 
 impl Drop for Docker {
     fn drop(&mut self) {
-        for number in 0..self.children.len() {
-            for line in self.docker(number, &["ps", "-aq"]).unwrap_or_default().lines() {
-                let _ = self.docker(number, &["rm", "-f", line]);
-            }
-        }
-        for number in (0..self.children.len()).rev() {
-            let _ = self.docker(number, &["swarm", "leave", "-f"]);
-        }
-        for child in &mut self.children {
-            let _ = Command::new("kill").arg(child.id().to_string()).status();
-            let _ = child.wait();
-        }
+        // The worker needs the manager to detach its containers from the overlay network.
+        self.daemons.truncate(1);
     }
 }

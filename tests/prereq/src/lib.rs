@@ -83,13 +83,15 @@ pub fn lacks_program(name: &str) -> bool {
 }
 
 /// Returns the path of a program, or `name` if there is none. Prefers the programs that
-/// `scripts/inputs.sh` has unpacked to those of the host.
+/// `scripts/inputs.sh` has unpacked to those of the host, and those in the directory
+/// `SHOAL_TEST_PROGRAMS` to both.
 #[must_use]
 pub fn program(name: &str) -> String {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
     let unpacked = workspace.map(|root| root.join("target/programs/bin"));
     let path = env::var_os("PATH").unwrap_or_default();
-    let dirs = unpacked.into_iter().chain(env::split_paths(&path));
+    let preferred = env::var_os("SHOAL_TEST_PROGRAMS").map(PathBuf::from);
+    let dirs = preferred.into_iter().chain(unpacked).chain(env::split_paths(&path));
     let mut candidates = dirs.chain([PathBuf::from("/usr/sbin")]).map(|dir| dir.join(name));
     let found = candidates.find(|path| path.is_file());
     found.map_or_else(|| name.to_owned(), |path| path.display().to_string())
