@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Regenerates the API and CLI references and the Compose support matrix. With --check, changes
-# nothing and fails if they are out of date.
+# Regenerates the API and CLI references, the Compose support matrix and the index of the guides.
+# With --check, changes nothing and fails if they are out of date.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 need_to_build
 need python3 python3
+scripts/docs-guides.py "$@"
 npm_install agent/dashboard/web
 scripts/docs-api.py "$@"
 bless=1

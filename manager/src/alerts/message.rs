@@ -182,7 +182,7 @@ pub(super) fn ntfy_style(batch: &Batch) -> (&'static str, &'static str) {
     }
 }
 
-/// Returns the body for a generic webhook. docs/guides/notifications.md documents it.
+/// Returns the body for a generic webhook. docs/reference/events.md documents it.
 pub(super) fn document(sender: &Sender, batch: &Batch) -> Value {
     json!({
         "cluster": sender.id,

@@ -42,7 +42,7 @@ fn stack_is_planned_recorded_and_rolled_back() {
         .replace("  cache:", "#")
         .replace("deploy: {replicas: 1", "environment: {MODE: env-value}, deploy: {replicas: 2");
     let plan = run(0, "plan", &second).stdout;
-    let guide = include_str!("../../../docs/guides/plan-and-roll-back.md");
+    let guide = include_str!("../../../docs/guides/deploy-a-stack.md");
     assert!(guide.contains(&format!("```text\n{plan}```")), "the guide must show:\n{plan}");
     let huge = second.replace("replicas: 2", "resources: {reservations: {memory: 9000G}}");
     let json = run(0, "plan --format json", &huge).stdout;
