@@ -30,7 +30,7 @@ help:
 	@echo
 	@echo "Documentation and generated files:"
 	@echo "  make docs           build the documentation site in target/book"
-	@echo "  make docs-generate  regenerate the API and CLI references and the Compose support matrix"
+	@echo "  make docs-generate  regenerate the references and the index of the guides"
 	@echo "  make proto          regenerate the Rust code for the .proto files"
 	@echo "  make dashboard      check the dashboard's sources and rebuild its bundle"
 	@echo "  make screenshots    save every dashboard view in target/screenshots, and update the README's"

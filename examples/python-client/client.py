@@ -2,7 +2,7 @@
 """Lists, watches and deploys through Shoal's gRPC API.
 
 SHOAL_HOST is a unix:// URL, or the https:// URLs of managers, separated by commas. With https,
-SHOAL_TOKEN is an API token, and the file ca.pem holds the output of "ctl cluster ca".
+SHOAL_TOKEN is an API token, and the file ca.pem holds the CA of the server's certificate.
 """
 
 import argparse
