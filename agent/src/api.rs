@@ -4,6 +4,7 @@ mod auth;
 mod detached_call;
 mod restore;
 mod route;
+mod templates;
 mod unlock;
 mod user_api;
 
@@ -11,5 +12,6 @@ pub(crate) use auth::local_user;
 pub(crate) use detached_call::DetachedCalls;
 pub(crate) use restore::RestoreApi;
 pub(crate) use route::Router;
+pub(crate) use templates::TemplatesApi;
 pub(crate) use unlock::{LockApi, UnlockAttempt};
 pub(crate) use user_api::UserApi;

@@ -34,6 +34,7 @@ use shoal_proto::v1::lock_server::LockServer;
 use shoal_proto::v1::projects_server::ProjectsServer;
 use shoal_proto::v1::state_backups_server::StateBackupsServer;
 use shoal_proto::v1::stats_server::StatsServer;
+use shoal_proto::v1::templates_server::TemplatesServer;
 use shoal_proto::v1::volume_transfer_server::VolumeTransferServer;
 use shoal_proto::v1::volumes_server::VolumesServer;
 use shoal_rpc::auth::PeerAuth;
@@ -52,7 +53,7 @@ use tower::{Service, ServiceExt};
 
 use self::connection_limits::UnauthenticatedConns;
 pub(crate) use self::handshake::NodePort;
-use crate::api::{DetachedCalls, LockApi, RestoreApi, UserApi, local_user};
+use crate::api::{DetachedCalls, LockApi, RestoreApi, TemplatesApi, UserApi, local_user};
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle};
 use crate::distribution::image_p2p::BlobServer;
@@ -129,6 +130,7 @@ pub(crate) struct Apis {
     pub(crate) restore: RestoreApi,
     pub(crate) stats: StatsApi,
     pub(crate) projects: ProjectService,
+    pub(crate) templates: TemplatesApi,
 }
 
 impl Apis {
@@ -152,6 +154,7 @@ impl Apis {
             .add_service(ClusterRestoreServer::new(self.restore))
             .add_service(StatsServer::new(self.stats))
             .add_service(ProjectsServer::new(self.projects))
+            .add_service(TemplatesServer::new(self.templates))
             .add_service(self.blobs)
             .add_service(health_service);
         reflection::add_routes(routes.into_axum_router()).into()

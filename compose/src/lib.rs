@@ -13,8 +13,11 @@
 //! 5. [`stack`] builds the spec to deploy. Only this step rejects input that the Compose
 //!    Specification allows.
 //!
+//! [`catalog`] creates such files from a template.
+//!
 //! Unrecognized input is always reported as an error with its location, never ignored.
 
+pub mod catalog;
 mod data_policy;
 mod defaults;
 mod diagnostic;

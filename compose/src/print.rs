@@ -163,7 +163,7 @@ fn write_line(value: &Json, out: &mut String) {
 
 /// Formats a string, quoting it unless every YAML parser reads it as a string. Terminal control
 /// characters are escaped.
-fn scalar(text: &str) -> String {
+pub(crate) fn scalar(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
         && !["y", "n", "yes", "no", "on", "off"].contains(&text.to_ascii_lowercase().as_str())

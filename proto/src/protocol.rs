@@ -64,6 +64,8 @@ pub enum Feature {
     SnapshotRecords,
     /// The recovery key can be replaced, and nodes also read the repositories of earlier keys.
     KeyRotation,
+    /// An admin can choose the catalog of templates.
+    TemplateCatalog,
     /// A revision's source records what its deploy has reported, and how it spells restart policies.
     SourceNotes,
     /// Alerts and the statuses of tasks store the actions that they recommend.
@@ -87,6 +89,7 @@ impl Feature {
             | Self::NarrowAccess
             | Self::SnapshotRecords
             | Self::KeyRotation
+            | Self::TemplateCatalog
             | Self::SourceNotes
             | Self::AlertRemedies
             | Self::ExpiringImages

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::api::{LockApi, RestoreApi, Router, UnlockAttempt, UserApi};
+use crate::api::{LockApi, RestoreApi, Router, TemplatesApi, UnlockAttempt, UserApi};
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::NodeDir;
 use crate::cluster::role::RoleHandle;
@@ -77,6 +77,7 @@ impl ServiceSetup<'_> {
         let usage = UsageMonitor::open(standalone.clone());
         let stats = StatsApi { usage: usage.clone(), standalone: standalone.clone() };
         let projects = ProjectService::new(parser_limit(node));
+        let templates = TemplatesApi::new(node.clone());
 
         let apis = server::Apis {
             builds,
@@ -88,6 +89,7 @@ impl ServiceSetup<'_> {
             restore,
             stats,
             projects,
+            templates,
         };
         let handlers = apis.into_handlers().await;
         let router = Router::new(

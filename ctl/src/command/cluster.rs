@@ -17,7 +17,7 @@ use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::units::duration;
 use shoal_proto::v1::{
     ClusterSpec, GetClusterRequest, GetJoinTokenRequest, GetUnlockKeyRequest, NodeRole,
-    UnlockRequest, UpdateClusterRequest,
+    TemplateCatalog, UnlockRequest, UpdateClusterRequest,
 };
 
 use crate::cli::connection::ConnectionArgs;
@@ -100,6 +100,10 @@ pub(crate) struct Update {
     /// Address of the dashboard, for links in notifications; "" removes the links
     #[arg(long, value_name = "URL")]
     dashboard_url: Option<String>,
+    /// Git repository with the templates of "ctl stack init", and a commit ID, branch or tag; ""
+    /// selects the catalog of this release
+    #[arg(long, value_name = "URL[#REF]")]
+    template_catalog: Option<String>,
     /// Require the unlock key to start a stopped manager
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     autolock: Option<bool>,
@@ -235,6 +239,7 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
     let request = UpdateClusterRequest {
         name: command.name.clone(),
         dashboard_url: command.dashboard_url.clone(),
+        template_catalog: command.template_catalog.as_deref().map(template_catalog),
         encryption: None,
         edge_nodes,
         autolock: command.autolock,
@@ -251,7 +256,12 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
     let edge_nodes = response.edge_nodes.as_ref().map(edge::describe);
     output::line(format!("edge-nodes: {}", edge_nodes.as_deref().unwrap_or("all")))?;
     output::line(format!("encryption: {encryption}"))?;
-    for (key, value) in [("name", command.name), ("dashboard-url", command.dashboard_url)] {
+    let texts = [
+        ("name", command.name),
+        ("dashboard-url", command.dashboard_url),
+        ("template-catalog", command.template_catalog),
+    ];
+    for (key, value) in texts {
         if let Some(value) = value {
             output::line(format!("{key}: {value}"))?;
         }
@@ -261,6 +271,12 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
         "" => Ok(()),
         key => print_unlock_key(key),
     }
+}
+
+/// Parses `URL[#REF]`.
+fn template_catalog(text: &str) -> TemplateCatalog {
+    let (url, reference) = text.split_once('#').unwrap_or((text, ""));
+    TemplateCatalog { url: url.to_owned(), reference: reference.to_owned() }
 }
 
 fn print_settings(spec: &ClusterSpec) -> anyhow::Result<()> {

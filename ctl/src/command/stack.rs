@@ -10,6 +10,7 @@ mod exported;
 mod files;
 mod git;
 mod history;
+mod init;
 mod plan;
 mod project_source;
 mod push;
@@ -49,6 +50,8 @@ pub(super) use volumes::remove as remove_volume;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Create a project from a template and show its plan, or list the templates
+    Init(init::Init),
     /// Deploy or update a stack from a compose file and wait for it to converge
     #[command(visible_alias = "up")]
     Deploy {
@@ -181,6 +184,7 @@ pub(super) async fn run(
             let resume = false;
             args.run(client, resume).await
         }
+        Command::Init(args) => args.run(client).await,
         Command::Source(command) => git::run(client, command).await,
         Command::Plan(args) => args.run(client, require_loaded(loaded)?).await,
         Command::History(args) => args.run(client).await,

@@ -25,4 +25,5 @@ pub mod placement;
 pub mod raft_membership;
 pub mod revision;
 pub mod settings;
+pub mod template_catalog;
 pub mod version;

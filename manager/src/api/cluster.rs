@@ -8,6 +8,7 @@ use shoal_core::node::longest_validity;
 use shoal_core::rules::edge::{self, EdgeError};
 use shoal_core::rules::encryption::{self, EncryptionError};
 use shoal_core::rules::settings::Settings;
+use shoal_core::rules::template_catalog::{self, CatalogError};
 use shoal_core::store::{Cluster, Store};
 use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::v1::{
@@ -45,6 +46,15 @@ fn edge_status(error: EdgeError) -> Status {
     }
 }
 
+fn catalog_status(error: CatalogError) -> Status {
+    match error {
+        CatalogError::Upgrade(_) => Status::failed_precondition(error.to_string()),
+        CatalogError::Url(_) | CatalogError::Ssh | CatalogError::Reference => {
+            Status::invalid_argument(error.to_string())
+        }
+    }
+}
+
 pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
     let Cluster { meta, state } = cluster(store)?;
     let cert = |root: &Option<RootCa>| root.clone().unwrap_or_default().cert_pem;
@@ -52,6 +62,7 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
         id: state.id.clone(),
         name: Sender::from_store(store).name,
         dashboard_url: state.dashboard_url.clone(),
+        template_catalog: state.template_catalog.clone(),
         spec: Some(Settings::from_store(store).spec()),
         created_at: Some(meta.created_at),
         root_pem: cert(&state.root),
@@ -115,6 +126,10 @@ impl Api {
                 if let Some(selector) = &request.edge_nodes {
                     edge::check_constraints(store, &selector.constraints).map_err(edge_status)?;
                     state.edge_constraints.clone_from(&selector.constraints);
+                }
+                if let Some(catalog) = &request.template_catalog {
+                    state.template_catalog =
+                        template_catalog::choose(store, catalog).map_err(catalog_status)?;
                 }
                 if let Some(on) = request.encryption {
                     state.encryption = Some(encryption::switch(store, on).map_err(refused)?);

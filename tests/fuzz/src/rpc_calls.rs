@@ -18,7 +18,7 @@ use crate::random_message::{Call, Dictionary, Schema};
 pub const CLUSTER_SERVICES: [&str; 7] =
     ["Dispatcher", "NodeCa", "Raft", "Control", "Blobs", "VolumeTransfer", "Audit"];
 /// Services exposed to users on the node's local socket.
-pub const LOCAL_SERVICES: [&str; 21] = [
+pub const LOCAL_SERVICES: [&str; 22] = [
     "Alerts",
     "BackupPolicies",
     "BackupRuns",
@@ -37,6 +37,7 @@ pub const LOCAL_SERVICES: [&str; 21] = [
     "Stacks",
     "StateBackups",
     "Stats",
+    "Templates",
     "Tokens",
     "Users",
     "Volumes",

@@ -74,7 +74,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
             client == Peer::Manager
         }
         "Recovery" => client == Peer::Manager,
-        "ClusterRestore" | "Lock" | "Projects" => false,
+        "ClusterRestore" | "Lock" | "Projects" | "Templates" => false,
         _ => panic!("state here who may call the service {service}"),
     };
     if is_allowed { Outcome::Allowed } else { Outcome::Denied }

@@ -31,7 +31,7 @@ const DEPLOYER: &str = "
     AttachContainer BackUpVolume Build CancelVolumeOperation CheckLogin CompareVolumeFiles CopyFromContainer
     CopyToContainer CreateConfig CreateImageIndex CreateSecret DeployProject DeployStack
     DiffContainer ExecContainer ExportContainer ExportVolume ForwardPort GetDeployState
-    ListVolumeDirectory ReadVolumeFile
+    ListVolumeDirectory ReadVolumeFile ListTemplates RenderTemplate
     GetBackupRun ListBackups StartBackupRun
     GetStackRevision ImportImage ImportVolume KillContainer ListVolumeSnapshots PlanProject
     PlanStack PullImage PushImage RemoveClusterVolume RemoveConfig RemoveImage RemoveSecret

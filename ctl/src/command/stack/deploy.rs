@@ -8,9 +8,10 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use clap::{Args, ValueEnum};
 use shoal_compose::Stack;
+use shoal_compose::catalog::RESOLVE_IMAGE_VARIABLE;
 use shoal_deploy::build::BuildPolicy;
 use shoal_deploy::{DeployOptions, DeployState, pin_images, read_files};
 use shoal_proto::v1::DeployStackResponse;
@@ -70,7 +71,8 @@ pub(crate) struct Deploy {
     #[arg(long)]
     with_registry_auth: bool,
 
-    /// When to query the registry to pin images to a digest [default: always]
+    /// When to query the registry to pin images to a digest [default: SHOAL_RESOLVE_IMAGE, or else
+    /// always]
     #[arg(long, value_enum, value_name = "WHEN")]
     resolve_image: Option<ResolvePolicy>,
 
@@ -199,7 +201,7 @@ impl Deploy {
             cutover: None,
             rollout: Some(self.wait.rollout_options(self.rollback_on_failure)),
             secrets: self.choices.secrets(),
-            resolve: self.resolve_image.unwrap_or(ResolvePolicy::Always).into(),
+            resolve: self.resolve_policy(stack)?.into(),
             prune: self.orphan_policy(stack)? == OrphanPolicy::Remove,
             relocate_paths: self.relocate_paths,
             remove_mirrors: self.remove_mirrors,
@@ -210,6 +212,18 @@ impl Deploy {
             reveal: false,
             expected_revision: self.expected_revision,
         })
+    }
+
+    fn resolve_policy(&self, stack: &Stack) -> anyhow::Result<ResolvePolicy> {
+        match (self.resolve_image, stack.variable(RESOLVE_IMAGE_VARIABLE)) {
+            (Some(policy), _) => Ok(policy),
+            (None, None | Some("")) => Ok(ResolvePolicy::Always),
+            (None, Some(text)) => ResolvePolicy::from_str(text, true).map_err(|_| {
+                anyhow!(
+                    "invalid {RESOLVE_IMAGE_VARIABLE} value {text:?}: expected always, changed or never"
+                )
+            }),
+        }
     }
 
     fn orphan_policy(&self, stack: &Stack) -> anyhow::Result<OrphanPolicy> {

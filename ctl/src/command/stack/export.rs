@@ -1,7 +1,7 @@
 //! Implements `ctl stack export`.
 
 mod authors;
-mod repository_layout;
+pub(super) mod repository_layout;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -108,7 +108,7 @@ fn check_paths(stack: &str, project: &ComposeProject, manifest: &Manifest) -> an
 }
 
 /// Creates `dir`, or accepts it if it is empty, and restricts it to its owner.
-fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
+pub(super) fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
     let shown = dir.display();
     DirBuilder::new()
         .recursive(true)
@@ -209,7 +209,7 @@ fn manifest<'a>(
     }
 }
 
-fn write(path: &Path, content: &[u8], executable: bool) -> io::Result<()> {
+pub(super) fn write(path: &Path, content: &[u8], executable: bool) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
     }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::Args;
+use shoal_compose::catalog::IGNORE_SHELL_VARIABLE;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_remote_file};
 use shoal_deploy::default_files::{COMPOSE_FILES, OVERRIDE_FILES, files_from_env};
 
@@ -221,7 +222,11 @@ impl Files {
             project_directory: Some(exported.dir().to_path_buf()),
         };
 
-        let opened = files.open_with(exported.environment(&process_env))?;
+        // These variables come from the manifest, so an env file must not take them for the shell's.
+        let mut environment = exported.environment(&process_env);
+        environment.insert(IGNORE_SHELL_VARIABLE.to_owned(), "false".to_owned());
+
+        let opened = files.open_with(environment)?;
         Exported::warn_of_ignored_variables(&process_env, &opened.environment);
         Ok(ProjectInput { exported: Some(exported), ..opened })
     }

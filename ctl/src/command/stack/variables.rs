@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
+use shoal_compose::catalog::IGNORE_SHELL_VARIABLE;
 use shoal_compose::{Diagnostic, dotenv};
 
 pub(super) type Variables = BTreeMap<String, String>;
@@ -74,8 +75,17 @@ pub(super) fn with_env_files(
         warnings.extend(unset.iter().map(|variable| variable.diagnostic(&shown)));
     }
 
-    read.extend(known);
+    let is_isolated = ignores_shell(&read, &known)?;
+    read.extend(known.into_iter().filter(|(name, _)| !is_isolated || name.starts_with("COMPOSE_")));
     Ok(read)
+}
+
+/// Returns whether the env files keep the shell's variables out of the project. A template sets this,
+/// so that its author cannot pass the user's credentials to a container. The shell can turn it off.
+fn ignores_shell(files: &Variables, shell: &Variables) -> anyhow::Result<bool> {
+    let is_set = |value: &String| is_on(IGNORE_SHELL_VARIABLE, Some(value.as_str()));
+    let is_requested = files.get(IGNORE_SHELL_VARIABLE).map_or(Ok(false), is_set)?;
+    Ok(is_requested && shell.get(IGNORE_SHELL_VARIABLE).map_or(Ok(true), is_set)?)
 }
 
 /// Parses a boolean `COMPOSE_*` variable. Unset or empty means false.

@@ -104,6 +104,7 @@ impl Policy<'_> {
             }
             // These handlers reach the cluster only through further calls as the same user.
             "ValidateProject" | "PlanProject" | "DeployProject" => return Ok(true),
+            "ListTemplates" | "RenderTemplate" => return Ok(true),
             _ => return Ok(false),
         };
 

@@ -453,6 +453,7 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
         ("floating addresses", addresses(old) != addresses(new)),
         ("name", old.name != new.name),
         ("dashboard URL", old.dashboard_url != new.dashboard_url),
+        ("template catalog", old.template_catalog != new.template_catalog),
         ("dashboard domain", domain(old) != domain(new)),
         ("dashboard allow list", allowed(old) != allowed(new)),
         ("DNS providers", dns(old) != dns(new)),

@@ -32,6 +32,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Stacks", STACKS),
     ("shoal.v1.Secrets", SECRETS),
     ("shoal.v1.Stats", STATS),
+    ("shoal.v1.Templates", TEMPLATES),
     ("shoal.v1.Tokens", TOKENS),
     ("shoal.v1.Users", USERS),
     ("shoal.v1.VolumeTransfer", VOLUME_TRANSFER),
@@ -310,6 +311,11 @@ const STATS: &[Method] = &[
     rpc("CheckNetwork", Operator, FanOut).idempotent().cancel_on_disconnect(),
     rpc("CheckNodes", Operator, FanOut).idempotent().cancel_on_disconnect(),
     rpc("GetRouteTraffic", Operator, FanOut).viewer().cancel_on_disconnect(),
+];
+
+const TEMPLATES: &[Method] = &[
+    rpc("ListTemplates", LocalOperator, Local).idempotent().deployer(),
+    rpc("RenderTemplate", LocalOperator, Local).idempotent().deployer(),
 ];
 
 const TOKENS: &[Method] = &[

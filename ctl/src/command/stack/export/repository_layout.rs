@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 const METADATA_DIRS: [&str; 6] = [".BZR", ".GIT", ".HG", ".JJ", ".SL", ".SVN"];
 
 /// Returns one of the relative file `paths` that is part of a repository, if there is any.
-pub(super) fn find(paths: &[String]) -> Option<&str> {
+pub(in crate::command::stack) fn find(paths: &[String]) -> Option<&str> {
     let folded: Vec<String> = paths.iter().map(|path| fold(path)).collect();
 
     let mut entries = BTreeSet::new();
