@@ -2516,6 +2516,10 @@ pub struct WhoAmIResponse {
     /// How the caller logged in.
     #[prost(enumeration = "LoginMethod", tag = "175")]
     pub method: i32,
+    /// The caller's IP address, as the cluster sees it. "local" for a Unix socket, and empty if
+    /// unknown.
+    #[prost(string, tag = "176")]
+    pub address: ::prost::alloc::string::String,
 }
 impl ::prost::Name for WhoAmIResponse {
     const NAME: &'static str = "WhoAmIResponse";
@@ -4561,6 +4565,222 @@ pub mod recovery_server {
 }
 crate::grpc::wire_message!(StartRecoveryRequest);
 crate::grpc::wire_message!(StartRecoveryResponse);
+/// An action that a message recommends. The message is complete without it, so a client can ignore
+/// kinds that it does not know.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Remedy {
+    /// The action.
+    #[prost(enumeration = "RemedyKind", tag = "1")]
+    pub kind: i32,
+    /// Name or ID of the object that the kind mentions. Empty if the user must choose one.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The `ctl` command that the message quotes for this action, which a client may replace with its
+    /// own control. Empty if the message quotes none.
+    #[prost(string, tag = "3")]
+    pub command: ::prost::alloc::string::String,
+    /// A passage of the message that only explains `command`, and that a client omits along with it.
+    #[prost(string, tag = "4")]
+    pub command_note: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Remedy {
+    const NAME: &'static str = "Remedy";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Remedy".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Remedy".into()
+    }
+}
+/// The action of a remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RemedyKind {
+    Unspecified = 0,
+    /// Read the logs of a service.
+    ServiceLogs = 1,
+    /// Look at the tasks of a service.
+    ServiceTasks = 2,
+    /// Look at the runs of a job.
+    ServiceRuns = 3,
+    /// Start a stopped service.
+    StartService = 4,
+    /// Restart a service.
+    RestartService = 5,
+    /// Start a run of a job.
+    RunJob = 6,
+    /// Roll a service back.
+    RollBackService = 7,
+    /// Raise the memory limit of a service.
+    RaiseMemoryLimit = 8,
+    /// Retry the image that a service has rejected.
+    RetryImage = 9,
+    /// Look at the services of a stack.
+    StackServices = 10,
+    /// Read the logs of a stack.
+    StackLogs = 11,
+    /// Roll a stack back.
+    RollBackStack = 12,
+    /// Restore a stack from a backup.
+    RestoreStack = 13,
+    /// Check the tags that a stack follows.
+    CheckImages = 14,
+    /// Look at the Git source of a stack, and the log of its sync.
+    GitSource = 15,
+    /// Review the commit that a stack waits with.
+    ReviewCommit = 16,
+    /// Suspend the Git source of a stack.
+    SuspendSource = 17,
+    /// Resume the Git source of a stack.
+    ResumeSource = 18,
+    /// Look at the nodes and their usage.
+    Nodes = 19,
+    /// Check the host of a node.
+    NodeChecks = 20,
+    /// Let a node accept tasks.
+    ActivateNode = 21,
+    /// Add a label to any node.
+    LabelNode = 22,
+    /// Make a manager a worker.
+    DemoteNode = 23,
+    /// Remove a node.
+    RemoveNode = 24,
+    /// Check the network paths of a node.
+    CheckPaths = 25,
+    /// Delete the unused images of a node.
+    PruneImages = 26,
+    /// Look at the routes, certificates and floating addresses.
+    Ingress = 27,
+    /// Renew the certificate of a host name.
+    RenewCertificate = 28,
+    /// End the maintenance of a host name.
+    EndMaintenance = 29,
+    /// Replace the value of a secret.
+    ReplaceSecret = 30,
+    /// Look at the volumes of all nodes.
+    Volumes = 31,
+    /// Look at a volume, its copies and its snapshots.
+    Volume = 32,
+    /// Back a volume up.
+    BackUpVolume = 33,
+    /// Move a volume to another node.
+    MoveVolume = 34,
+    /// Compare the copies of a mirrored volume.
+    VerifyVolume = 35,
+    /// Delete a volume.
+    RemoveVolume = 36,
+    /// Store a login for a registry.
+    AddRegistryLogin = 37,
+    /// Set the cluster's backup policy.
+    SetBackupPolicy = 38,
+    /// Look at the backups, and take one.
+    Backups = 39,
+    /// Create a secret.
+    CreateSecret = 40,
+    /// Sync the Git source of a stack again.
+    SyncSource = 41,
+}
+impl RemedyKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REMEDY_KIND_UNSPECIFIED",
+            Self::ServiceLogs => "REMEDY_KIND_SERVICE_LOGS",
+            Self::ServiceTasks => "REMEDY_KIND_SERVICE_TASKS",
+            Self::ServiceRuns => "REMEDY_KIND_SERVICE_RUNS",
+            Self::StartService => "REMEDY_KIND_START_SERVICE",
+            Self::RestartService => "REMEDY_KIND_RESTART_SERVICE",
+            Self::RunJob => "REMEDY_KIND_RUN_JOB",
+            Self::RollBackService => "REMEDY_KIND_ROLL_BACK_SERVICE",
+            Self::RaiseMemoryLimit => "REMEDY_KIND_RAISE_MEMORY_LIMIT",
+            Self::RetryImage => "REMEDY_KIND_RETRY_IMAGE",
+            Self::StackServices => "REMEDY_KIND_STACK_SERVICES",
+            Self::StackLogs => "REMEDY_KIND_STACK_LOGS",
+            Self::RollBackStack => "REMEDY_KIND_ROLL_BACK_STACK",
+            Self::RestoreStack => "REMEDY_KIND_RESTORE_STACK",
+            Self::CheckImages => "REMEDY_KIND_CHECK_IMAGES",
+            Self::GitSource => "REMEDY_KIND_GIT_SOURCE",
+            Self::ReviewCommit => "REMEDY_KIND_REVIEW_COMMIT",
+            Self::SuspendSource => "REMEDY_KIND_SUSPEND_SOURCE",
+            Self::ResumeSource => "REMEDY_KIND_RESUME_SOURCE",
+            Self::Nodes => "REMEDY_KIND_NODES",
+            Self::NodeChecks => "REMEDY_KIND_NODE_CHECKS",
+            Self::ActivateNode => "REMEDY_KIND_ACTIVATE_NODE",
+            Self::LabelNode => "REMEDY_KIND_LABEL_NODE",
+            Self::DemoteNode => "REMEDY_KIND_DEMOTE_NODE",
+            Self::RemoveNode => "REMEDY_KIND_REMOVE_NODE",
+            Self::CheckPaths => "REMEDY_KIND_CHECK_PATHS",
+            Self::PruneImages => "REMEDY_KIND_PRUNE_IMAGES",
+            Self::Ingress => "REMEDY_KIND_INGRESS",
+            Self::RenewCertificate => "REMEDY_KIND_RENEW_CERTIFICATE",
+            Self::EndMaintenance => "REMEDY_KIND_END_MAINTENANCE",
+            Self::ReplaceSecret => "REMEDY_KIND_REPLACE_SECRET",
+            Self::Volumes => "REMEDY_KIND_VOLUMES",
+            Self::Volume => "REMEDY_KIND_VOLUME",
+            Self::BackUpVolume => "REMEDY_KIND_BACK_UP_VOLUME",
+            Self::MoveVolume => "REMEDY_KIND_MOVE_VOLUME",
+            Self::VerifyVolume => "REMEDY_KIND_VERIFY_VOLUME",
+            Self::RemoveVolume => "REMEDY_KIND_REMOVE_VOLUME",
+            Self::AddRegistryLogin => "REMEDY_KIND_ADD_REGISTRY_LOGIN",
+            Self::SetBackupPolicy => "REMEDY_KIND_SET_BACKUP_POLICY",
+            Self::Backups => "REMEDY_KIND_BACKUPS",
+            Self::CreateSecret => "REMEDY_KIND_CREATE_SECRET",
+            Self::SyncSource => "REMEDY_KIND_SYNC_SOURCE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REMEDY_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "REMEDY_KIND_SERVICE_LOGS" => Some(Self::ServiceLogs),
+            "REMEDY_KIND_SERVICE_TASKS" => Some(Self::ServiceTasks),
+            "REMEDY_KIND_SERVICE_RUNS" => Some(Self::ServiceRuns),
+            "REMEDY_KIND_START_SERVICE" => Some(Self::StartService),
+            "REMEDY_KIND_RESTART_SERVICE" => Some(Self::RestartService),
+            "REMEDY_KIND_RUN_JOB" => Some(Self::RunJob),
+            "REMEDY_KIND_ROLL_BACK_SERVICE" => Some(Self::RollBackService),
+            "REMEDY_KIND_RAISE_MEMORY_LIMIT" => Some(Self::RaiseMemoryLimit),
+            "REMEDY_KIND_RETRY_IMAGE" => Some(Self::RetryImage),
+            "REMEDY_KIND_STACK_SERVICES" => Some(Self::StackServices),
+            "REMEDY_KIND_STACK_LOGS" => Some(Self::StackLogs),
+            "REMEDY_KIND_ROLL_BACK_STACK" => Some(Self::RollBackStack),
+            "REMEDY_KIND_RESTORE_STACK" => Some(Self::RestoreStack),
+            "REMEDY_KIND_CHECK_IMAGES" => Some(Self::CheckImages),
+            "REMEDY_KIND_GIT_SOURCE" => Some(Self::GitSource),
+            "REMEDY_KIND_REVIEW_COMMIT" => Some(Self::ReviewCommit),
+            "REMEDY_KIND_SUSPEND_SOURCE" => Some(Self::SuspendSource),
+            "REMEDY_KIND_RESUME_SOURCE" => Some(Self::ResumeSource),
+            "REMEDY_KIND_NODES" => Some(Self::Nodes),
+            "REMEDY_KIND_NODE_CHECKS" => Some(Self::NodeChecks),
+            "REMEDY_KIND_ACTIVATE_NODE" => Some(Self::ActivateNode),
+            "REMEDY_KIND_LABEL_NODE" => Some(Self::LabelNode),
+            "REMEDY_KIND_DEMOTE_NODE" => Some(Self::DemoteNode),
+            "REMEDY_KIND_REMOVE_NODE" => Some(Self::RemoveNode),
+            "REMEDY_KIND_CHECK_PATHS" => Some(Self::CheckPaths),
+            "REMEDY_KIND_PRUNE_IMAGES" => Some(Self::PruneImages),
+            "REMEDY_KIND_INGRESS" => Some(Self::Ingress),
+            "REMEDY_KIND_RENEW_CERTIFICATE" => Some(Self::RenewCertificate),
+            "REMEDY_KIND_END_MAINTENANCE" => Some(Self::EndMaintenance),
+            "REMEDY_KIND_REPLACE_SECRET" => Some(Self::ReplaceSecret),
+            "REMEDY_KIND_VOLUMES" => Some(Self::Volumes),
+            "REMEDY_KIND_VOLUME" => Some(Self::Volume),
+            "REMEDY_KIND_BACK_UP_VOLUME" => Some(Self::BackUpVolume),
+            "REMEDY_KIND_MOVE_VOLUME" => Some(Self::MoveVolume),
+            "REMEDY_KIND_VERIFY_VOLUME" => Some(Self::VerifyVolume),
+            "REMEDY_KIND_REMOVE_VOLUME" => Some(Self::RemoveVolume),
+            "REMEDY_KIND_ADD_REGISTRY_LOGIN" => Some(Self::AddRegistryLogin),
+            "REMEDY_KIND_SET_BACKUP_POLICY" => Some(Self::SetBackupPolicy),
+            "REMEDY_KIND_BACKUPS" => Some(Self::Backups),
+            "REMEDY_KIND_CREATE_SECRET" => Some(Self::CreateSecret),
+            "REMEDY_KIND_SYNC_SOURCE" => Some(Self::SyncSource),
+            _ => None,
+        }
+    }
+}
 /// The object that an alert concerns.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlertSubject {
@@ -4589,7 +4809,7 @@ impl ::prost::Name for AlertSubject {
 }
 /// An active problem. There is at most one alert per condition and subject, and it is deleted when
 /// the problem ends.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Alert {
     /// ID of this occurrence.
     #[prost(string, tag = "1")]
@@ -4612,6 +4832,9 @@ pub struct Alert {
     /// What the operator should do. Commands are in backticks.
     #[prost(string, tag = "7")]
     pub next_step: ::prost::alloc::string::String,
+    /// The actions that `next_step` recommends. Empty until all managers are newer than release 0.2.
+    #[prost(message, repeated, tag = "32")]
+    pub remedies: ::prost::alloc::vec::Vec<Remedy>,
     /// The underlying error, if it may quote the output of a health check, hook or dump command.
     #[prost(string, tag = "8")]
     pub detail: ::prost::alloc::string::String,
@@ -9286,6 +9509,9 @@ pub struct TaskStatus {
     /// applies, but an update does not count the task as a failure of its spec.
     #[prost(bool, tag = "191")]
     pub lost_in_host_failure: bool,
+    /// The action that `error` recommends, if only the node knows it.
+    #[prost(message, optional, tag = "192")]
+    pub remedy: ::core::option::Option<Remedy>,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";
@@ -16706,6 +16932,13 @@ pub struct StackSource {
     /// The commit that a Git source deployed. The leader ignores it in the deploys of other users.
     #[prost(message, optional, tag = "151")]
     pub commit: ::core::option::Option<GitCommit>,
+    /// Hashes of the warnings about the project's files and of the notes about its mounts. The next
+    /// deploy does not repeat them.
+    #[prost(string, repeated, tag = "197")]
+    pub known_notices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Full names of the services with `restart: unless-stopped`, which their specs store as `always`.
+    #[prost(string, repeated, tag = "198")]
+    pub unless_stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for StackSource {
     const NAME: &'static str = "StackSource";
@@ -18786,6 +19019,571 @@ impl ::prost::Name for StackCutover {
         "/shoal.v1.StackCutover".into()
     }
 }
+/// A link to more information about an application.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TemplateLink {
+    /// "website", "docs" or "github".
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// An HTTP or HTTPS URL.
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+}
+impl ::prost::Name for TemplateLink {
+    const NAME: &'static str = "TemplateLink";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TemplateLink".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TemplateLink".into()
+    }
+}
+/// A template, as it appears in a list.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TemplateEntry {
+    /// Identifier for RenderTemplate, such as "gitea-postgres".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Name of the application, for display.
+    #[prost(string, tag = "2")]
+    pub title: ::prost::alloc::string::String,
+    /// What the application does, in one line of plain text.
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
+    /// Version of the application, as the template states it. May be empty.
+    #[prost(string, tag = "4")]
+    pub version: ::prost::alloc::string::String,
+    /// Keywords in lowercase, such as "analytics".
+    #[prost(string, repeated, tag = "5")]
+    pub tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The application's website, documentation and source code, where known.
+    #[prost(message, repeated, tag = "6")]
+    pub links: ::prost::alloc::vec::Vec<TemplateLink>,
+    /// License of the template, such as "MIT". Empty if unknown. The application has its own license.
+    #[prost(string, tag = "7")]
+    pub license: ::prost::alloc::string::String,
+    /// URL of the catalog, or "built-in".
+    #[prost(string, tag = "8")]
+    pub origin: ::prost::alloc::string::String,
+    /// What the user should know before deploying the template.
+    #[prost(enumeration = "TemplateLabel", repeated, tag = "9")]
+    pub labels: ::prost::alloc::vec::Vec<i32>,
+    /// Why the template cannot be used. Empty if it can.
+    #[prost(string, tag = "10")]
+    pub unavailable_reason: ::prost::alloc::string::String,
+    /// Whether RenderTemplate needs `domain`.
+    #[prost(bool, tag = "11")]
+    pub needs_domain: bool,
+    /// Whether RenderTemplate needs `email`.
+    #[prost(bool, tag = "12")]
+    pub needs_email: bool,
+}
+impl ::prost::Name for TemplateEntry {
+    const NAME: &'static str = "TemplateEntry";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TemplateEntry".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TemplateEntry".into()
+    }
+}
+/// A Git repository with templates.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TemplateCatalog {
+    /// HTTP or HTTPS URL of the repository, which must be readable without credentials.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// A full commit ID, a branch or a tag. Empty selects the default branch.
+    #[prost(string, tag = "2")]
+    pub reference: ::prost::alloc::string::String,
+}
+impl ::prost::Name for TemplateCatalog {
+    const NAME: &'static str = "TemplateCatalog";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TemplateCatalog".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TemplateCatalog".into()
+    }
+}
+/// A request for all templates.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTemplatesRequest {}
+impl ::prost::Name for ListTemplatesRequest {
+    const NAME: &'static str = "ListTemplatesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListTemplatesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListTemplatesRequest".into()
+    }
+}
+/// The available templates.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTemplatesResponse {
+    /// The built-in templates, then those of the catalog by name.
+    #[prost(message, repeated, tag = "1")]
+    pub templates: ::prost::alloc::vec::Vec<TemplateEntry>,
+    /// The catalog in use.
+    #[prost(message, optional, tag = "2")]
+    pub catalog: ::core::option::Option<TemplateCatalog>,
+    /// ID of the catalog's commit. Empty if the catalog could not be fetched.
+    #[prost(string, tag = "3")]
+    pub commit: ::prost::alloc::string::String,
+    /// Why the catalog could not be fetched. Empty if it was.
+    #[prost(string, tag = "4")]
+    pub catalog_error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListTemplatesResponse {
+    const NAME: &'static str = "ListTemplatesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListTemplatesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListTemplatesResponse".into()
+    }
+}
+/// A template, and the values to fill in.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RenderTemplateRequest {
+    /// TemplateEntry.name.
+    #[prost(string, tag = "1")]
+    pub template: ::prost::alloc::string::String,
+    /// Name of the new stack.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// Host name of the application, such as "git.example.com". If the template has more hosts, they are its
+    /// subdomains, such as "api.git.example.com". Required if TemplateEntry.needs_domain is set.
+    #[prost(string, tag = "3")]
+    pub domain: ::prost::alloc::string::String,
+    /// Email address of the application's first user. Required if TemplateEntry.needs_email is set.
+    #[prost(string, tag = "4")]
+    pub email: ::prost::alloc::string::String,
+    /// Values by TemplateField.name. They can also replace any other variable of the project's .env file.
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// IP addresses or CIDRs that may use the routes. Empty admits everyone, and the first visitor of a new
+    /// application can often become its admin.
+    #[prost(string, repeated, tag = "6")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for RenderTemplateRequest {
+    const NAME: &'static str = "RenderTemplateRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RenderTemplateRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RenderTemplateRequest".into()
+    }
+}
+/// A variable of the project for which neither the template nor the request has a value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TemplateField {
+    /// Name of the variable. The project's .env file has an empty line for it, such as `SMTP_HOST=`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether the project is invalid without a value. Other fields may stay empty.
+    #[prost(bool, tag = "2")]
+    pub required: bool,
+}
+impl ::prost::Name for TemplateField {
+    const NAME: &'static str = "TemplateField";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TemplateField".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TemplateField".into()
+    }
+}
+/// A new project.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RenderTemplateResponse {
+    /// compose.yaml, .env with the generated passwords, and the mounted files below files/.
+    #[prost(message, optional, tag = "1")]
+    pub project: ::core::option::Option<ComposeProject>,
+    /// Variables that still have no value. Set them in .env, or render again with `variables`.
+    #[prost(message, repeated, tag = "2")]
+    pub fields: ::prost::alloc::vec::Vec<TemplateField>,
+    /// What the user should know, one sentence or two each. They include an explanation of each label.
+    #[prost(string, repeated, tag = "3")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The template.
+    #[prost(message, optional, tag = "4")]
+    pub template: ::core::option::Option<TemplateEntry>,
+    /// The HTTPS URLs of the routes. The first is the application's main address.
+    #[prost(string, repeated, tag = "5")]
+    pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for RenderTemplateResponse {
+    const NAME: &'static str = "RenderTemplateResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RenderTemplateResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RenderTemplateResponse".into()
+    }
+}
+/// A property of a template that the user should know before deploying it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TemplateLabel {
+    Unspecified = 0,
+    /// A service mounts the Docker socket, and can control the cluster through it.
+    DockerSocket = 1,
+    /// A password is written in the template, so it is public and the same for all users.
+    LiteralPassword = 2,
+    /// A service is privileged, adds capabilities, or uses the node's files, devices or namespaces.
+    HostAccess = 3,
+    /// A service publishes a port on the nodes, in addition to its routes.
+    PublishedPorts = 4,
+    /// An image has the tag `latest` or no tag.
+    UnpinnedImage = 5,
+}
+impl TemplateLabel {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TEMPLATE_LABEL_UNSPECIFIED",
+            Self::DockerSocket => "TEMPLATE_LABEL_DOCKER_SOCKET",
+            Self::LiteralPassword => "TEMPLATE_LABEL_LITERAL_PASSWORD",
+            Self::HostAccess => "TEMPLATE_LABEL_HOST_ACCESS",
+            Self::PublishedPorts => "TEMPLATE_LABEL_PUBLISHED_PORTS",
+            Self::UnpinnedImage => "TEMPLATE_LABEL_UNPINNED_IMAGE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TEMPLATE_LABEL_UNSPECIFIED" => Some(Self::Unspecified),
+            "TEMPLATE_LABEL_DOCKER_SOCKET" => Some(Self::DockerSocket),
+            "TEMPLATE_LABEL_LITERAL_PASSWORD" => Some(Self::LiteralPassword),
+            "TEMPLATE_LABEL_HOST_ACCESS" => Some(Self::HostAccess),
+            "TEMPLATE_LABEL_PUBLISHED_PORTS" => Some(Self::PublishedPorts),
+            "TEMPLATE_LABEL_UNPINNED_IMAGE" => Some(Self::UnpinnedImage),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod templates_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Turns the entries of a catalog into compose projects. Neither call changes the cluster: pass the
+    /// project to Projects.PlanProject and Projects.DeployProject.
+    ///
+    /// The catalog is a Git repository in the format of Dokploy/templates; see
+    /// UpdateClusterRequest. The node that receives a call fetches it on first use, which can take
+    /// two minutes. The built-in templates need no network. All text comes from the catalog's authors: it
+    /// has no control characters, but must not be interpreted as markup.
+    #[derive(Debug, Clone)]
+    pub struct TemplatesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> TemplatesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TemplatesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TemplatesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Lists the built-in templates and those of the catalog. If the catalog cannot be fetched, the call
+        /// still returns the built-in templates.
+        pub fn list_templates(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTemplatesRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListTemplatesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Templates/ListTemplates",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Converts a template, with new passwords in every call. Fails with NOT_FOUND for an unknown
+        /// template, with INVALID_ARGUMENT for an invalid value, and with FAILED_PRECONDITION if the template
+        /// is unavailable, or if the stack or its volumes exist: their data would not match new passwords.
+        pub fn render_template(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenderTemplateRequest>,
+        ) -> crate::grpc::Reply<'_, super::RenderTemplateResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Templates/RenderTemplate",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod templates_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with TemplatesServer.
+    #[async_trait]
+    pub trait Templates: std::marker::Send + std::marker::Sync + 'static {
+        /// Lists the built-in templates and those of the catalog. If the catalog cannot be fetched, the call
+        /// still returns the built-in templates.
+        async fn list_templates(
+            &self,
+            request: tonic::Request<super::ListTemplatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTemplatesResponse>,
+            tonic::Status,
+        >;
+        /// Converts a template, with new passwords in every call. Fails with NOT_FOUND for an unknown
+        /// template, with INVALID_ARGUMENT for an invalid value, and with FAILED_PRECONDITION if the template
+        /// is unavailable, or if the stack or its volumes exist: their data would not match new passwords.
+        async fn render_template(
+            &self,
+            request: tonic::Request<super::RenderTemplateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RenderTemplateResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Turns the entries of a catalog into compose projects. Neither call changes the cluster: pass the
+    /// project to Projects.PlanProject and Projects.DeployProject.
+    ///
+    /// The catalog is a Git repository in the format of Dokploy/templates; see
+    /// UpdateClusterRequest. The node that receives a call fetches it on first use, which can take
+    /// two minutes. The built-in templates need no network. All text comes from the catalog's authors: it
+    /// has no control characters, but must not be interpreted as markup.
+    #[derive(Debug)]
+    pub struct TemplatesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> TemplatesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for TemplatesServer<T>
+    where
+        T: Templates,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.Templates/ListTemplates" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_templates(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Templates/RenderTemplate" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::render_template(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for TemplatesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Templates";
+    impl<T> tonic::server::NamedService for TemplatesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(ListTemplatesRequest);
+crate::grpc::wire_message!(ListTemplatesResponse);
+crate::grpc::wire_message!(RenderTemplateRequest);
+crate::grpc::wire_message!(RenderTemplateResponse);
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnlockRequest {
     #[prost(string, tag = "1")]
@@ -18853,6 +19651,9 @@ pub struct GetClusterResponse {
     /// URL of the dashboard in notifications, if one is set.
     #[prost(string, tag = "31")]
     pub dashboard_url: ::prost::alloc::string::String,
+    /// The catalog of Templates. Unset for the catalog that the release names.
+    #[prost(message, optional, tag = "97")]
+    pub template_catalog: ::core::option::Option<TemplateCatalog>,
     /// The nodes that serve published ports and routes. Unset if the cluster does not limit them.
     #[prost(message, optional, tag = "70")]
     pub edge_nodes: ::core::option::Option<EdgeNodes>,
@@ -18895,6 +19696,9 @@ pub struct UpdateClusterRequest {
     /// URL of the dashboard, for links in notifications. Empty removes the links.
     #[prost(string, optional, tag = "31")]
     pub dashboard_url: ::core::option::Option<::prost::alloc::string::String>,
+    /// Replaces the catalog of Templates. An empty URL selects the catalog that the release names.
+    #[prost(message, optional, tag = "97")]
+    pub template_catalog: ::core::option::Option<TemplateCatalog>,
     /// Replaces the selection of edge nodes. Fails if no ready node matches, or if any node would
     /// ignore it.
     #[prost(message, optional, tag = "70")]
@@ -29300,7 +30104,8 @@ impl EndpointState {
 /// Why an RPC failed. The status details contain a google.rpc.ErrorInfo with the domain "shoal",
 /// whose reason is one of these names without the prefix, such as "NOT_FOUND". Its metadata has the
 /// "kind" and "name" of the object concerned, if any. Clients branch on the reason or on the status
-/// code, never on the status message.
+/// code, never on the status message. If the message recommends an action, the metadata has the fields
+/// of a Remedy as "remedy" (such as "DEMOTE_NODE"), "remedy_name" and "remedy_command".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ErrorReason {
@@ -32559,7 +33364,7 @@ impl ::prost::Name for CheckRouteResponse {
     }
 }
 /// One observation of a route check.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteCheckResult {
     /// The step that it belongs to.
     #[prost(enumeration = "RouteCheckStep", tag = "1")]
@@ -32573,6 +33378,9 @@ pub struct RouteCheckResult {
     /// What to do about it, if anything. Commands are in backticks.
     #[prost(string, tag = "4")]
     pub next_step: ::prost::alloc::string::String,
+    /// The actions that `next_step` recommends.
+    #[prost(message, repeated, tag = "5")]
+    pub remedies: ::prost::alloc::vec::Vec<Remedy>,
 }
 impl ::prost::Name for RouteCheckResult {
     const NAME: &'static str = "RouteCheckResult";
@@ -32741,6 +33549,9 @@ pub struct RouteStatus {
     /// What to do about `failure`. Commands are in backticks.
     #[prost(string, tag = "9")]
     pub next_step: ::prost::alloc::string::String,
+    /// The actions that `next_step` recommends.
+    #[prost(message, repeated, tag = "11")]
+    pub remedies: ::prost::alloc::vec::Vec<Remedy>,
     /// Whether the nodes have yet to report if the tasks listen on the route's port.
     #[prost(bool, tag = "10")]
     pub port_check_pending: bool,
@@ -35920,7 +36731,7 @@ impl ::prost::Name for Peer {
 pub struct AssignmentChange {
     #[prost(
         oneof = "assignment_change::Change",
-        tags = "1, 2, 3, 15, 16, 4, 5, 6, 7, 8, 9, 10, 18, 19, 20, 11, 12, 13, 14, 17, 140"
+        tags = "1, 2, 3, 15, 16, 4, 5, 6, 7, 8, 9, 10, 18, 19, 20, 11, 12, 13, 14, 17, 140, 141"
     )]
     pub change: ::core::option::Option<assignment_change::Change>,
 }
@@ -35977,6 +36788,9 @@ pub mod assignment_change {
         /// Replaces the previous list.
         #[prost(message, tag = "140")]
         StandbyTasks(super::StandbyTasks),
+        /// Replaces the previous list. Nodes before protocol 11 ignore it.
+        #[prost(message, tag = "141")]
+        UpcomingTasks(super::UpcomingTasks),
     }
 }
 impl ::prost::Name for AssignmentChange {
@@ -35987,6 +36801,24 @@ impl ::prost::Name for AssignmentChange {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.AssignmentChange".into()
+    }
+}
+/// The images that an update will need once it reaches the node's tasks, so that the node can pull
+/// them while earlier batches and dependencies start.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpcomingTasks {
+    /// One template for each service, as in `StandbyTasks`.
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<Task>,
+}
+impl ::prost::Name for UpcomingTasks {
+    const NAME: &'static str = "UpcomingTasks";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpcomingTasks".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpcomingTasks".into()
     }
 }
 /// What a node needs in advance to take over the mirrored volumes of which it is the standby.
@@ -38457,6 +39289,9 @@ pub struct ClusterState {
     /// Base URL of the links in notifications.
     #[prost(string, tag = "31")]
     pub dashboard_url: ::prost::alloc::string::String,
+    /// The catalog that an admin has chosen. Unset for the catalog that the release names.
+    #[prost(message, optional, tag = "97")]
+    pub template_catalog: ::core::option::Option<TemplateCatalog>,
     /// Silences, oldest first. Expired silences are dropped when another is added.
     #[prost(message, repeated, tag = "32")]
     pub silences: ::prost::alloc::vec::Vec<Silence>,
@@ -38685,7 +39520,7 @@ impl ::prost::Name for Outbox {
     }
 }
 /// The start or the end of an alert.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Notification {
     #[prost(message, optional, tag = "1")]
     pub alert: ::core::option::Option<Alert>,
@@ -38864,7 +39699,7 @@ impl ::prost::Name for BackupRunRecord {
     }
 }
 /// A resolved alert.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PastAlertRecord {
     #[prost(message, optional, tag = "1")]
     pub meta: ::core::option::Option<Meta>,

@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-MWO2H3C3.js";import"/assets/chunk-C4NBLGEE.js";import"/assets/chunk-PIOMM72B.js";import"/assets/chunk-DECHR6GE.js";import"/assets/chunk-FWVTUCIP.js";export{o as CommitDialog};
