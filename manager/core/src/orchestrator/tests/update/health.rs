@@ -40,7 +40,7 @@ fn start_healthy_task(script: &mut Script) {
 }
 
 #[test]
-fn only_the_first_healthy_task_holds_up_an_update_without_a_pace() {
+fn second_healthy_task_does_not_hold_up_an_update_without_a_pace() {
     for (update, after_second) in [
         (UpdateConfig::default(), "1:2 2:2 3:1 3:2 new, updating"),
         (config(), "1:2 2:2 3:1, updating"),
@@ -56,6 +56,21 @@ fn only_the_first_healthy_task_holds_up_an_update_without_a_pace() {
         start_healthy_task(&mut script);
         script.assert_state(after_second);
     }
+}
+
+#[test]
+fn update_trusts_only_as_many_health_checks_as_tasks_have_passed_the_monitor_period() {
+    let mut script = Script::new(4, UpdateConfig::default());
+    script.deploy("new");
+    start_healthy_task(&mut script);
+    script.wait(5);
+
+    start_healthy_task(&mut script);
+    start_healthy_task(&mut script);
+    script.assert_state("1:2 2:2 3:2 4:1, updating");
+
+    script.wait(5);
+    script.assert_state("1:2 2:2 3:2 4:1 4:2 new, updating");
 }
 
 #[test]
