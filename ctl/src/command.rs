@@ -44,6 +44,7 @@ pub(crate) mod volume;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -112,6 +113,10 @@ pub(crate) struct Cli {
     /// Ignored; accepted for Docker compatibility
     #[arg(short, long, hide = true, value_parser = ["debug", "info", "warn", "error", "fatal"])]
     log_level: Option<String>,
+
+    /// Maximum time to wait for another operation. Zero leaves the limit to the leader.
+    #[arg(skip)]
+    turn_timeout: Duration,
 
     #[command(subcommand)]
     command: Command,
@@ -263,11 +268,12 @@ impl Cli {
         docker_config::add_prune_filters(&command, &mut words);
         let command = docker_config::apply_defaults(command, &words);
         let matches = command.try_get_matches_from(&words).map_err(rules::explain_dry_run);
-        let matches = matches.and_then(|found| {
+        let parsed = matches.and_then(|mut found| {
             output::warnings(&rules::check(&words, &found)?);
-            Ok(found)
+            let turn_timeout = rules::turn_timeout(&found);
+            Ok(Self { turn_timeout, ..Self::from_arg_matches_mut(&mut found)? })
         });
-        let error = match matches.and_then(|mut found| Self::from_arg_matches_mut(&mut found)) {
+        let error = match parsed {
             Ok(cli) => return Ok(cli),
             Err(error) => error,
         };
@@ -336,7 +342,8 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 
     // The dashboard only forwards calls. The browser shows their waits.
     if !matches!(cli.command, Command::Dashboard(_)) {
-        client = client.on_wait(waits::report_call);
+        let timeout = cli.turn_timeout;
+        client = client.on_wait(move |wait| waits::report_call(wait, timeout));
     }
 
     let mut is_deploy_rejected = false;

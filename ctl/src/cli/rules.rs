@@ -7,6 +7,7 @@
 mod tests;
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -158,12 +159,26 @@ pub(crate) fn check(words: &[OsString], matches: &ArgMatches) -> Result<Vec<Stri
         warnings.push(format!("--yes has no effect, because \"{path}\" never asks"));
     }
     if invocation.is_timeout_unused() {
-        warnings.push("--timeout has no effect with --detach".to_owned());
+        warnings
+            .push("--timeout with --detach limits only the wait for other operations".to_owned());
     }
     if invocation.is_quiet_overridden() {
         warnings.push("--quiet has no effect with --format".to_owned());
     }
     Ok(warnings)
+}
+
+/// Returns how long a command may wait for another operation: its `--timeout` if that is on the
+/// command line, or else zero for no limit of its own.
+pub(crate) fn turn_timeout(matches: &ArgMatches) -> Duration {
+    let invocation = Invocation::new(matches);
+    // Without `--detach`, the flag has another meaning, such as the grace period of `stop`.
+    let can_detach = invocation.matches.ids().any(|id| id.as_str() == "detach");
+    if !can_detach || !invocation.is_given("timeout") {
+        return Duration::ZERO;
+    }
+    let timeout = invocation.matches.try_get_one::<Duration>("timeout");
+    timeout.ok().flatten().copied().unwrap_or_default()
 }
 
 /// Returns whether `flag` comes before the first word of the command at `path`.

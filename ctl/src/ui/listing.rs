@@ -89,6 +89,12 @@ impl Row {
     }
 }
 
+impl From<Row> for Value {
+    fn from(row: Row) -> Self {
+        row.fields
+    }
+}
+
 /// The columns of a listing.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Table<'a> {

@@ -30,10 +30,11 @@ static WATCHED_TICKET: Mutex<Option<String>> = Mutex::new(None);
 /// Whether the user has pressed Ctrl-C during a wait.
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Prints what a call waits for, and ends the process after Ctrl-C.
+/// Prints what a call waits for, and ends the process after Ctrl-C. Fails the call once it has waited
+/// for `timeout`, unless that is zero.
 ///
 /// A request is withdrawn only here, between two attempts, because an attempt in flight may commit.
-pub(crate) fn report_call(wait: Wait<'_>) -> ControlFlow<()> {
+pub(crate) fn report_call(wait: Wait<'_>, timeout: Duration) -> ControlFlow<()> {
     watch_interrupts(wait);
     if IS_INTERRUPTED.load(Ordering::Relaxed) {
         output::note("stopped waiting; the request was withdrawn, and has changed nothing");
@@ -44,7 +45,9 @@ pub(crate) fn report_call(wait: Wait<'_>) -> ControlFlow<()> {
     if is_new(&line) {
         output::note(line);
     }
-    ControlFlow::Continue(())
+
+    let has_expired = !timeout.is_zero() && wait.waited >= timeout;
+    if has_expired { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
 }
 
 /// Starts to watch for Ctrl-C, unless the call has waited before.

@@ -94,6 +94,8 @@ fn output_is_compatible_with_docker_scripts() {
     assert_eq!(shown, "kept\nown\nro\n");
     let table = agent.must(&["system", "df", "--format", "{{.Type}} {{.TotalCount}} {{.Active}}"]);
     assert_eq!(table, "Images 1 1\nContainers 1 1\nLocal Volumes 2 2\nBuild Cache 0 0\n");
+    let usage = agent.must(&["system", "df", "-v", "--format", "json"]);
+    assert!(usage.contains(r#""Images":[{"#) && usage.contains(r#""Name":"data""#), "{usage}");
     // Existing objects are printed even if another is missing.
     let some = agent.ctl(&["inspect", "-f", "{{.Name}}", "web", "nosuch", "data"]);
     assert_eq!((some.code, some.stdout.as_str()), (1, "/web\ndata\n"), "{some:#?}");

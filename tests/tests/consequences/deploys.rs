@@ -41,6 +41,7 @@ fn refused_deploy_changes_nothing_and_consent_is_specific() {
     let refusal = deploy(&agent, 1, &file, &[]);
     assert_has(&refusal, &["unsets variable PASSWORD", "--accept unset-variable"]);
     assert!(!refusal.contains("real-value"), "{refusal}");
+    assert_has(&deploy(&agent, 1, &file, &["--yes"]), &["--accept unset-variable"]);
 
     std::fs::create_dir(agent.dir().join("blog")).unwrap();
     let other = project("blog/blog.yml", "feed", "data");

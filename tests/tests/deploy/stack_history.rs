@@ -54,6 +54,8 @@ fn stack_is_planned_recorded_and_rolled_back() {
     assert_eq!((key(), revisions()), ("new-value".to_owned(), "1 2 ".to_owned()));
     assert_has(&agent.must(&["stack", "history", "shop"]), &["updated web; removed cache"]);
     assert_has(&agent.must(&["stack", "history", "shop", "--revision", "2"]), &["1 -> 2"]);
+    let json = agent.must(&["stack", "history", "shop", "--revision", "2", "--format", "json"]);
+    assert!(json.contains("\"changes\": [") && !json.contains("-value"), "{json}");
     assert_eq!(agent.must(&["stack", "history", "shop", "--source", "--revision", "1"]), FIRST);
 
     assert_has(&agent.must(&["stack", "rollback", "--dry-run", "shop"]), &["stop     shop_web.2"]);

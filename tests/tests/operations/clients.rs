@@ -117,6 +117,8 @@ fn hung_migration_is_listed_and_its_cancellation_lets_the_fix_deploy() {
     let node = agent.must(&["node", "ls", "-q"]);
     let drain = agent.ctl(&["node", "drain", "--force", "--timeout", "1ms", node.trim()]);
     assert!(drain.code == 1 && drain.stderr.contains("nothing has changed"), "{drain:?}");
+    let update = agent.ctl(&["service", "update", "--timeout", "1ms", "--force", "shop_migrate"]);
+    assert!(update.code == 1 && update.stderr.contains("nothing has changed"), "{update:?}");
 
     let mut fix = Deploy::start(&agent, "fix", "echo done");
     fix.wait_for(&remedy);

@@ -213,3 +213,21 @@ fn only_flags_without_effect_warn() {
         assert_eq!(flags, Vec::from_iter(warned), "{line}");
     }
 }
+
+#[test]
+fn given_timeout_limits_the_wait_for_another_operation() {
+    for (line, seconds) in [
+        ("stack deploy --timeout 7s", 7),
+        ("stack deploy -d --timeout 7s", 7),
+        ("service scale --timeout 7s web=2", 7),
+        ("volume backup --timeout 7s data", 7),
+        ("secret update --timeout 7s key -", 7),
+        ("service scale web=2", 0),
+        ("stack deploy", 0),
+        ("node ls", 0),
+    ] {
+        let command = bool_flag::allow_values(Cli::command());
+        let matches = command.try_get_matches_from(words(line)).unwrap();
+        assert_eq!(turn_timeout(&matches), Duration::from_secs(seconds), "{line}");
+    }
+}

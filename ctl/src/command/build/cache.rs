@@ -117,7 +117,7 @@ const TABLE: Table<'_> = Table {
 /// Maximum number of characters shown of a step description.
 const MAX_DESCRIPTION_LEN: usize = 60;
 
-fn row(entry: &BuildCacheEntry, no_trunc: bool) -> Row {
+pub(in crate::command) fn row(entry: &BuildCacheEntry, no_trunc: bool) -> Row {
     let description = match no_trunc {
         true => entry.description.clone(),
         false => output::truncate(&entry.description, MAX_DESCRIPTION_LEN),

@@ -2,7 +2,6 @@
 
 mod wait;
 
-use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -38,11 +37,7 @@ pub(crate) struct Drain {
 
 pub(super) async fn run(client: &mut Client, args: Drain) -> anyhow::Result<ExitCode> {
     let timeout = args.timeout;
-    let client = &mut client.on_wait(move |wait| {
-        waits::report_call(wait)?;
-        let has_expired = !timeout.is_zero() && wait.waited >= timeout;
-        if has_expired { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
+    let client = &mut client.on_wait(move |wait| waits::report_call(wait, timeout));
 
     if args.move_volumes {
         let code = relocate::empty_node(client, &args.node, args.force).await?;

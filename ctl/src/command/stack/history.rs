@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::{Args, value_parser};
 use shoal_docker::object;
 use shoal_proto::v1::{
@@ -14,7 +14,7 @@ use super::rollout::WaitArgs;
 use crate::cli::accept::AcceptFlag;
 use crate::cli::secret_choice::RollbackSecrets;
 use crate::client::Client;
-use crate::ui::listing::{ListArgs, Row, Table};
+use crate::ui::listing::{Format, ListArgs, Row, Table};
 use crate::ui::{output, time};
 
 const TABLE: Table<'_> = Table {
@@ -39,7 +39,7 @@ pub(crate) struct History {
     #[command(flatten)]
     stack: super::files::StackName,
     /// Show the changes that this revision made
-    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..), conflicts_with_all = ["format", "quiet"])]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..), conflicts_with = "quiet")]
     revision: Option<u64>,
     /// Print the compose files of the latest revision, or of --revision
     #[arg(long, conflicts_with_all = ["format", "quiet"])]
@@ -70,14 +70,25 @@ impl History {
     }
 
     async fn show(self, client: &mut Client) -> anyhow::Result<()> {
+        let is_json = matches!(self.list.listing.format, Format::Json | Format::Api);
+        ensure!(
+            is_json || matches!(self.list.listing.format, Format::Table),
+            "--revision takes no template; use --format json"
+        );
+
         let request = GetStackRevisionRequest {
             stack: self.stack.resolve()?,
             revision: self.revision.unwrap_or(0),
             compare_to: 0,
             reveal: self.reveal,
         };
-        let found = client.stacks.get_stack_revision(request).await?.into_inner();
+        let mut found = client.stacks.get_stack_revision(request).await?.into_inner();
 
+        if is_json {
+            // The source can contain the values that the changes hide.
+            found.project = None;
+            return output::document(&output::api(&found));
+        }
         if !self.source {
             print_diff(&found.changes, REVEAL_HINT)?;
             return output::line(match found.compared_to {

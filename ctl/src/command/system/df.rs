@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use anyhow::bail;
 use clap::Args;
 use shoal_docker::object;
 use shoal_proto::ByteSize;
@@ -23,7 +24,7 @@ pub(crate) struct Df {
     verbose: bool,
     /// Output format: table, json, api (all fields, with gRPC names), or a template such as
     /// '{{.Type}} {{.Size}}'
-    #[arg(long, default_value = "table", value_parser = Format::parse, conflicts_with = "verbose")]
+    #[arg(long, default_value = "table", value_parser = Format::parse)]
     format: Format,
     /// Show usage for every node
     #[arg(long)]
@@ -41,6 +42,24 @@ const TABLE: Table<'_> = Table {
     shown: &["Type", "TotalCount", "Active", "Size", "Reclaimable"],
 };
 
+const IMAGES: Table<'_> = Table {
+    headers: &[
+        ("Repository", "REPOSITORY"),
+        ("Tag", "TAG"),
+        ("ID", "IMAGE ID"),
+        ("Size", "SIZE"),
+        ("SharedSize", "SHARED SIZE"),
+        ("UniqueSize", "UNIQUE SIZE"),
+        ("Containers", "CONTAINERS"),
+    ],
+    shown: &["Repository", "Tag", "ID", "Size", "SharedSize", "UniqueSize", "Containers"],
+};
+
+const VOLUMES: Table<'_> = Table {
+    headers: &[("Name", "VOLUME NAME"), ("Links", "LINKS"), ("Size", "SIZE")],
+    shown: &["Name", "Links", "Size"],
+};
+
 pub(super) async fn run(client: &mut Client, args: &Df) -> anyhow::Result<ExitCode> {
     all_nodes::for_each_node(client, args.all_nodes, async |client| report_node(client, args).await)
         .await
@@ -50,7 +69,9 @@ async fn report_node(client: &mut Client, args: &Df) -> anyhow::Result<ExitCode>
     let usage = client.containers.disk_usage(DiskUsageRequest {}).await?.into_inner();
     match &args.format {
         Format::Api => output::json([&usage])?,
-        _ if args.verbose => print_all(&usage)?,
+        Format::Table if args.verbose => print_all(&usage)?,
+        Format::Json if args.verbose => print_all_as_json(&usage)?,
+        _ if args.verbose => bail!("--verbose takes no template; use --format json"),
         format => format.print(TABLE, &summary_rows(&usage))?,
     }
     Ok(ExitCode::SUCCESS)
@@ -83,9 +104,8 @@ fn summary_rows(usage: &DiskUsageResponse) -> [Row; 4] {
 /// Prints the four verbose tables, as Docker does.
 fn print_all(usage: &DiskUsageResponse) -> anyhow::Result<()> {
     output::line("Images space usage:")?;
-    let head =
-        ["REPOSITORY", "TAG", "IMAGE ID", "SIZE", "SHARED SIZE", "UNIQUE SIZE", "CONTAINERS"];
-    output::table(&head, &usage.images.iter().map(image_row).collect::<Vec<_>>())?;
+    let rows: Vec<Row> = usage.images.iter().map(image_row).collect();
+    Format::Table.print(IMAGES, &rows)?;
     output::line("")?;
 
     output::line("Containers space usage:")?;
@@ -96,15 +116,8 @@ fn print_all(usage: &DiskUsageResponse) -> anyhow::Result<()> {
     output::line("")?;
 
     output::line("Local Volumes space usage:")?;
-    let volume = |volume: &Volume| {
-        vec![
-            volume.name.clone(),
-            volume.used_by.len().to_string(),
-            ByteSize(volume.size).to_string(),
-        ]
-    };
-    let rows: Vec<_> = usage.volumes.iter().map(volume).collect();
-    output::table(&["VOLUME NAME", "LINKS", "SIZE"], &rows)?;
+    let rows: Vec<Row> = usage.volumes.iter().map(volume_row).collect();
+    Format::Table.print(VOLUMES, &rows)?;
     output::line("")?;
 
     let size = usage.build_cache.iter().map(|step| step.size_bytes).sum();
@@ -112,17 +125,44 @@ fn print_all(usage: &DiskUsageResponse) -> anyhow::Result<()> {
     cache::print(&usage.build_cache)
 }
 
-fn image_row(usage: &ImageUsage) -> Vec<String> {
+/// Prints the four verbose tables as one object, with Docker's field names.
+fn print_all_as_json(usage: &DiskUsageResponse) -> anyhow::Result<()> {
+    let images: Vec<Row> = usage.images.iter().map(image_row).collect();
+    let containers: Vec<Row> =
+        usage.containers.iter().map(|container| ls::row(container, false)).collect();
+    let volumes: Vec<Row> = usage.volumes.iter().map(volume_row).collect();
+    let steps: Vec<Row> = usage.build_cache.iter().map(|step| cache::row(step, true)).collect();
+
+    let report = object! {
+        "Images": images,
+        "Containers": containers,
+        "Volumes": volumes,
+        "BuildCache": steps,
+    };
+    output::raw_line(report.to_json_text())
+}
+
+fn image_row(usage: &ImageUsage) -> Row {
     let image = usage.image.clone().unwrap_or_default();
     let name = image.tags.first().and_then(|name| name.rsplit_once(':'));
     let (repository, tag) = name.unwrap_or(("<none>", "<none>"));
-    vec![
-        repository.to_owned(),
-        tag.to_owned(),
-        image::short_id(&image.id, false),
-        ByteSize(usage.shared_bytes + usage.unique_bytes).to_string(),
-        ByteSize(usage.shared_bytes).to_string(),
-        ByteSize(usage.unique_bytes).to_string(),
-        usage.containers.to_string(),
-    ]
+    let fields = object! {
+        "Repository": repository,
+        "Tag": tag,
+        "ID": image::short_id(&image.id, false),
+        "Size": ByteSize(usage.shared_bytes + usage.unique_bytes).to_string(),
+        "SharedSize": ByteSize(usage.shared_bytes).to_string(),
+        "UniqueSize": ByteSize(usage.unique_bytes).to_string(),
+        "Containers": usage.containers.to_string(),
+    };
+    Row::new(&image.id, fields)
+}
+
+fn volume_row(volume: &Volume) -> Row {
+    let fields = object! {
+        "Name": &volume.name,
+        "Links": volume.used_by.len().to_string(),
+        "Size": ByteSize(volume.size).to_string(),
+    };
+    Row::new(&volume.name, fields)
 }
