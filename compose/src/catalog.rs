@@ -36,6 +36,16 @@ pub const IGNORE_SHELL_VARIABLE: &str = "SHOAL_IGNORE_SHELL";
 /// The `.env` variable with the default of `ctl stack deploy --resolve-image`.
 pub const RESOLVE_IMAGE_VARIABLE: &str = "SHOAL_RESOLVE_IMAGE";
 
+/// The name, the value and the comment of each setting that ends a project's `.env`.
+const ENV_SETTINGS: [(&str, &str, &str); 2] = [
+    (IGNORE_SHELL_VARIABLE, "true", "Variables of the shell do not reach this project."),
+    (
+        RESOLVE_IMAGE_VARIABLE,
+        "changed",
+        "Images keep their digests until you deploy with --resolve-image always.",
+    ),
+];
+
 const MAX_TEMPLATES: usize = 2000;
 const MAX_NAME_LEN: usize = 64;
 const MAX_SUGGESTIONS: usize = 5;

@@ -7,11 +7,11 @@ use super::mounts::{Files, Mounts, file_path};
 use super::ports;
 use super::routes::{Route, Routes, secure_urls};
 use crate::diagnostic::{Errors, Log};
-use crate::interpolate::substitute;
+use crate::interpolate::{interpolate, substitute};
 use crate::syntax_tree::{Key, Map, Node, SourceLocation, Value};
 use crate::{SourceFile, variable, yaml};
 
-/// Maximum size of a compose file in nodes, after its aliases are expanded.
+/// Maximum size of a compose file in nodes, after its aliases and variables are expanded.
 const MAX_WEIGHT: usize = 20_000;
 /// The network of Dokploy's proxy. Shoal's ingress needs none.
 const PROXY_NETWORK: &str = "dokploy-network";
@@ -89,6 +89,7 @@ pub(super) fn used_variables(root: &Node) -> BTreeSet<String> {
 /// Adapts `root` to Shoal and to the user's values. Returns notes for the user.
 pub(super) fn adapt(root: &mut Node, context: &Context<'_>) -> Result<Vec<String>, TemplateError> {
     refuse_unsafe_keys(root)?;
+    check_expanded_size(root, context.env)?;
     for route in &context.routes.list {
         if section(root, "services").all(|(key, _)| key.name != route.service) {
             let reason = format!("config.domains names the unknown service {:?}", route.service);
@@ -105,6 +106,21 @@ pub(super) fn adapt(root: &mut Node, context: &Context<'_>) -> Result<Vec<String
         entries.move_index(entries.len() - 1, 0);
     }
     Ok(notes)
+}
+
+/// Limits the sum of all interpolated values. [`resolve`] limits only each single value.
+fn check_expanded_size(root: &Node, env: &BTreeMap<String, String>) -> Result<(), TemplateError> {
+    let lookup = |name: &str| env.get(name).cloned();
+    let mut expanded = root.clone();
+    let mut log = Log::default();
+    interpolate(&mut expanded, &lookup, &mut log);
+
+    if log.is_too_large() || expanded.weight() > MAX_WEIGHT {
+        return Err(TemplateError::unavailable(format!(
+            "the variables in docker-compose.yml expand to more than {MAX_WEIGHT} values"
+        )));
+    }
+    Ok(())
 }
 
 fn refuse_unsafe_keys(root: &Node) -> Result<(), TemplateError> {

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{ContainerSpec, Mount, MountType, PortSpec, TemplateLabel};
+use shoal_proto::v1::{ContainerSpec, Mount, MountType, NetworkSpec, PortSpec, TemplateLabel};
 
-use super::TemplateError;
 use super::document::{invalid, section};
+use super::manifest::is_ordinary_name;
+use super::{ENV_SETTINGS, TemplateError};
 use crate::path::is_within;
 use crate::{Errors, LoadOptions, MissingInput, SourceFile, Stack, dotenv, load_stack};
 
@@ -32,9 +33,10 @@ pub(super) struct Loaded {
 /// Loads the compose file `text`, with a placeholder for each required variable that `env` lacks.
 pub(super) fn load(text: &str, env: &BTreeMap<String, String>) -> Result<Loaded, TemplateError> {
     let mut env = env.clone();
-    let mut unset = BTreeMap::new();
+    env.extend(ENV_SETTINGS.map(|(name, value, _)| (name.to_owned(), value.to_owned())));
+    let mut unset: BTreeMap<String, bool> = BTreeMap::new();
 
-    let stack = match load_with(text, &env) {
+    let mut stack = match load_with(text, &env) {
         Ok(stack) => stack,
         Err(errors) => {
             for input in errors.missing() {
@@ -50,6 +52,14 @@ pub(super) fn load(text: &str, env: &BTreeMap<String, String>) -> Result<Loaded,
         if let MissingInput::UnsetVariable(name) = input {
             unset.insert(name.clone(), false);
         }
+    }
+
+    // In `.env`, these variables are empty instead of unset, which `${NAME+host}` can tell apart.
+    if !unset.is_empty() {
+        for name in unset.keys().filter(|name| is_ordinary_name(name)) {
+            env.entry(name.clone()).or_default();
+        }
+        stack = load_with(text, &env).map_err(|errors| invalid(&errors))?;
     }
 
     let mounted = stack.paths.iter().map(|mount| &mount.path);
@@ -94,12 +104,27 @@ impl Findings {
             }
             if let Some(task) = &spec.task {
                 findings.add_container(&service.name, task.container(), private);
+                if task.priority > 0 {
+                    let cause = format!("the priority of {}", service.name);
+                    findings.add(TemplateLabel::HostAccess, &cause);
+                }
             }
         }
 
         for (key, volume) in section(&stack.project.root, "volumes") {
             if section(volume, "driver_opts").next().is_some() {
                 findings.add(TemplateLabel::HostAccess, &format!("the volume {}", key.name));
+            }
+        }
+        for volume in &stack.spec.volumes {
+            if volume.backup.as_ref().is_some_and(|policy| policy.repository.is_some()) {
+                let cause = format!("the backup repository of {}", volume.key);
+                findings.add(TemplateLabel::HostAccess, &cause);
+            }
+        }
+        for network in &stack.spec.networks {
+            if network.spec.as_ref().is_some_and(changes_host_network) {
+                findings.add(TemplateLabel::HostAccess, &format!("the network {}", network.key));
             }
         }
         findings
@@ -110,9 +135,7 @@ impl Findings {
             self.add(TemplateLabel::DockerSocket, service);
         }
 
-        let is_privileged =
-            !container.cap_add.is_empty() || !container.clone().remove_host_access().is_empty();
-        if is_privileged || container.mounts.iter().any(is_host_path) {
+        if is_privileged(container) || container.mounts.iter().any(is_host_path) {
             self.add(TemplateLabel::HostAccess, service);
         }
 
@@ -171,10 +194,30 @@ fn host_ports(port: &PortSpec) -> String {
     }
 }
 
+/// Returns whether `container` is less isolated from its node than a container is by default.
+fn is_privileged(container: &ContainerSpec) -> bool {
+    let mut hooks = container.post_start.iter().chain(&container.pre_stop);
+    hooks.any(|hook| hook.privileged)
+        || !container.cap_add.is_empty()
+        || !container.security.is_empty()
+        || !container.cdi_devices.is_empty()
+        || !container.cgroup_parent.is_empty()
+        || container.cgroup_mode == "host"
+        || container.userns_mode == "host"
+        || !container.clone().remove_host_access().is_empty()
+}
+
+/// Returns whether `network` joins the node's LAN, or makes the nodes route a fixed subnet.
+fn changes_host_network(network: &NetworkSpec) -> bool {
+    network.lan.is_some() || !network.subnet.is_empty() || !network.subnet6.is_empty()
+}
+
 fn is_host_path(mount: &Mount) -> bool {
+    let has_parent = mount.source.split('/').any(|name| name == "..");
+    let is_own = is_within(&mount.source, FILES_DIR) && !has_parent;
     mount.r#type() == MountType::Bind
         && mount.docker_socket_role().is_none()
-        && !is_within(&mount.source, FILES_DIR)
+        && !is_own
         && !HARMLESS_HOST_FILES.contains(&mount.source.as_str())
 }
 

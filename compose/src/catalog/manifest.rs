@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use indexmap::IndexMap;
 use toml::{Table, Value as Toml};
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
 
 use super::TemplateError;
 use crate::name::is_valid_key;
@@ -11,6 +13,8 @@ use crate::name::is_valid_key;
 /// Maximum number of variables, of env entries and of files.
 const MAX_ENTRIES: usize = 900;
 const MAX_DOMAINS: usize = 32;
+/// Maximum number of names in a dotted key, such as `config.env.NAME`.
+const MAX_KEY_PARTS: usize = 4;
 
 /// The contents of `template.toml`, with its `${…}` expressions not yet evaluated.
 pub(super) struct Manifest {
@@ -36,6 +40,7 @@ pub(super) struct Domain {
 
 impl Manifest {
     pub(super) fn parse(text: &str) -> Result<Self, TemplateError> {
+        check_key_lengths(text)?;
         let root = toml::from_str::<Table>(text).map_err(|error| syntax_error(text, &error))?;
         let setting = |name: &str| root.get("config").and_then(|config| config.get(name));
 
@@ -55,6 +60,24 @@ impl Manifest {
         }
         Ok(manifest)
     }
+}
+
+/// Bounds the depth of the document. The parser allows 80 nested tables with 80 names in each key, and
+/// their product overflows the stack, which aborts the agent.
+fn check_key_lengths(text: &str) -> Result<(), TemplateError> {
+    let mut parts = 1;
+    for token in Source::new(text).lex() {
+        match token.kind() {
+            TokenKind::Dot => parts += 1,
+            TokenKind::Equals | TokenKind::Comma | TokenKind::Newline => parts = 1,
+            _ => {}
+        }
+        if parts > MAX_KEY_PARTS {
+            let reason = format!("template.toml has a key with more than {MAX_KEY_PARTS} parts");
+            return Err(TemplateError::unavailable(reason));
+        }
+    }
+    Ok(())
 }
 
 fn syntax_error(text: &str, error: &toml::de::Error) -> TemplateError {

@@ -17,9 +17,7 @@ use super::metadata::plain_text;
 use super::mounts::{self, Files};
 use super::routes::Routes;
 use super::values::{STACK_VARIABLE, Values};
-use super::{
-    Entropy, IGNORE_SHELL_VARIABLE, RESOLVE_IMAGE_VARIABLE, Rendered, Template, TemplateError, emit,
-};
+use super::{ENV_SETTINGS, Entropy, Rendered, Template, TemplateError, emit};
 use crate::{dotenv, normalize_project_name};
 
 /// Maximum size in bytes of a value of the request.
@@ -250,15 +248,13 @@ fn origin_comment(entry: &TemplateEntry) -> String {
 }
 
 fn project(compose: String, env: &Env, files: Files) -> ComposeProject {
-    let env_file = format!(
-        "# Keep this file private. A database keeps the password of its first start.\n\
-         {}\n\
-         # Variables of the shell do not reach this project.\n\
-         {IGNORE_SHELL_VARIABLE}=true\n\
-         # Images keep their digests until you deploy with --resolve-image always.\n\
-         {RESOLVE_IMAGE_VARIABLE}=changed\n",
+    let mut env_file = format!(
+        "# Keep this file private. A database keeps the password of its first start.\n{}\n",
         dotenv::assign("", env)
     );
+    for (name, value, comment) in ENV_SETTINGS {
+        env_file.extend(["# ", comment, "\n", name, "=", value, "\n"]);
+    }
 
     let mut all = vec![("compose.yaml".to_owned(), compose), (".env".to_owned(), env_file)];
     all.extend(files.into_iter().map(|(path, text)| (format!("files/{path}"), text)));

@@ -223,6 +223,50 @@ fn labels_name_the_risks() {
 }
 
 #[test]
+fn host_access_cannot_be_hidden() {
+    let network = "networks: {n: {ipam: {config: [{subnet: 192.168.0.0/24}]}}}";
+    let backup = "secrets: {p: {environment: KEY}}\n\
+                  volumes: {d: {x-shoal-backup: {repository: /etc, password_secret: p}}}";
+
+    for (settings, top_level) in [
+        ("privileged: '${SHOAL_IGNORE_SHELL:-false}'", ""),
+        ("environment: {A: '${UNSET}'}, privileged: '${UNSET+true}${UNSET-false}'", ""),
+        ("post_start: [{command: id, privileged: true}]", ""),
+        ("security_opt: ['systempaths=unconfined']", ""),
+        ("cgroup: host", ""),
+        ("volumes: ['/rendered-template/files/../../etc:/host']", ""),
+        ("deploy: {x-shoal-priority: 9}", ""),
+        ("networks: [n]", network),
+        ("volumes: ['d:/d']", backup),
+    ] {
+        let compose = format!("{}\n{top_level}", web_with(settings));
+        let entry = render("config.env.KEY = '${password}'", &compose).template.unwrap();
+        assert_eq!(entry.labels().next(), Some(TemplateLabel::HostAccess), "{settings}");
+    }
+}
+
+#[test]
+fn deep_manifest_does_not_overflow_the_stack() {
+    let nested = |key: &str| format!("a = {}1{}", format!("{{{key} = ").repeat(70), "}".repeat(70));
+
+    render(&nested("a.a.a.a"), WEB);
+    let error = try_render(&nested(&["a"; 70].join(".")), WEB, &request()).unwrap_err();
+    assert!(error.to_string().contains("more than 4 parts"), "{error}");
+}
+
+#[test]
+fn large_value_cannot_be_multiplied() {
+    let large = "x".repeat(100_000);
+    let mounts = web_with(&format!("volumes: [{}]", "'/${A}:/a',".repeat(1000)));
+    let tokens = format!("variables.a = '{large}'\nconfig.env.B = '{}'", "${jwt:a}".repeat(1000));
+
+    for (manifest, compose) in [(format!("config.env.A = '{large}'"), &*mounts), (tokens, WEB)] {
+        let error = try_render(&manifest, compose, &request()).unwrap_err().to_string();
+        assert!(error.contains("expand to more than"), "{error}");
+    }
+}
+
+#[test]
 fn unset_variables_become_fields() {
     let compose = web_with("environment: {A: '${HOST}', B: '${TOKEN:?}', C: '${PORT:-1}'}");
     let response = render("", &compose);

@@ -125,6 +125,7 @@ impl<'a> Values<'a> {
         }
         let name = &expression[..name_length(expression)];
         let value = self.env(name)?;
+        self.charge(value.as_deref().map_or(0, str::len))?;
         let lookup = |wanted: &str| value.clone().filter(|_| wanted == name);
         Ok(substitute(&written, &lookup, &mut Vec::new()).unwrap_or(written))
     }
@@ -184,7 +185,10 @@ impl<'a> Values<'a> {
             // The token is only used as a random text.
             None => self.generators.call("base64", None)?.unwrap_or_default(),
         };
+        self.charge(secret.len())?;
+
         let payload = self.look_up(Section::Variables, payload)?;
+        self.charge(payload.as_deref().map_or(0, str::len))?;
         self.generators.token(&secret, payload.as_deref().unwrap_or("{}"))
     }
 

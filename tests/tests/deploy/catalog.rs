@@ -71,6 +71,8 @@ fn template_is_written_once_and_deploys() {
 
     let found = agent.must(&["stack", "init", "--search", "memos"]);
     assert!(found.contains("notes") && !found.contains("postgres"), "{found}");
+    let json = agent.must(&["stack", "init", "--search", "memos", "--format", "json"]);
+    assert!(json.contains(r#""Name":"notes""#), "{json}");
     assert!(refusal(init("ntoes", "notes")).contains("did you mean notes?"));
     assert!(refusal(init("link", "notes")).contains("template.toml is missing"));
 

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, FromArgMatches as _};
 use shoal_compose::normalize_project_name;
+use shoal_docker::object;
 use shoal_proto::v1::templates_client::TemplatesClient;
 use shoal_proto::v1::{
     ListTemplatesRequest, ProjectFile, RenderTemplateRequest, RenderTemplateResponse, TemplateEntry,
@@ -19,12 +20,26 @@ use super::deploy::Deploy;
 use super::export::{self, repository_layout};
 use super::plan::Plan;
 use crate::client::Client;
+use crate::ui::listing::{Format, ListArgs, Row, Table};
 use crate::ui::output;
 
 const COMPOSE_FILE: &str = "compose.yaml";
 const ENV_FILE: &str = ".env";
 /// Leaves room for the names in a terminal of 100 columns.
 const DESCRIPTION_WIDTH: usize = 64;
+
+const TABLE: Table<'_> = Table {
+    headers: &[
+        ("Name", "NAME"),
+        ("Title", "TITLE"),
+        ("Version", "VERSION"),
+        ("Summary", "DESCRIPTION"),
+        ("Description", "DESCRIPTION"),
+        ("Tags", "TAGS"),
+        ("UnavailableReason", "UNAVAILABLE"),
+    ],
+    shown: &["Name", "Summary"],
+};
 
 /// Create a project from a template and show its plan, or list the templates.
 ///
@@ -42,7 +57,7 @@ pub(crate) struct Init {
     dir: Option<PathBuf>,
 
     /// Template to use; omit it to list the templates
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["format", "quiet"])]
     template: Option<String>,
 
     /// List only the templates whose name, description or tags contain these words
@@ -64,12 +79,15 @@ pub(crate) struct Init {
     /// Set a variable of .env; repeat for several
     #[arg(long, value_name = "NAME=VALUE", requires = "template")]
     var: Vec<String>,
+
+    #[command(flatten)]
+    list: ListArgs,
 }
 
 impl Init {
     pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
         let Some(template) = &self.template else {
-            return list(client, self.search.as_deref().unwrap_or_default()).await;
+            return list(client, self.search.as_deref().unwrap_or_default(), &self.list).await;
         };
         let dir = self.dir.clone().unwrap_or_else(|| normalize_project_name(template).into());
         require_unused(&dir)?;
@@ -112,18 +130,21 @@ impl Init {
     }
 }
 
-async fn list(client: &mut Client, search: &str) -> anyhow::Result<ExitCode> {
+async fn list(client: &mut Client, search: &str, args: &ListArgs) -> anyhow::Result<ExitCode> {
     let mut templates = TemplatesClient::new(client.transport());
     let listed = templates.list_templates(ListTemplatesRequest::default()).await?.into_inner();
 
-    let found = listed.templates.iter().filter(|entry| has_words(entry, search));
-    let rows: Vec<Vec<String>> = found.map(row).collect();
-    output::table(&["NAME", "DESCRIPTION"], &rows)?;
+    let mut found = listed.templates;
+    found.retain(|entry| has_words(entry, search));
+    let rows: Vec<Row> = found.iter().map(row).collect();
+    args.print(TABLE, &rows, &found)?;
 
     if !listed.catalog_error.is_empty() {
         bail!("only the built-in templates are listed: {}", listed.catalog_error);
     }
-    output::note("To use one, run: ctl stack init --template NAME --domain HOST DIR");
+    if !args.quiet && matches!(args.listing.format, Format::Table) {
+        output::note("To use one, run: ctl stack init --template NAME --domain HOST DIR");
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -133,12 +154,21 @@ fn has_words(entry: &TemplateEntry, search: &str) -> bool {
     search.to_lowercase().split_whitespace().all(|word| text.contains(word))
 }
 
-fn row(entry: &TemplateEntry) -> Vec<String> {
-    let description = match entry.unavailable_reason.as_str() {
+fn row(entry: &TemplateEntry) -> Row {
+    let summary = match entry.unavailable_reason.as_str() {
         "" => entry.description.clone(),
         reason => format!("Unavailable: {reason}"),
     };
-    vec![entry.name.clone(), output::truncate(&description, DESCRIPTION_WIDTH)]
+    let fields = object! {
+        "Name": &entry.name,
+        "Title": &entry.title,
+        "Version": &entry.version,
+        "Summary": output::truncate(&summary, DESCRIPTION_WIDTH),
+        "Description": &entry.description,
+        "Tags": entry.tags.join(","),
+        "UnavailableReason": &entry.unavailable_reason,
+    };
+    Row::new(entry.name.as_str(), fields)
 }
 
 /// Fails unless `dir` is new or empty. Its `.env` may be the only copy of a database's password.
