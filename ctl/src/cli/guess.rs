@@ -79,6 +79,9 @@ const GUESSES: &[Guess] = &[
     Guess("stack", &["create", "add", "apply", "update", "upgrade", "redeploy"], DEPLOYS),
     Guess("stack", &["inspect", "status", "show", "info"], STACK_DETAILS),
     Guess("stack", &["diff"], &["stack plan"]),
+    Guess("stack", &["pull"], DEPLOYS),
+    Guess("stack", &["backups", "snapshots"], &["backup ls STACK"]),
+    Guess("volume", &["backups"], &["volume snapshots VOLUME"]),
     Guess("stack logs", &[ANY], &["service logs STACK_SERVICE"]),
     Guess("stack ps", &[ANY], &["service ps STACK_SERVICE"]),
     Guess("service", &["exec", "shell"], SHELLS),
@@ -88,6 +91,8 @@ const GUESSES: &[Guess] = &[
     Guess("cluster", &["status", "info"], &["status", "cluster inspect"]),
     Guess("cluster", &["leave"], &["node rm NODE"]),
     Guess("node", &["join"], JOINS),
+    Guess("node", &["reboot", "restart", "stop", "maintenance"], &["node drain NODE"]),
+    Guess("node", &["label", "add-label"], &["node update --label-add KEY=VALUE NODE"]),
     Guess("node", &["upgrade"], &["cluster upgrade"]),
     Guess("registry", &["login"], &["login --cluster REGISTRY"]),
     Guess("registry", &["logout"], &["logout --cluster REGISTRY"]),
@@ -189,6 +194,9 @@ mod tests {
             ("install", "ctl stack init"),
             ("drain node-1", "ctl node drain"),
             ("--host unix:///a whoami", "ctl token whoami"),
+            ("stack backups shop", "ctl backup ls"),
+            ("volume backups data", "ctl volume snapshots"),
+            ("node reboot node-1", "ctl node drain"),
             ("backup polcy", "policy"),
         ] {
             assert!(error(line).contains(meant), "{line}: {}", error(line));

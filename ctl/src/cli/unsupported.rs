@@ -121,7 +121,8 @@ const COMMANDS: &[Unsupported] = &[
     Unsupported(
         "",
         &["swarm"],
-        "use \"ctl cluster\"; every agent creates or joins a cluster when it starts",
+        "use \"ctl cluster\", as in \"ctl cluster join-token\"; every agent creates or joins a \
+         cluster when it starts",
     ),
     Unsupported("", &["trust"], "configure signature requirements in the agent's configuration"),
     Unsupported("manifest", &["annotate"], "each image's platform is read from its configuration"),

@@ -187,6 +187,13 @@ fn read(kind: PayloadKind, file: &str) -> anyhow::Result<Vec<u8>> {
         path => UntrustedDirs::default().open_file(path).and_then(|open| read_all(open, limit)),
     };
     let shown = if file == "-" { "standard input" } else { file };
+    if read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        bail!(
+            "cannot read the {kind} from {shown}: No such file or directory; to give the value \
+             itself, pass \"-\" and write it to standard input"
+        );
+    }
+
     let data = read.with_context(|| format!("cannot read the {kind} from {shown}"))?;
     data.with_context(|| format!("{shown} is too large: the maximum for a {kind} is {limit} bytes"))
 }
@@ -217,6 +224,12 @@ mod tests {
             let update = Line::try_parse_from(line.split(' ')).unwrap().update;
             assert_eq!(update.waits(is_terminal), waits, "{line}");
         }
+    }
+
+    #[test]
+    fn value_in_place_of_a_file_leads_to_standard_input() {
+        let error = read(PayloadKind::Secret, "hunter2").unwrap_err().to_string();
+        assert!(error.contains("standard input"), "{error}");
     }
 
     #[test]

@@ -11,6 +11,7 @@ use shoal_proto::v1::{
 
 use super::wait::{MONITOR_PERIOD, Wait};
 use crate::cli::accept::AcceptFlag;
+use crate::cli::known_names::refuse_service_operand;
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
 use crate::ui::consent::{ShutdownPlan, with_consent};
@@ -79,6 +80,8 @@ pub(crate) struct StopStacks {
 
 impl StopStacks {
     pub(crate) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
+        refuse_service_operand(client, "stop", &self.targets.stacks).await?;
+
         let mut consent = self.flags.consent();
         if self.targets.stacks.len() > 1 {
             let stacks = self.targets.stacks.clone();
@@ -105,6 +108,9 @@ impl Stacks {
         client: &mut Client,
         state: RunState,
     ) -> anyhow::Result<ExitCode> {
+        let verb = if state == RunState::Restarting { "restart" } else { "start" };
+        refuse_service_operand(client, verb, &self.stacks).await?;
+
         self.set_accepting(client, state, Consent::default()).await
     }
 

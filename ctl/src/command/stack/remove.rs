@@ -12,6 +12,7 @@ use tonic::Code;
 use super::note_missing_stack;
 use super::volumes::StackVolumes;
 use crate::cli::accept::AcceptFlag;
+use crate::cli::known_names::refuse_service_operand;
 use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
@@ -44,6 +45,7 @@ pub(crate) struct Remove {
 
 impl Remove {
     pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
+        refuse_service_operand(client, "rm", &self.stacks).await?;
         let mut consent = self.confirm(client).await?;
 
         let mut outcome = Batch::new();
