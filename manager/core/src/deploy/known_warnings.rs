@@ -1,9 +1,9 @@
 //! Omits the warnings about a stack's settings that its previous deploy has already given.
 //!
-//! They are found by checking the deployed stack again. Warnings about what a deploy does, or about
-//! what the cluster lacks, are given each time.
+//! They are found by checking the deployed stack again. Warnings about what a deploy does are given
+//! each time, and those about what the cluster lacks are given again after a node has changed.
 
-use super::{DeploySummary, WriterOptions, check_writers, host_warnings, sharing};
+use super::{DeploySummary, WriterOptions, check_writers, host_warnings, sharing, traefik};
 use crate::clock_random::Context;
 use crate::store::{Changes, Service, Stack, Store};
 use crate::volume_operation::backup;
@@ -27,6 +27,9 @@ pub(super) fn remove(
     let mut known = sharing::check(store, spec, services).unwrap_or_default();
     known.extend(backup::policy::deploy_warnings(store, spec));
     known.extend(writer_warnings(store, stack, &summary.updated, context));
+    if !have_nodes_changed(store, stack) {
+        known.extend(traefik::placement_warning(store, spec));
+    }
 
     summary.warnings.retain(|warning| !known.contains(warning));
 }
@@ -47,8 +50,46 @@ fn writer_warnings(
     let checked = check_writers(store, WriterOptions::default(), context, &mut unchanged);
     let mut warnings = checked.unwrap_or_default();
 
-    // The nodes may have changed since the previous deploy.
-    let about_hosts = host_warnings::collect(store, &unchanged);
-    warnings.retain(|warning| !about_hosts.contains(warning));
+    if have_nodes_changed(store, stack) {
+        let about_hosts = host_warnings::collect(store, &unchanged);
+        warnings.retain(|warning| !about_hosts.contains(warning));
+    }
     warnings
+}
+
+/// Returns whether a node has joined or was updated since `stack` last changed.
+fn have_nodes_changed(store: &Store, stack: &Stack) -> bool {
+    store.nodes().any(|node| node.meta.version > stack.meta.version)
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::DeployStackRequest;
+
+    use crate::deploy::decide_deploy;
+    use crate::testing::{Cluster, declared, node, stack_spec};
+
+    fn warns_of_traefik(cluster: &mut Cluster) -> bool {
+        let mut spec = stack_spec("app", &["web"]);
+        let task = declared(&mut spec, "web").task.get_or_insert_default();
+        let labels = &mut task.container.get_or_insert_default().labels;
+        labels.insert("traefik.enable".to_owned(), "true".to_owned());
+
+        let request = DeployStackRequest { spec: Some(spec), ..Default::default() };
+        let (summary, changes) = cluster
+            .propose(|store, context, changes| decide_deploy(store, &request, context, changes));
+        cluster.apply(changes);
+        summary.unwrap().warnings.iter().any(|warning| warning.contains("traefik.*"))
+    }
+
+    #[test]
+    fn warning_about_the_cluster_returns_only_after_a_node_has_changed() {
+        let mut cluster = Cluster::default();
+        cluster.put(node(1));
+        assert!(warns_of_traefik(&mut cluster));
+        assert!(!warns_of_traefik(&mut cluster));
+
+        cluster.put(node(2));
+        assert!(warns_of_traefik(&mut cluster));
+    }
 }
