@@ -64,7 +64,7 @@ impl Scan<'_> {
 fn name_effects(cause: &mut Problem, effects: &[Problem]) {
     const INTRODUCTION: &str = "; this also affects ";
     let subjects = effects.iter().map(|effect| &effect.alert.subject);
-    let others = subjects.filter(|subject| subject.id != cause.alert.subject.id);
+    let others = subjects.filter(|subject| **subject != cause.alert.subject);
     let names: BTreeSet<String> =
         others.map(|subject| format!("{} {}", subject.kind, subject.name)).collect();
     // An alert that was kept from the previous pass already names its effects.
