@@ -168,7 +168,7 @@ export async function explainOutages(ui: Dashboard) {
   await ui.visit("/services/broken_sick");
   await ui.sees("wget -qO- http://127.0.0.1:81/", ui.card("Problems"));
   await ui.sees(/exit code 1 +wget.*Connection refused/, ui.card("Problems"));
-  await ui.link("the overview of broken_sick").waitFor();
+  await ui.sees("See the health check's command and output on this page.");
   await ui.visit("/services/broken_site");
   await ui.sees("port 3000 refuses connections", ui.card("Routes"));
   await ctl("stack", "rm", "broken");

@@ -24,53 +24,21 @@ fn unhealthy(status: &mut TaskStatus) {
     status.message = "unhealthy".to_owned();
 }
 
-/// Starts the next task, and lets every running task pass its health check.
-fn start_healthy_task(script: &mut Script) {
-    script.run_agents();
-
-    let running = script.cluster.store.tasks().filter(|task| task.state() == TaskState::Running);
-    let reports = running.map(|task| {
-        let mut status = task.status.clone();
-        status.set_health(Health::Healthy);
-        Change::Report { task: task.id, status }
-    });
-    let reports = reports.collect();
-    script.cluster.apply(reports);
-    script.reconcile();
-}
-
 #[test]
-fn second_healthy_task_does_not_hold_up_an_update_without_a_pace() {
-    for (update, after_second) in [
-        (UpdateConfig::default(), "1:2 2:2 3:1 3:2 new, updating"),
-        (config(), "1:2 2:2 3:1, updating"),
+fn update_without_a_pace_doubles_its_speed_with_each_monitor_period() {
+    for (update, expected) in [
+        (UpdateConfig::default(), "1:2 2:2 3:2 4:1, updating"),
+        (config(), "1:2 2:2 3:1 4:1, updating"),
     ] {
-        let mut script = Script::new(3, update);
+        let mut script = Script::new(4, update);
         script.deploy("new");
-        start_healthy_task(&mut script);
-        script.assert_state("1:2 2:1 3:1, updating");
+        script.run_agents();
+        script.assert_state("1:2 2:1 3:1 4:1, updating");
 
         script.wait(5);
         script.run_agents();
-        script.assert_state("1:2 2:2 3:1, updating");
-        start_healthy_task(&mut script);
-        script.assert_state(after_second);
+        script.assert_state(expected);
     }
-}
-
-#[test]
-fn update_trusts_only_as_many_health_checks_as_tasks_have_passed_the_monitor_period() {
-    let mut script = Script::new(4, UpdateConfig::default());
-    script.deploy("new");
-    start_healthy_task(&mut script);
-    script.wait(5);
-
-    start_healthy_task(&mut script);
-    start_healthy_task(&mut script);
-    script.assert_state("1:2 2:2 3:2 4:1, updating");
-
-    script.wait(5);
-    script.assert_state("1:2 2:2 3:2 4:1 4:2 new, updating");
 }
 
 #[test]
