@@ -3,8 +3,8 @@
 //!
 //! An update never leaves more slots without a running task than its parallelism. A slot counts
 //! against that limit until its new task runs successfully, including across retries, or until the
-//! progress deadline passes. If the user has set no pace, each task that has passed its monitor period
-//! lets one more count as soon as it is healthy, so the update doubles its speed with every period.
+//! progress deadline passes. If the user has set no pace and a task has passed its monitor period,
+//! one healthy task at a time counts before the end of that period.
 //!
 //! All inputs come from the tasks and [`UpdateStatus`], except for running and failure durations,
 //! which the leader tracks in memory.
@@ -531,9 +531,9 @@ impl Updater<'_> {
     /// Returns the plan for an update in progress.
     fn active_plan(&self, summary: &SlotSummary) -> Plan {
         let is_proven = summary.good > 0;
-        let trusts_health = !self.rules.is_paced_by_user && summary.failures() == 0;
-        // A version that fails soon after its health check must not have reached every slot by then.
-        let trusted = if trusts_health { summary.healthy.min(summary.good) } else { 0 };
+        let trusts_health = is_proven && !self.rules.is_paced_by_user && summary.failures() == 0;
+        // A faster pace would let a version that fails after its health check reach every slot first.
+        let trusted = usize::from(trusts_health && summary.healthy > 0);
         let down = summary.down - trusted;
 
         let take_over = self.rules.parallelism.saturating_sub(down + summary.pacing);

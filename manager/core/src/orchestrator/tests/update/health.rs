@@ -25,7 +25,7 @@ fn unhealthy(status: &mut TaskStatus) {
 }
 
 #[test]
-fn update_without_a_pace_doubles_its_speed_with_each_monitor_period() {
+fn update_without_a_pace_monitors_two_healthy_tasks_after_the_first() {
     for (update, expected) in [
         (UpdateConfig::default(), "1:2 2:2 3:2 4:1, updating"),
         (config(), "1:2 2:2 3:1 4:1, updating"),
