@@ -88,8 +88,8 @@ networks: {default: {ipam: {config: [{subnet: SUBNET}]}}}"
     let apply = |code, version, subnet: &str| {
         deploy(&agent, code, "t", &file(version, subnet), &["--monitor=0s", "--timeout=90s"]).stderr
     };
-    apply(0, 1, "10.77.1.0/24");
-    assert!(apply(0, 2, "10.77.1.0/24").contains("the old task stops first"));
+    assert!(apply(0, 1, "10.77.1.0/24").contains("the old task stops first"));
+    apply(0, 2, "10.77.1.0/24");
     assert_eq!(agent.must(&["exec", "t_web", "sh", "-c", "echo $V"]), "2\n");
 
     agent.must(&["exec", "t_client", "touch", "/data/kept"]);

@@ -28,7 +28,8 @@ fn images(file: &str) -> BTreeSet<String> {
 }
 
 fn deploy(agent: &Agent, file: &str, options: &[&str]) -> Output {
-    agent.ctl(&[&["stack", "deploy", "--timeout", "120s", "-f", file], options].concat())
+    let timeout: &[&str] = if options.contains(&"--detach") { &[] } else { &["--timeout", "120s"] };
+    agent.ctl(&[&["stack", "deploy", "-f", file], timeout, options].concat())
 }
 
 /// Deploys the stack and asserts that it succeeds without warnings.

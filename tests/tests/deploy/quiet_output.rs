@@ -8,7 +8,6 @@ services:
   db:
     image: busybox
     command: sleep 1000
-    restart: unless-stopped
     network_mode: none
     stop_grace_period: 0s
     credential_spec: {file: unused}
@@ -32,7 +31,9 @@ fn notices_appear_once_and_guesses_get_a_hint() {
         ctl(0, &format!("stack deploy -f {} --monitor 0s shop", m1.file("shop.yml", text))).stderr
     };
 
-    let plan = ctl(0, &format!("stack plan -f {} shop", m1.file("shop.yml", COMPOSE)));
+    // With a `deploy` section, restarting is the default, which a plan omits.
+    let plain = m1.file("plain.yml", "services: {web: {image: busybox, restart: unless-stopped}}");
+    let plan = ctl(0, &format!("stack plan -f {plain} shop"));
     assert!(plan.stdout.contains("restart: unless-stopped"), "{plan:#?}");
 
     let first = deploy(COMPOSE);
