@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, CommandFactory, Error};
+use clap::{Arg, Command, CommandFactory, Error};
 
 use super::unsupported;
 use crate::command::Cli;
@@ -30,6 +30,7 @@ const ROUTES: &[&str] = &["ingress ls", "ingress check HOST", "dashboard"];
 const CERTIFICATES: &[&str] = &["ingress ls", "ingress renew HOST", "cluster ca"];
 const JOINS: &[&str] = &["node add HOST", "cluster join-token"];
 const DEPLOYS: &[&str] = &["stack deploy"];
+const NEW_ROUTES: &[&str] = &["stack deploy   # after editing x-shoal-ingress in the compose file"];
 const SHELLS: &[&str] = &["exec -it STACK_SERVICE sh"];
 const STACK_DETAILS: &[&str] = &["stack services STACK", "stack ps STACK", "stack history STACK"];
 
@@ -94,6 +95,7 @@ const GUESSES: &[Guess] = &[
     Guess("node", &["reboot", "restart", "stop", "maintenance"], &["node drain NODE"]),
     Guess("node", &["label", "add-label"], &["node update --label-add KEY=VALUE NODE"]),
     Guess("node", &["upgrade"], &["cluster upgrade"]),
+    Guess("ingress", &["add", "create", "new", "rm", "remove", "delete"], NEW_ROUTES),
     Guess("registry", &["login"], &["login --cluster REGISTRY"]),
     Guess("registry", &["logout"], &["logout --cluster REGISTRY"]),
 ];
@@ -107,20 +109,28 @@ pub(crate) fn explain(error: Error, words: &[OsString]) -> Error {
         _ => return error,
     };
     let Some(ContextValue::String(typed)) = error.get(context) else { return error };
-    if typed.starts_with('-') {
-        return error;
-    }
 
     let root = Cli::command();
     let before = words.iter().take_while(|word| *word != typed.as_str());
     let before: Vec<OsString> = before.cloned().collect();
     let parent = unsupported::path(&root, &before).join(" ");
 
-    let mut meant = listed(&parent, typed);
-    if meant.is_empty() && error.kind() == ErrorKind::InvalidSubcommand {
+    let is_option = typed.starts_with('-');
+    let is_command = error.kind() == ErrorKind::InvalidSubcommand;
+    let is_misspelled = error.get(ContextKind::SuggestedSubcommand).is_some();
+
+    let mut meant = match is_option {
+        true => options_with_value(&root, &parent, typed),
+        false => listed(&parent, typed),
+    };
+    if meant.is_empty() && is_command {
         meant = found_elsewhere(&root, &parent, typed);
     }
-    if meant.is_empty() && error.get(ContextKind::SuggestedSubcommand).is_none() {
+    if meant.is_empty() && is_command {
+        let next = words.get(before.len() + 1).and_then(|word| word.to_str());
+        meant.extend(next.and_then(|verb| with_verb_first(&root, &parent, typed, verb)));
+    }
+    if meant.is_empty() && !is_option && !is_misspelled {
         meant = listed(&parent, ANY);
     }
     if meant.is_empty() {
@@ -140,7 +150,7 @@ fn listed(parent: &str, typed: &str) -> Vec<String> {
 /// Returns the commands that `typed` names as a synonym, in its other grammatical number, or in
 /// another group.
 fn found_elsewhere(root: &Command, parent: &str, typed: &str) -> Vec<String> {
-    let group = parent.split_whitespace().try_fold(root, |group, name| group.find_subcommand(name));
+    let group = find(root, parent);
     let other_number = typed.strip_suffix('s').map_or_else(|| format!("{typed}s"), str::to_owned);
     let synonym = SYNONYMS.iter().find(|(verbs, _)| verbs.contains(&typed));
     let verb =
@@ -157,6 +167,37 @@ fn found_elsewhere(root: &Command, parent: &str, typed: &str) -> Vec<String> {
     let groups = root.get_subcommands().filter(|_| parent.is_empty());
     let groups = groups.filter(|group| group.find_subcommand(typed).is_some());
     groups.take(MAX_NAMED).map(|group| format!("{} {typed}", group.get_name())).collect()
+}
+
+/// Returns the options that have the unknown option `typed` as a value, such as
+/// `--availability drain` for `--drain`.
+fn options_with_value(root: &Command, parent: &str, typed: &str) -> Vec<String> {
+    let Some(value) = typed.strip_prefix("--") else { return Vec::new() };
+    let Some(command) = find(root, parent) else { return Vec::new() };
+
+    let options = command.get_arguments().filter(|option| has_value(option, value));
+    options.filter_map(Arg::get_long).map(|long| format!("{parent} --{long} {value}")).collect()
+}
+
+fn has_value(option: &Arg, value: &str) -> bool {
+    option.get_possible_values().iter().any(|possible| possible.matches(value, false))
+}
+
+/// Returns the command for a name that precedes its verb, as in `ctl stack shop logs`.
+fn with_verb_first(root: &Command, parent: &str, name: &str, verb: &str) -> Option<String> {
+    let group = find(root, parent).filter(|_| !parent.is_empty())?;
+    group.find_subcommand(verb)?;
+
+    // In `ctl stack sorce ls`, the word is a misspelled group and not a name.
+    let resembles_name = |inner: &&Command| inner.get_name().get(..2) == name.get(..2);
+    let mut similar = group.get_subcommands().filter(resembles_name);
+    let is_misspelled_group = similar.any(|inner| inner.find_subcommand(verb).is_some());
+    (!is_misspelled_group).then(|| format!("{parent} {verb} {name}"))
+}
+
+/// Returns the command whose space-separated names are `path`.
+fn find<'a>(root: &'a Command, path: &str) -> Option<&'a Command> {
+    path.split_whitespace().try_fold(root, |group, name| group.find_subcommand(name))
 }
 
 #[cfg(test)]
@@ -198,6 +239,10 @@ mod tests {
             ("volume backups data", "ctl volume snapshots"),
             ("node reboot node-1", "ctl node drain"),
             ("backup polcy", "policy"),
+            ("ingress add shop.example.com", "x-shoal-ingress"),
+            ("stack shop logs", "ctl stack logs shop"),
+            ("stack sorce ls", "source"),
+            ("node update --drain node-1", "ctl node update --availability drain"),
         ] {
             assert!(error(line).contains(meant), "{line}: {}", error(line));
         }

@@ -289,7 +289,19 @@ pub(super) async fn ls(client: &mut Client, args: Ls) -> anyhow::Result<ExitCode
         shown.push("Node");
     }
     args.ids.print(Table { headers: HEADERS, shown: &shown }, &rows, &images)?;
+
+    if images.is_empty()
+        && let Some(hint) = args.name.as_deref().and_then(verb_hint)
+    {
+        output::note(hint);
+    }
     Ok(all_nodes::report(&listed.node_errors))
+}
+
+/// Returns a hint if `name` is a command of `ctl image`, as in `ctl images ls`.
+fn verb_hint(name: &str) -> Option<String> {
+    let is_verb = name == "list" || <Command as Subcommand>::has_subcommand(name);
+    is_verb.then(|| format!("No image is named {name}; did you mean \"ctl image {name}\"?"))
 }
 
 const HEADERS: &[(&str, &str)] = &[

@@ -94,6 +94,15 @@ fn render_blocks(columns: &[Column<'_>], row_count: usize, width: usize) -> Stri
     text
 }
 
+/// Wraps `text` for a terminal with `width` columns. The first `indent` bytes are a label, and
+/// further lines start below its end.
+pub(super) fn hang(text: &str, indent: usize, width: usize) -> String {
+    let Some((label, rest)) = text.split_at_checked(indent) else { return text.to_owned() };
+    let lines = wrap(rest, width.saturating_sub(indent).max(MIN_WRAP_WIDTH));
+    let line_break = format!("\n{:indent$}", "");
+    format!("{label}{}", lines.join(line_break.as_str()))
+}
+
 /// Splits `text` at spaces into lines of up to `limit` characters. A longer word gets its own line.
 fn wrap(mut text: &str, limit: usize) -> Vec<&str> {
     let mut lines = Vec::new();
@@ -130,6 +139,14 @@ mod tests {
             fitted(35),
             "NAME      ERROR\nweb       health check failed:\n          connection refused\n"
         );
+    }
+
+    #[test]
+    fn long_line_continues_below_its_label() {
+        let text = "disk  the data directory is almost full";
+
+        assert_eq!(hang(text, 6, 100), text);
+        assert_eq!(hang(text, 6, 30), "disk  the data directory is\n      almost full");
     }
 
     #[test]

@@ -208,6 +208,14 @@ pub(super) fn table_with_optional(
     lines(text.trim_end())
 }
 
+/// Prints like [`line()`]. On a terminal, the text after the first `indent` columns is wrapped.
+pub(crate) fn hanging_line(text: impl Display, indent: usize) -> anyhow::Result<()> {
+    match rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| size.ws_col) {
+        0 => line(text),
+        width => lines(&super::fit::hang(&sanitize(text), indent, width.into())),
+    }
+}
+
 /// Prints tab-separated lines as an aligned table.
 pub(crate) fn columns(lines: &[String]) -> anyhow::Result<()> {
     let rows: Vec<Vec<String>> =

@@ -78,8 +78,10 @@ fn step_name(step: Step) -> &'static str {
 }
 
 fn print(checked: &CheckRouteResponse) -> anyhow::Result<()> {
-    let row =
-        |step: &str, outcome: &str, text: &str| output::line(format!("{step:13}{outcome:9}{text}"));
+    let row = |step: &str, outcome: &str, text: &str| {
+        let label = format!("{step:13}{outcome:9}");
+        output::hanging_line(format!("{label}{text}"), label.len())
+    };
     output::line(format!("Checked {} from node {}", checked.url, checked.checked_from))?;
     for result in &checked.results {
         let outcome = match result.outcome() {

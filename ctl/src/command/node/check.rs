@@ -14,6 +14,9 @@ use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::ui::output;
 
+/// The column at which a finding starts, after the indented name of its check.
+const FINDING_COLUMN: usize = 13;
+
 /// Options for `ctl node check`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -83,7 +86,9 @@ fn print(checked: &CheckNodesResponse) -> anyhow::Result<()> {
             output::line("")?;
         }
         output::line(format!("{}:", node.node_name))?;
-        report(&node.findings).iter().try_for_each(|line| output::line(format!("  {line}")))?;
+        for line in report(&node.findings) {
+            output::hanging_line(format!("  {line}"), FINDING_COLUMN)?;
+        }
     }
     Ok(())
 }
