@@ -183,6 +183,9 @@ fn public_catalog_gives_valid_plans() {
             Err(status) => refusals.push((name, status.message().to_owned())),
         }
     }
+    let quiet = warnings.iter().filter(|count| **count == 0).count();
+    println!("{} valid plans, {quiet} without a warning; refused: {refusals:#?}", warnings.len());
+
     assert_eq!(warnings.len() + refusals.len(), fs::read_dir(&blueprints).unwrap().count());
     assert!(warnings.len() >= MIN_VALID_PLANS, "{refusals:#?}");
     assert!(refusals.iter().all(|(_, reason)| !reason.is_empty()), "{refusals:#?}");
