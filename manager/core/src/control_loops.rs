@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::v1::{ServiceSpec, UpdateFailureAction};
-use shoal_proto::{ServiceId, StackId, VolumeId};
+use shoal_proto::{NodeId, ServiceId, StackId, VolumeId};
 
 use crate::allocator::Allocator;
 use crate::clock_random::{Context, earliest};
@@ -28,6 +28,8 @@ pub use removals::Removals;
 const MAX_BATCH_SIZE: usize = 2000;
 /// Amount by which a reduced batch limit grows after each successful commit.
 const BATCH_SIZE_STEP: usize = MAX_BATCH_SIZE / 20;
+/// Interval between passes while a cluster boots, because a new session may commit nothing.
+const BOOT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The leader's control loops and the objects that need reconciliation.
 #[derive(Debug)]
@@ -299,6 +301,14 @@ impl Control {
         }
     }
 
+    /// Ends the wait for the hosts of a cluster that boots, once all have opened a session with this
+    /// leader.
+    pub fn observe_sessions(&mut self, store: &Store, has_session: impl Fn(NodeId) -> bool) {
+        if self.booted_at.is_some() && node_shutdown::have_all_returned(store, has_session) {
+            self.booted_at = None;
+        }
+    }
+
     /// Runs one pass of all control loops. `store` must be at the last observed commit, and
     /// `uptime` must come from a monotonic clock.
     ///
@@ -426,7 +436,7 @@ impl Control {
                 return None;
             }
             match boot_delay {
-                Some(delay) => Some(context.now + delay),
+                Some(delay) => Some(context.now + delay.min(BOOT_CHECK_INTERVAL)),
                 None => self.scheduler.run(store, context, changes),
             }
         });

@@ -33,6 +33,7 @@ impl Loop for ControlLoop {
         self.control.observe_images(store, |spec| {
             missing::check_specs(store, std::iter::once(spec), &is_missing).is_err()
         });
+        self.control.observe_sessions(store, |id| self.env.liveness().lock().is_accepted(id));
 
         let pass = self.control.run(store, now.uptime, &mut now.context);
         Step { changes: pass.changes, wake_at: pass.wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)) }

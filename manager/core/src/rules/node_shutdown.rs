@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::NodeId;
+use shoal_proto::NodeId;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{NodeCondition, NodeState, TaskState};
 
@@ -31,6 +32,15 @@ pub(crate) fn placement_delay(store: &Store, elapsed: Duration) -> Option<Durati
         false => Settings::from_store(store).node_down_after + Duration::from_secs(1),
     };
     limit.min(PLACEMENT_TIMEOUT).checked_sub(elapsed).filter(|left| !left.is_zero())
+}
+
+/// Returns whether no host is left to wait for. A node that had failed before the shutdown is not
+/// awaited.
+pub(crate) fn have_all_returned(store: &Store, has_session: impl Fn(NodeId) -> bool) -> bool {
+    store.nodes().all(|node| {
+        let is_known = node.status.state() == NodeState::Down || has_session(node.id);
+        is_known && !node.is_shutting_down()
+    })
 }
 
 /// Returns the node as an ordinary failed node, if it has not returned from a shutdown in time.
@@ -122,6 +132,24 @@ mod tests {
                 });
             }
             assert_eq!(suspends_quorum(&cluster.store), expected, "{states}");
+        }
+    }
+
+    #[test]
+    fn boot_ends_when_every_awaited_node_has_a_session() {
+        let failed = marked_down(&node(2), SystemTime::UNIX_EPOCH);
+        for (case, other, has_session, expected) in [
+            ("returned", node(2), true, true),
+            ("could not announce its shutdown", node(2), false, false),
+            ("still shut down", presumed(&node(2)), false, false),
+            ("failed earlier", failed, false, true),
+        ] {
+            let mut cluster = Cluster::default();
+            cluster.put(node(1));
+            cluster.put(other);
+
+            let sessions = |id| id == NodeId::from_bits(1) || has_session;
+            assert_eq!(have_all_returned(&cluster.store, sessions), expected, "{case}");
         }
     }
 }
