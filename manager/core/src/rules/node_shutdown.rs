@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::NodeId;
-use shoal_proto::NodeId;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{NodeCondition, NodeState, TaskState};
 
