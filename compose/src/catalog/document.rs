@@ -28,7 +28,7 @@ const REFUSED_KEYS: [(&str, &str); 6] = [
     (ROUTES_KEY, "and a template must declare its routes in config.domains"),
 ];
 
-/// What a compose file is adapted to.
+/// The settings to which a compose file is adapted.
 pub(super) struct Context<'a> {
     pub(super) stack: &'a str,
     pub(super) env: &'a BTreeMap<String, String>,

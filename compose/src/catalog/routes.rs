@@ -23,7 +23,7 @@ pub(super) struct Route {
 /// The routes of a project.
 #[derive(Default)]
 pub(super) struct Routes {
-    /// Those of the main host come first.
+    /// The main host's entries come first.
     pub(super) list: Vec<Route>,
     /// The hosts that were moved into the domain, each with its replacement.
     renamed: Vec<(String, String)>,

@@ -24,7 +24,7 @@ enum Section {
     Env,
 }
 
-/// What becomes of an expression that names neither a variable nor a function.
+/// The treatment of an expression that names neither a variable nor a function.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unknown {
     /// It belongs to the file's own language, such as a shell's.

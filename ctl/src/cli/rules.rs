@@ -70,7 +70,7 @@ const DATA_VERBS: &[&str] = &[
 /// The commands for which `--timeout` does more than end the wait that `--detach` skips.
 const TIMEOUT_WITH_DETACH: &[&str] = &["node drain", "stack source update", "volume restore"];
 
-/// What a command does with the cluster's objects.
+/// The effect of a command on the cluster's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effect {
     Report,

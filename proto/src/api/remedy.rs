@@ -18,7 +18,7 @@ macro_rules! advice {
     }};
 }
 
-/// What to do about a problem.
+/// The steps that solve a problem.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Advice {
     /// Complete sentences, with commands in backticks.

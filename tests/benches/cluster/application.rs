@@ -1,4 +1,4 @@
-//! What users wait for with a real application: Django and PostgreSQL on three nodes, compared with
+//! Measures the waits with a real application: Django and PostgreSQL on three nodes, compared with
 //! Docker Swarm. Each run starts new clusters, deploys `project`, changes one line of it, and reboots
 //! all nodes. The clusters of the last run are also measured at rest.
 

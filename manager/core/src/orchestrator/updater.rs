@@ -132,7 +132,7 @@ struct SlotSummary {
     busy: usize,
     /// Slots without a running old task whose new task has not succeeded yet.
     down: usize,
-    /// Those of the `down` slots whose new task is healthy, and only awaits its monitor period.
+    /// Slots among `down` whose new task is healthy, and only awaits its monitor period.
     healthy: usize,
     /// Updating slots whose old task is still running.
     preparing: usize,

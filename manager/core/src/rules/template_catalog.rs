@@ -1,7 +1,7 @@
 //! Validates an admin's choice of the Git repository from which nodes fetch templates.
 
-use shoal_proto::git_url::{GitScheme, GitUrl, GitUrlError};
 use shoal_proto::Feature;
+use shoal_proto::git_url::{GitScheme, GitUrl, GitUrlError};
 use shoal_proto::v1::TemplateCatalog;
 
 use super::version::{self, UpgradeRequired};

@@ -34,7 +34,7 @@ pub(super) struct NodeWatch {
     pub(super) release: &'static str,
 }
 
-/// What a [`NodeWatch`] saw. Times are in seconds since the epoch.
+/// The observations of a [`NodeWatch`]. Times are in seconds since the epoch.
 pub(super) struct NodeHistory {
     pub(super) fetches: Vec<Fetch>,
     pub(super) responded_at: f64,
