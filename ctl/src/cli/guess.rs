@@ -123,6 +123,9 @@ pub(crate) fn explain(error: Error, words: &[OsString]) -> Error {
         true => options_with_value(&root, &parent, typed),
         false => listed(&parent, typed),
     };
+    if meant.is_empty() && !is_option && !is_command {
+        meant.extend(with_file_option(&root, &parent, &before, typed));
+    }
     if meant.is_empty() && is_command {
         meant = found_elsewhere(&root, &parent, typed);
     }
@@ -183,6 +186,26 @@ fn has_value(option: &Arg, value: &str) -> bool {
     option.get_possible_values().iter().any(|possible| possible.matches(value, false))
 }
 
+/// Returns the command for a compose file that lacks its `-f`, as in `ctl stack deploy app.yml shop`.
+/// `typed` is the surplus word, and the other is the last one `before` it.
+fn with_file_option(
+    root: &Command,
+    parent: &str,
+    before: &[OsString],
+    typed: &str,
+) -> Option<String> {
+    let is_file_option = |option: &Arg| option.get_long() == Some("file");
+    find(root, parent)?.get_arguments().find(|option| is_file_option(option))?;
+
+    let other = before.last()?.to_str()?;
+    let is_file = |word: &str| [".yml", ".yaml"].iter().any(|end| word.ends_with(end));
+    match (is_file(other), is_file(typed)) {
+        (true, false) => Some(format!("{parent} -f {other} {typed}")),
+        (false, true) => Some(format!("{parent} -f {typed} {other}")),
+        _ => None,
+    }
+}
+
 /// Returns the command for a name that precedes its verb, as in `ctl stack shop logs`.
 fn with_verb_first(root: &Command, parent: &str, name: &str, verb: &str) -> Option<String> {
     let group = find(root, parent).filter(|_| !parent.is_empty())?;
@@ -240,6 +263,8 @@ mod tests {
             ("node reboot node-1", "ctl node drain"),
             ("backup polcy", "policy"),
             ("ingress add shop.example.com", "x-shoal-ingress"),
+            ("stack deploy app.yml shop", "ctl stack deploy -f app.yml shop"),
+            ("stack plan shop app.yml", "ctl stack plan -f app.yml shop"),
             ("stack shop logs", "ctl stack logs shop"),
             ("stack sorce ls", "source"),
             ("node update --drain node-1", "ctl node update --availability drain"),

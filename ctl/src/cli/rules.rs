@@ -13,6 +13,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Error};
 
+/// Options that users put after the image by mistake, and that few entrypoints take first.
+const MISPLACED_OPTIONS: &[&str] =
+    &["-it", "-ti", "-p", "--publish", "--name", "--rm", "--replicas"];
+
 /// The last words of the commands that describe objects, which `--format json` must cover.
 const REPORT_VERBS: &[&str] = &[
     "alerts",
@@ -130,6 +134,16 @@ impl<'a> Invocation<'a> {
         formats.any(|format| format != "table")
     }
 
+    /// Returns the first word of the container's command, if it seems to be meant for `ctl`.
+    fn misplaced_option(&self) -> Option<&str> {
+        let mut words = self.matches.try_get_many::<String>("words").ok()??;
+        let first = words.nth(1)?.as_str();
+
+        // An image's entrypoint may take options, but the command of `exec` names a program.
+        let is_no_program = self.path.ends_with("exec") && first.starts_with('-') && first != "--";
+        (is_no_program || MISPLACED_OPTIONS.contains(&first)).then_some(first)
+    }
+
     fn is_timeout_unused(&self) -> bool {
         let is_used_by_leader = self.is_set("rollback_on_failure") || self.is_given("git");
         let is_used = is_used_by_leader || TIMEOUT_WITH_DETACH.contains(&self.path.as_str());
@@ -164,6 +178,11 @@ pub(crate) fn check(words: &[OsString], matches: &ArgMatches) -> Result<Vec<Stri
     }
     if invocation.is_quiet_overridden() {
         warnings.push("--quiet has no effect with --format".to_owned());
+    }
+    if let Some(option) = invocation.misplaced_option() {
+        warnings.push(format!(
+            "{option} is passed to the container; put the options of \"{path}\" before the name"
+        ));
     }
     Ok(warnings)
 }

@@ -194,6 +194,10 @@ fn stale_is_refused_where_it_seems_to_select_objects() {
 #[test]
 fn only_flags_without_effect_warn() {
     for (line, warned) in [
+        ("exec web -it sh", Some("-it")),
+        ("exec -it web ls -l", None),
+        ("run nginx -p 80:80", Some("-p")),
+        ("run redis --save 60", None),
         ("--stale node ls", None),
         ("node ls --stale", None),
         ("--stale volume ls", None),
