@@ -136,6 +136,9 @@ impl<'a> Invocation<'a> {
 
     /// Returns the first word of the container's command, if it seems to be meant for `ctl`.
     fn misplaced_option(&self) -> Option<&str> {
+        if !["run", "create", "exec"].iter().any(|verb| self.path.ends_with(verb)) {
+            return None;
+        }
         let mut words = self.matches.try_get_many::<String>("words").ok()??;
         let first = words.nth(1)?.as_str();
 
