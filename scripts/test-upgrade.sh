@@ -27,6 +27,11 @@ fi
 say "upgrading from $("$old/agent" --version) in $old"
 SHOAL_UPGRADE_FROM=$old scripts/test.sh --ignored upgrade::{rolling,inactive_features,old_state}::
 
+if [ "$(uname -m)" = x86_64 ]; then
+    scripts/mirror-vm.sh
+    SHOAL_UPGRADE_FROM=$old scripts/test.sh --ignored upgrade::mirrored_volume::
+fi
+
 if [ "$("$old/agent" --version)" = "agent $(shoal_version)" ]; then
     say 'not testing "ctl cluster upgrade", because both builds have the same version'
     exit

@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::workspace_root;
 
 /// Returns the command that runs a scenario, a group of scenarios, or `benchmark` in a new cluster.
-/// It needs the release build.
+/// It uses the release build, unless the caller adds `--binaries`.
 #[must_use]
 pub fn command(name: &str) -> Command {
     let mut command = Command::new("python3");

@@ -2,6 +2,7 @@
 
 mod inactive_features;
 mod load;
+mod mirrored_volume;
 mod mixed_cluster;
 mod old_state;
 mod over_ssh;

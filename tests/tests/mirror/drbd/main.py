@@ -16,6 +16,7 @@ import operations
 import random_run
 import recovery
 import returns
+import upgrade
 from lab import REPOSITORY, Lab, say
 from stack import Stack
 
@@ -76,12 +77,17 @@ def select(args):
 def parse_arguments():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binaries", default=REPOSITORY / "target/release", help="directory of agent and ctl")
+    parser.add_argument("--old-binaries", metavar="DIR", help="agent and ctl from which the scenario upgrade starts")
     parser.add_argument("--keep", metavar="DIR", help="use or create a lab in DIR, and leave it running")
     parser.add_argument("--upgrade", action="store_true", help="first replace the binaries of the kept lab")
     parser.add_argument("--seed", type=int, default=1, help="seed of the random run's first round")
     parser.add_argument("--faults", type=int, default=60, help="number of faults in the random run")
-    parser.add_argument("names", nargs="+", choices=[*CHOICES, "random", *benchmark.BENCHMARKS, "destroy"])
-    return parser.parse_args()
+    parser.add_argument("names", nargs="+", choices=[*CHOICES, "random", "upgrade", *benchmark.BENCHMARKS, "destroy"])
+
+    args = parser.parse_args()
+    if ("upgrade" in args.names) != bool(args.old_binaries):
+        parser.error("the scenario upgrade and --old-binaries need each other")
+    return args
 
 
 def main():
@@ -98,9 +104,11 @@ def main():
             if args.upgrade:
                 lab.upgrade(args.binaries)
         else:
-            lab.create(args.binaries)
+            lab.create(args.old_binaries or args.binaries)
             lab.form_cluster()
 
+        if args.old_binaries:
+            upgrade.verifies_old_mirror(lab, args.binaries)
         failed = run_scenarios(lab, select(args))
         benchmark.measure(lab, args.names)
         if failed:
