@@ -217,6 +217,7 @@ impl Policy<'_> {
 
         let old = self.store.stack(stack.id).map_or(&[][..], |old| &old.spec.volumes);
         self.check_removed_backups(old, &stack.spec)?;
+        self.check_backup_commands(stack)?;
         stack.spec.volumes.iter().try_for_each(|volume| {
             // Keeping a backup policy needs no grant, but changing it does. A clone's is inactive.
             let is_kept =

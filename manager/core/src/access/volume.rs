@@ -9,14 +9,14 @@ use shoal_proto::api::git_source::USER_PREFIX;
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{
     BackupRepository, BackupSource, Mount, MountType, PayloadKind, StackSpec, StackVolume,
-    VolumeOperationKind, VolumeOptions, VolumeRequest,
+    VolumeOperationKind, VolumeOptions, VolumeRequest, VolumeState,
 };
 use shoal_proto::volume::anonymous_creator;
 
 use super::{Denied, GrantKind, Policy, grant};
 use crate::rules::lookup;
 use crate::rules::name::has_stack_prefix;
-use crate::store::{Object, Service, Volume};
+use crate::store::{Object, Service, Stack, Volume};
 use crate::volume::mounts;
 use crate::volume_operation::backup::policy;
 
@@ -27,6 +27,11 @@ fn sets_only_commands(volume: &StackVolume) -> bool {
     let rest = shoal_proto::v1::BackupPolicy { dump: None, load: None, ..backup.clone() };
     let is_own = !volume.external && !volume.is_path();
     is_own && backup.dump.is_some() && rest == shoal_proto::v1::BackupPolicy::default()
+}
+
+/// Returns the policy of `volume`, if it has only `dump` and `load`.
+fn only_commands(volume: &StackVolume) -> Option<&shoal_proto::v1::BackupPolicy> {
+    volume.backup.as_ref().filter(|_| sets_only_commands(volume))
 }
 
 impl Policy<'_> {
@@ -133,6 +138,44 @@ impl Policy<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Checks a change of `dump` or `load` on a volume that has backups. The output of any command
+    /// counts as a backup, and expires the earlier snapshots. A new stack may bring any commands, so
+    /// that a deployer can restore a removed stack.
+    pub(super) fn check_backup_commands(&self, new: &Stack) -> Result<(), Denied> {
+        let store = self.store;
+        let Some(old) = store.stack(new.id) else { return Ok(()) };
+        if policy::cluster_policy(store).is_none() || new.spec.clone_origin.is_some() {
+            return Ok(());
+        }
+
+        for volume in &new.spec.volumes {
+            // Other settings need the grant of their repository in any case.
+            if volume.backup.is_some() && !sets_only_commands(volume) {
+                continue;
+            }
+
+            // A rollback may bring back a volume that only an earlier revision declares.
+            let revisions = store.stack_revisions(old.id).rev();
+            let earlier = revisions.flat_map(|revision| &revision.snapshot.volumes);
+            let last = old.spec.volumes.iter().chain(earlier).find(|last| last.name == volume.name);
+            let is_changed = last.and_then(only_commands) != only_commands(volume);
+            if is_changed && self.has_backups(&volume.name) {
+                let subject =
+                    format!("changing dump or load of {}, which has backups,", volume.name);
+                self.require_cluster_backups(&subject)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a volume with this mount source exists and has been backed up.
+    fn has_backups(&self, source: &str) -> bool {
+        let mut records = self.store.volumes().filter(|volume| volume.source == source);
+        records.any(|volume| {
+            volume.state != VolumeState::Removed && volume.backup.succeeded_at.is_some()
+        })
     }
 
     /// Checks a mount that newly declares covered data disposable or shared, which ends its backups.

@@ -5,6 +5,7 @@ use shoal_proto::volume::recovery_key::RecoveryKey;
 
 use super::ownership::cluster_at;
 use super::*;
+use crate::stack::history::{self, Cause};
 use crate::store::Volume;
 use crate::volume_operation::backup::policy::use_repository;
 
@@ -55,6 +56,60 @@ fn dump_needs_no_grant_unless_it_replaces_other_settings() {
 
     deploy_as_admin(&mut cluster, scheduled);
     assert_eq!(try_deploy(&mut cluster, &only_dump, &[]), "backup=/backups");
+}
+
+/// Returns a stack whose volume has the `dump` and `load` programs, unless they are empty.
+fn with_commands(dump: &str, load: &str) -> StackSpec {
+    let command = |program: &str| v1::BackupDump {
+        service: "a_web".into(),
+        command: vec![program.into()],
+        ..Default::default()
+    };
+    let mut spec = with_volume("a", "a_data");
+    spec.volumes[0].backup = (!dump.is_empty()).then(|| v1::BackupPolicy {
+        dump: Some(command(dump)),
+        load: Some(command(load)),
+        ..Default::default()
+    });
+    spec
+}
+
+/// Returns a cluster in which the policy has backed up the volume `a_data`, and that has no stack.
+fn cluster_with_backup() -> Cluster {
+    let mut cluster = cluster();
+    let mut object = (**cluster.store.cluster().unwrap()).clone();
+    object.state.backup.get_or_insert_default().policy = Some(v1::BackupPolicy::default());
+    cluster.put(object);
+
+    let mut volume = Volume::with_id(shoal_proto::VolumeId::from_bits(1), "a_data");
+    volume.backup.succeeded_at = Some(shoal_proto::Timestamp::default());
+    cluster.put(volume);
+    cluster
+}
+
+#[test]
+fn changing_the_commands_of_a_volume_with_backups_needs_the_grant() {
+    let real = with_commands("pg_dumpall", "psql");
+    for (old, new) in [
+        (with_commands("", ""), with_commands("date", "true")),
+        (real.clone(), with_commands("date", "psql")),
+        (real.clone(), with_commands("pg_dumpall", "true")),
+        (real, with_commands("", "")),
+    ] {
+        let mut cluster = cluster_with_backup();
+        assert_eq!(try_deploy(&mut cluster, &old, &[]), "ok", "a removed stack returns");
+        cluster.commit(|store, context, changes| {
+            deploy_stack(store, old.clone(), true, context, changes).unwrap();
+            let cause =
+                Cause { origin: "deployed", author: None, source: None, after_failure: false };
+            history::record(store, "a", cause, context, changes).unwrap();
+        });
+        assert_needs(&mut cluster, &new, "backup=/backups");
+
+        deploy_as_admin(&mut cluster, stack_spec("a", &["web"]));
+        assert_eq!(try_deploy(&mut cluster, &old, &[]), "ok", "the volume returns as it was");
+        assert_needs(&mut cluster, &new, "backup=/backups");
+    }
 }
 
 #[test]

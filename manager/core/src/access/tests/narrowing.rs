@@ -113,6 +113,33 @@ fn deployer_cannot_ask_for_a_manager_or_enter_an_unconstrained_service() {
 }
 
 #[test]
+fn deployer_feeds_no_image_or_secret_to_a_service_that_an_admin_has_added() {
+    for (privileged, expected) in [(false, "ok"), (true, "host")] {
+        let mut cluster = mixed_cluster();
+        let mut spec = with_secret(stack_spec("a", &["web"]));
+        let web = container(&mut spec, "web");
+        web.image = "a-web:1".to_owned();
+        web.privileged = privileged;
+        web.payloads.push(v1::PayloadReference {
+            payload_id: "key".into(),
+            target: "key".into(),
+            ..Default::default()
+        });
+        deploy_as_admin(&mut cluster, spec.clone());
+
+        let push = Policy::new(&cluster.store, &deployer(&[WORKERS])).check_tag("a-web:1");
+        assert_eq!(verdict(push), "image=a-web");
+
+        spec.payloads[0].data = b"y".into();
+        assert_eq!(try_deploy(&mut cluster, &spec, &[WORKERS]), expected);
+        if !privileged {
+            deploy_with(&mut cluster, spec, &[WORKERS]);
+            assert_eq!(imposed(&cluster), ["node.role==worker"]);
+        }
+    }
+}
+
+#[test]
 fn limits_wait_for_the_upgrade_of_all_managers() {
     for access in [deployer(&[WORKERS]), viewer()] {
         for protocol in [PROTOCOL_VERSION - 1, PROTOCOL_VERSION] {
