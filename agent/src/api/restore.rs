@@ -137,6 +137,14 @@ impl RestoreApi {
             repository.restore_images(&candidate.snapshot_id, &[]).await.map_err(failed)?;
         }
         warnings.extend(warnings_of(&backup, &chosen.id));
+        let has_current_key = own_backups.iter().any(|own| own.snapshot_id == chosen.snapshot_id);
+        if key.is_replacement() && !has_current_key {
+            warnings.push(format!(
+                "backup {:.12} was made with a replaced recovery key, whose holders can forge it; \
+                 if that key was stolen, check the restored state before you resume the cluster",
+                chosen.id
+            ));
+        }
 
         let origin = ClusterRecovery {
             backup: chosen.id.clone(),

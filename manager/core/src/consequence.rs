@@ -55,6 +55,8 @@ pub struct Request<'a> {
     pub access: Option<&'a Access>,
     /// The host paths whose data the deployed project directory lacks, as its client has found.
     pub abandoned_paths: &'a [String],
+    /// The mount sources whose data returns to the same backup as the services.
+    pub restored_sources: &'a [String],
 }
 
 impl Request<'_> {
@@ -66,6 +68,7 @@ impl Request<'_> {
             consent: Consent::default(),
             images: None,
             abandoned_paths: &[],
+            restored_sources: &[],
             access: None,
         }
     }

@@ -98,6 +98,7 @@ impl Api {
             consent: *consent,
             images,
             abandoned_paths,
+            restored_sources: &[],
             access: deployer.map(|user| &user.access),
         };
         consequence::review(store, changes, request)

@@ -215,6 +215,7 @@ impl Review<'_> {
         let is_abandoned = self.request.abandoned_paths.contains(&mount.source);
         let is_safe = || {
             self.finds_data(old, mount, new)
+                || self.is_restored_for(mount, new)
                 || self.follows_project(old, mount, new)
                 || self.is_harmless_path_change(old, mount, new)
         };
@@ -222,6 +223,13 @@ impl Review<'_> {
             && (is_abandoned || !is_safe())
             && !self.undoes_addition(old, mount, new)
             && may_be_written(self.before, old, mount)
+    }
+
+    /// Returns whether `new` mounts the source of `mount` with the data of its own backup, which suits
+    /// the path that `new` uses.
+    fn is_restored_for(&self, mount: &Mount, new: &Service) -> bool {
+        self.request.restored_sources.contains(&mount.source)
+            && mounts::of_service(new).any(|other| other.source == mount.source)
     }
 
     /// Returns whether `mount` is a host or project path that is only removed, or is a single file.

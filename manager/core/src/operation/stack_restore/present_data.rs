@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::v1::VolumeState;
+use shoal_proto::v1::{PayloadKind, VolumeState};
 
 use super::{RestoreError, services};
 use crate::operation::restore_point::RestorePoint;
@@ -32,15 +32,26 @@ pub(super) fn check(store: &Store, point: &RestorePoint) -> Result<Vec<String>, 
     Ok(warnings)
 }
 
-/// Returns a warning if the stack was removed, which has deleted its present secrets and its history.
+/// Describes the values that come from the backup, because a removal has deleted the present values.
+/// Nothing tells whether they still match the data, and a wrong password need not fail a health check.
 pub(super) fn earlier_secrets(store: &Store, point: &RestorePoint) -> Option<String> {
-    let number = point.revision.id.number;
-    store.stack_by_name(&point.revision.snapshot.name).is_none().then(|| {
-        format!(
-            "secrets and variables are those of the backup (revision {number}); if a later deploy \
-             changed a password that the data has, set that password again"
-        )
-    })
+    let spec = &point.revision.snapshot;
+    let mut deleted: BTreeSet<&str> =
+        spec.payloads.iter().filter_map(|declared| declared.own_secret()).collect();
+    deleted.retain(|name| store.newest_payload(PayloadKind::Secret, name).is_none());
+
+    let is_removed = store.stack_by_name(&spec.name).is_none_or(|stack| stack.removing);
+    let values = if is_removed {
+        "secrets and variables".to_owned()
+    } else if deleted.is_empty() {
+        return None;
+    } else {
+        format!("deleted secrets {}", Vec::from_iter(deleted).join(", "))
+    };
+    Some(format!(
+        "takes the {values} from the backup, although the data may have newer passwords (if one has \
+         changed since, its clients fail until you set it again)"
+    ))
 }
 
 /// Describes the anonymous volumes of the services that the restore creates again, with the names of

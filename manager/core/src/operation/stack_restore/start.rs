@@ -136,9 +136,14 @@ fn record_reviewed(
         for (service, description) in present_data::abandoned_anonymous_volumes(store, point) {
             verdict.add(rollback, ConsequenceKind::OtherData, service, description);
         }
+        if let Some(description) = present_data::earlier_secrets(store, point) {
+            let stack = restore.status.stack.clone();
+            verdict.add(rollback, ConsequenceKind::RevertedVariable, stack, description);
+        }
         verdict
     } else {
-        consequence::review(store, deploy, request)?
+        let sources: Vec<String> = changes.as_slice().iter().filter_map(filled_source).collect();
+        consequence::review(store, deploy, Request { restored_sources: &sources, ..request })?
     };
 
     changes.create(context, restore.clone());
@@ -294,7 +299,6 @@ fn revision_warnings(
     let mut warnings = Vec::from_iter(history::unrestored_paths(store, &rest));
 
     if keep_data {
-        warnings.extend(present_data::earlier_secrets(store, point));
         return warnings;
     }
 
@@ -432,6 +436,12 @@ fn may_replace(
         ),
     });
     Ok(is_owned)
+}
+
+/// Returns the mount source of the volume whose operation `change` starts.
+fn filled_source(change: &Change) -> Option<String> {
+    let Change::Put { object: Object::Volume(volume), .. } = change else { return None };
+    volume.running_operation().map(|_| volume.source.clone())
 }
 
 /// Describes the volume whose operation `change` starts.

@@ -500,7 +500,8 @@ fn removed_stack_returns_to_its_present_data_unless_that_is_gone() {
     let (mut site, point) = Site::new();
     site.remove();
     let present = site.copies();
-    let keep = Requester { keep_data: true, ..Requester::default() };
+    let consent = Consent::default().with(ConsequenceKind::RevertedVariable);
+    let keep = Requester { keep_data: true, consent, ..Requester::default() };
     let plan = |site: &mut Site, requester| {
         site.0
             .propose(|store, context, changes| {
@@ -571,7 +572,7 @@ fn git_source_returns_suspended_within_the_permissions_of_the_user() {
 fn present_data_keeps_the_present_secrets_unless_the_stack_was_removed() {
     for (keep_data, is_removed, password, warning) in [
         (true, false, 2, "the data is kept"),
-        (true, true, 1, "secrets and variables are those of the backup"),
+        (true, true, 1, "takes the secrets and variables from the backup"),
         (false, false, 1, "secret app_key returns"),
     ] {
         let (mut site, point) = Site::new();
@@ -580,6 +581,13 @@ fn present_data_keeps_the_present_secrets_unless_the_stack_was_removed() {
         }
 
         let requester = Requester { keep_data, ..Requester::default() };
+        let (unaccepted, _) = site.0.propose(|store, context, changes| {
+            start(store, (&point, ""), requester, context, changes)
+        });
+        assert_eq!(matches!(unaccepted, Err(RestoreError::Consent(_))), is_removed);
+
+        let consent = Consent::default().with(ConsequenceKind::RevertedVariable);
+        let requester = Requester { consent, ..requester };
         let started = site.0.commit(|store, context, changes| {
             start(store, (&point, ""), requester, context, changes).unwrap()
         });
@@ -587,6 +595,24 @@ fn present_data_keeps_the_present_secrets_unless_the_stack_was_removed() {
         assert!(started.warnings.concat().contains(warning), "{:?}", started.warnings);
         let secret = site.0.store.newest_payload(PayloadKind::Secret, "app_key").unwrap();
         assert_eq!(secret.data.to_vec(), [password], "{keep_data}, {is_removed}");
+    }
+}
+
+#[test]
+fn mount_path_that_changes_back_is_other_data_only_if_the_backup_lacks_the_volume() {
+    let (mut site, mut point) = Site::new();
+    let mut moved = app(2);
+    let task = declared(&mut moved, "db").task.get_or_insert_default();
+    task.container.get_or_insert_default().mounts[0].target = "/var/lib".into();
+    site.deploy(&moved);
+
+    for is_saved in [true, false] {
+        point.volumes.retain(|saved| is_saved || saved.volume.name != "app_data");
+        let (started, _) = site.0.propose(|store, context, changes| {
+            start(store, (&point, ""), Requester::default(), context, changes)
+        });
+        let warnings = started.unwrap().warnings;
+        assert_eq!(warnings.concat().contains("other data"), !is_saved, "{warnings:?}");
     }
 }
 
