@@ -63,6 +63,12 @@ pub fn may_have_better_standby(store: &Store, volume: &Volume, now: SystemTime) 
     can_compare && has_errors && !verification::is_recent(pair.mirror, now)
 }
 
+/// Returns whether the primary serves, and its writes reach a standby that is to stay connected.
+#[must_use]
+pub fn is_replicating(store: &Store, volume: &Volume) -> bool {
+    Pair::new(store, volume).is_some_and(|pair| !pair.mirror.excluding && pair.is_replicating())
+}
+
 /// Returns whether the copies of a volume can exchange their roles now.
 #[must_use]
 pub fn can_switch(store: &Store, volume: &Volume) -> bool {

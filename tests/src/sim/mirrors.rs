@@ -70,6 +70,14 @@ fn flags(flags: &[(bool, &str)]) -> String {
     flags.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| *name).collect::<Vec<_>>().join(" ")
 }
 
+/// Returns whether the record calls for no further step. A pair with an old node never switches.
+fn is_settled(store: &Store, volume: &Volume) -> bool {
+    match volume.mirror.as_ref().is_some_and(|mirror| mirror.checks_copies) {
+        true => mirror::can_switch(store, volume),
+        false => mirror::is_replicating(store, volume),
+    }
+}
+
 fn has_known_difference(volume: &Volume) -> bool {
     let mut verification = volume.mirror.iter().flat_map(|mirror| &mirror.verification);
     verification.any(|last| last.result() == MirrorVerificationResult::Different)
@@ -192,7 +200,7 @@ impl Simulation {
         self.pause().is_zero()
             && self.resources.iter().all(|resource| {
                 self.store.volume_by_name(resource.name).is_some_and(|volume| {
-                    mirror::can_switch(&self.store, volume)
+                    is_settled(&self.store, volume)
                         && volume.running_operation().is_none()
                         && resource.is_replicated(self.primary(), volume.mirror_bytes, &self.world)
                 })

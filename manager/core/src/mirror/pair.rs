@@ -90,10 +90,12 @@ impl<'a> Pair<'a> {
         difference::differs(self.mirror)
     }
 
-    /// Returns whether the copies are from before protocol version 11, and await their verification.
+    /// Returns whether the standby was admitted without the checks of protocol version 11, and no
+    /// verification has followed.
     pub(super) fn is_unverified(&self) -> bool {
         let is_compared = verification::compared_at(self.mirror).is_some();
-        self.mirror.checks_copies && !is_compared && !self.differs()
+        let is_checked = self.mirror.checks_copies && is_compared;
+        !is_checked && !self.differs()
     }
 
     /// Returns whether the standby has the blocks that may have to repair the primary's copy.

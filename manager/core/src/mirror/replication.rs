@@ -73,6 +73,8 @@ fn advance_standalone(
         mirror.checks_copies = pair.can_check_copies();
         if mirror.checks_copies {
             choose_extent(pair, report, mirror, context);
+        } else if pair.stores_checks {
+            verification::forget_comparison(mirror);
         }
     }
 }

@@ -15,6 +15,7 @@ use super::control::Group;
 use super::pair::Pair;
 use super::placement::failover_refusal;
 use super::transition::{edited, enter, exchange_roles};
+use super::verification;
 use crate::clock_random::Context;
 use crate::store::{Node, Volume};
 use crate::volume::device::incapability;
@@ -195,9 +196,7 @@ fn catch_up(pair: &Pair<'_>) -> Volume {
 
         mirror.checks_copies = false;
         mirror.trusted_node_id.clear();
-        if let Some(verification) = &mut mirror.verification {
-            verification.compared_at = None;
-        }
+        verification::forget_comparison(mirror);
     })
 }
 

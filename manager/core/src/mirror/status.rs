@@ -149,13 +149,12 @@ fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
     }
 
     let refusal = failover_refusal(store, &members, standby).or_else(|| quorum_risk(store, pair));
-    match refusal {
-        Some(refusal) => (Protection::Degraded, refusal),
-        None => {
-            let notes = [reported_error(pair, "reports"), integrity::never_compared(pair)];
-            (Protection::Protected, join(notes))
-        }
+    if let Some(refusal) = refusal {
+        return (Protection::Degraded, refusal);
     }
+
+    let (protection, doubt) = integrity::never_compared(pair).unzip();
+    (protection.unwrap_or(Protection::Protected), join([reported_error(pair, "reports"), doubt]))
 }
 
 /// Returns the state of a volume without a usable standby, which depends on whether it had one.

@@ -56,6 +56,13 @@ pub(super) fn note_equal_copies(pair: &Pair<'_>, mirror: &mut VolumeMirror, cont
     }
 }
 
+/// Records that a resync begins without any check, so that a verification must follow it.
+pub(super) fn forget_comparison(mirror: &mut VolumeMirror) {
+    if let Some(verification) = &mut mirror.verification {
+        verification.compared_at = None;
+    }
+}
+
 /// Records that a resync has compared every block.
 pub(super) fn note_repair(mirror: &mut VolumeMirror) {
     let unrepaired = mirror.verification.as_mut().filter(|last| last.result() == Different);

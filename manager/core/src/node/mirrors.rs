@@ -70,8 +70,8 @@ pub(super) fn drain_risks(store: &Store, node: &Node) -> Vec<String> {
 fn standby_drain_risk(volume: &Volume) -> Option<String> {
     if mirror::awaits_choice(volume) {
         return Some(format!(
-            "the copies of {volume} differ, and the standby's cannot be chosen after it has \
-             disconnected (see \"ctl status\")"
+            "the copies of {volume} differ, and choosing the standby's after it has disconnected \
+             loses the later writes (see \"ctl status\")"
         ));
     }
 

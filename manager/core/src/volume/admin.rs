@@ -63,6 +63,16 @@ pub enum VolumeError {
         /// The standby's node.
         node: String,
     },
+    /// The copies differ, and the services still write to the primary alone.
+    #[error(
+        "the copy of volume {name} on {node} is not in sync with the primary, and lacks its later writes; to choose it anyway, stop the volume's services with \"ctl stack stop\" and repeat this command, which keeps the other copy as a stale copy"
+    )]
+    StandbyBehind {
+        /// The volume.
+        name: String,
+        /// The standby's node.
+        node: String,
+    },
     /// Adopting a copy of a mirrored volume needs the operator's consent.
     #[error("{0}")]
     Loss(String),

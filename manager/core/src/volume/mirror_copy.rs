@@ -200,13 +200,7 @@ pub(super) fn adopt(
     }
 
     if volume.node != Some(node.id) && is_serving(store, &volume) {
-        let name = volume.name.clone();
-        let node = node.shell_safe_name();
-        let reason = "it is not in sync with the primary, and may lack its later writes";
-        return Err(match difference::awaits_choice(&volume) {
-            true => VolumeError::Unusable { name, node, reason },
-            false => VolumeError::PrimaryRuns { name, node },
-        });
+        check_primary_may_give_way(store, &volume, node)?;
     }
 
     for old in affected(store, &volume, node) {
@@ -222,6 +216,27 @@ pub(super) fn adopt(
         changes.update(context, new);
     }
     Ok(volume)
+}
+
+/// Checks that a working primary may be given up for the standby on `node`, which is not in sync.
+/// That is so only if the copies differ, because the standby may then have the only intact blocks.
+/// The users must have stopped, because nothing fences a primary that runs alone.
+fn check_primary_may_give_way(
+    store: &Store,
+    volume: &Volume,
+    node: &Node,
+) -> Result<(), VolumeError> {
+    let name = volume.name.clone();
+    let node = node.shell_safe_name();
+    if !difference::awaits_choice(volume) {
+        return Err(VolumeError::PrimaryRuns { name, node });
+    }
+
+    let members = group::closure(store, &[Arc::new(volume.clone())]);
+    if !group::users(store, &members).is_empty() {
+        return Err(VolumeError::StandbyBehind { name, node });
+    }
+    Ok(())
 }
 
 /// Checks that adopting the copy on `node` gives up no data of a mirror, which needs the operator's

@@ -100,8 +100,8 @@ pub fn unflushed_successor(seed: u64) {
     sim.heal();
 }
 
-/// Upgrades one node after the other. The mixed pair still fails over, and the upgraded pair is
-/// verified once.
+/// Upgrades one node after the other. The mixed pair still fails over but does not move, and the
+/// upgraded pair is verified once.
 pub fn upgrade(seed: u64) {
     let mut sim = Simulation::deployed(seed, UNCHECKED_PROTOCOL, None);
     sim.heal();
@@ -110,6 +110,12 @@ pub fn upgrade(seed: u64) {
         sim.survive(Fault::PowerCut, is_primary, MAX_FAILOVER);
     }
     sim.world.require(!sim.mirror().checks_copies, "an old node must check its copy");
+
+    let (primary, standby) = sim.roles();
+    sim.move_to(standby);
+    sim.keep_writing(MAX_PAUSE, MAX_PAUSE);
+    sim.world.require(sim.primary() == primary, "the volume moved to an unverified copy");
+    sim.expect_protection(VolumeProtection::Unprotected);
 
     let (comparisons, starts) = (sim.comparisons(), sim.resources[0].ledger.starts);
     (0..HOSTS).for_each(|host| sim.upgrade(host));

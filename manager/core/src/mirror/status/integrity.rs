@@ -1,7 +1,7 @@
 //! Describes failing disks, differing copies, verifications and damaged filesystems.
 
 use shoal_proto::ByteSize;
-use shoal_proto::v1::MirrorVerification;
+use shoal_proto::v1::{MirrorVerification, VolumeProtection};
 
 use crate::mirror::pair::Pair;
 use crate::store::Store;
@@ -43,26 +43,35 @@ pub(super) fn difference(store: &Store, pair: &Pair<'_>) -> Option<String> {
     })
 }
 
-/// Warns about copies that release 0.2 admitted without comparing them.
-pub(super) fn never_compared(pair: &Pair<'_>) -> Option<String> {
-    if !pair.can_check_copies() {
-        Some("the copies cannot be compared until the upgrade is complete".to_owned())
+/// Describes a standby that release 0.2 admitted without a comparison. It would take over, but is
+/// not known to have every write.
+pub(super) fn never_compared(pair: &Pair<'_>) -> Option<(VolumeProtection, String)> {
+    let (protection, condition) = if !pair.can_check_copies() {
+        (VolumeProtection::Unprotected, "the upgrade is complete and the copies are verified")
     } else if pair.is_unverified() {
-        Some("the volume does not move before its first verification has finished".to_owned())
+        (VolumeProtection::Syncing, "its first verification has finished")
     } else {
-        None
-    }
+        return None;
+    };
+
+    let reason = format!(
+        "the standby {} may lack writes; the volume fails over, but does not move until {condition}",
+        pair.standby_name()
+    );
+    Some((protection, reason))
 }
 
 /// Lists the commands that choose between differing copies.
 fn choice(store: &Store, pair: &Pair<'_>) -> String {
     let name = &pair.volume.name;
-    let standby = pair.standby.node.filter(|node| is_choice(store, pair.volume, node));
-    let nodes = pair.primary.node.into_iter().chain(standby);
+    let nodes = pair.primary.node.into_iter().chain(pair.standby.node);
     let commands: Vec<String> = nodes
         .map(|node| format!("\"ctl volume adopt {name} --node {}\"", node.shell_safe_name()))
         .collect();
-    format!("check the data, and choose the copy to keep with {}", commands.join(" or "))
+
+    let is_behind = pair.standby.node.is_some_and(|node| !is_choice(store, pair.volume, node));
+    let caveat = if is_behind { ", which is not in sync and may lack later writes" } else { "" };
+    format!("check the data, and choose the copy to keep with {}{caveat}", commands.join(" or "))
 }
 
 /// Returns the progress of a verification, unless something keeps it from advancing.

@@ -82,7 +82,23 @@ fn differing_copies_name_the_source_of_the_repair_or_the_choices() {
         fixture.disconnect(Standalone);
     });
     assert_eq!(excluded.protection(), Protection::Degraded);
-    assert!(excluded.message.ends_with("with \"ctl volume adopt data --node node-1\""));
+    let ending = "--node node-2\", which is not in sync and may lack later writes";
+    assert!(excluded.message.ends_with(ending), "{excluded:?}");
+}
+
+#[test]
+fn standby_from_an_older_release_protects_only_after_its_verification() {
+    let mixed: &[(&str, Edit)] = &[
+        ("until the upgrade is complete", |fixture| fixture.protocol = 10),
+        ("node-2 may lack writes", |fixture| fixture.node(STANDBY).description.protocol = 10),
+    ];
+    assert_all(Protection::Unprotected, mixed);
+
+    let upgraded: &[(&str, Edit)] = &[
+        ("its first verification", |fixture| fixture.mirror().checks_copies = false),
+        ("its first verification", |fixture| fixture.mirror().verification = None),
+    ];
+    assert_all(Protection::Syncing, upgraded);
 }
 
 #[test]

@@ -81,8 +81,17 @@ fn standby_from_an_older_release_is_neither_overwritten_nor_promoted() {
 
 #[test]
 fn volume_keeps_its_roles_while_the_standby_may_have_holes_or_the_better_copy() {
-    let cases: [(&str, Edit, bool); 4] = [
+    let cases: [(&str, Edit, bool); 6] = [
         ("compared", |_| {}, true),
+        ("old node", |fixture| fixture.mirror().checks_copies = false, false),
+        (
+            "old node and failed disk",
+            |fixture| {
+                fixture.mirror().checks_copies = false;
+                fixture.primary.set_disk(MirrorDisk::Diskless);
+            },
+            true,
+        ),
         ("never compared", |fixture| fixture.mirror().verification = None, false),
         ("no trusted copy", |fixture| fixture.differ(None), false),
         ("chosen standby", |fixture| fixture.differ(Some(STANDBY)), true),
@@ -92,6 +101,18 @@ fn volume_keeps_its_roles_while_the_standby_may_have_holes_or_the_better_copy() 
         let can_switch = crate::mirror::can_switch(&fixture.cluster().store, &fixture.volume);
         assert_eq!(can_switch, expected, "{name}");
     }
+}
+
+#[test]
+fn resync_to_an_old_node_calls_for_another_verification() {
+    let fixture = MirrorFixture::new(|fixture| {
+        fixture.disconnect(Standalone);
+        fixture.node(STANDBY).description.protocol = UNCHECKED_PROTOCOL;
+    });
+
+    let mirror = next_mirror(&fixture);
+    assert_eq!(mirror.state(), Syncing);
+    assert_eq!(mirror.verification.unwrap().compared_at, None);
 }
 
 #[test]

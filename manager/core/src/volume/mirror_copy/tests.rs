@@ -40,12 +40,26 @@ fn choice_between_differing_copies_only_names_the_trusted_node() {
 }
 
 #[test]
+fn disconnected_standby_of_an_unused_volume_is_chosen_and_the_other_copy_is_kept() {
+    let edit: Edit = |fixture| {
+        fixture.differ(None);
+        fixture.disconnect(MirrorState::Standalone);
+    };
+    let (warning, volume) = adopt_after(edit, STANDBY).unwrap();
+
+    assert!(warning.contains("the copy on node-1 is kept as a stale copy"), "{warning}");
+    assert_eq!((volume.node, volume.standby()), (Some(NodeId::from_bits(STANDBY)), None));
+    assert!(volume.lists_as_stale(NodeId::from_bits(PRIMARY), "copy"));
+}
+
+#[test]
 fn unusable_copy_is_refused() {
     let cases: [(u128, &str, Edit); 3] = [
         (STANDBY, "the primary of volume data is working", |fixture| fixture.differ(Some(PRIMARY))),
-        (STANDBY, "it is not in sync with the primary", |fixture| {
+        (STANDBY, "the copy is incomplete", |fixture| {
             fixture.differ(None);
             fixture.disconnect(MirrorState::Standalone);
+            fixture.standby.set_disk(MirrorDisk::Inconsistent);
         }),
         (PRIMARY, "its disk has stalled", |fixture| fixture.primary.stalled = true),
     ];

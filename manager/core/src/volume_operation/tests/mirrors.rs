@@ -1,6 +1,6 @@
 //! Operations and operator actions on mirrored volumes.
 
-use shoal_proto::v1::{MirrorDisk, MirrorState, VolumeState};
+use shoal_proto::v1::{MirrorDisk, MirrorState, MirrorVerificationResult, VolumeState};
 
 use super::mirror_world::THIRD;
 use super::*;
@@ -54,6 +54,30 @@ fn move_to_a_third_node_needs_consent() {
     world.settle();
     world.assert_everything_is_on(THIRD, &world.operation().error);
     assert!(world.is_protected());
+}
+
+#[test]
+fn move_is_refused_while_either_node_is_too_old_to_compare_the_copies() {
+    for number in [SOURCE, TARGET] {
+        let mut world = World::mirrored(3);
+        world.edit_node(number, |node| node.description.protocol = 10);
+
+        let error = world.start_move().unwrap_err().to_string();
+        assert!(error.contains(&format!("the agent on node-{number} is too old")), "{error}");
+    }
+}
+
+#[test]
+fn disconnected_standby_is_not_chosen_while_the_services_write() {
+    let mut world = World::mirrored(3);
+    let mut data = world.data();
+    let mirror = data.mirror.as_mut().unwrap();
+    mirror.set_state(MirrorState::Standalone);
+    mirror.trusted_node_id.clear();
+    mirror.verification.get_or_insert_default().set_result(MirrorVerificationResult::Different);
+    world.0.put(data);
+
+    assert!(matches!(adopt(&mut world, TARGET), Err(VolumeError::StandbyBehind { .. })));
 }
 
 #[test]
