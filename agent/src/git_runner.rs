@@ -96,12 +96,13 @@ impl GitRunner for LocalGitRunner {
         };
         let secret_file = |(path, content)| ProjectFile { path, content, executable: false };
         let results = log.clone();
+        let grants = job.user.access.grants.clone();
         let request = CommitDeploy {
             stack: job.stack,
             sync: job.number,
             commit,
             archive: archive.descriptor().map_err(|error| convert(&job.remote, &error))?,
-            fetcher: Box::new(ArchiveFetcher { archive, remote: job.remote }),
+            fetcher: Box::new(ArchiveFetcher { archive, remote: job.remote, grants }),
             fetch_limit,
             build_node: job.build_node,
             directory: spec.directory,

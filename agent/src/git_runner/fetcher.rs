@@ -12,6 +12,8 @@ pub(super) struct ArchiveFetcher {
     pub(super) archive: CommitArchive,
     /// Has the token that no error may show.
     pub(super) remote: GitRemote,
+    /// The source's grants, which name the submodules that its credentials may read.
+    pub(super) grants: Vec<String>,
 }
 
 impl ArchiveFetcher {
@@ -26,7 +28,7 @@ impl ArchiveFetcher {
 #[tonic::async_trait(?Send)]
 impl Fetcher for ArchiveFetcher {
     async fn add_submodule(&mut self, path: &Path) -> Result<(), Status> {
-        let added = self.archive.add_submodule(path).await;
+        let added = self.archive.add_submodule(path, &self.grants).await;
         added.map_err(|error| self.status(&error))
     }
 

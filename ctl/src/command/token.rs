@@ -32,6 +32,7 @@ Grants (\"*\" matches any text in names and addresses, but not in bind=):
   secret=NAME      Mount a secret outside the deployer's stacks
   config=NAME      Mount a config outside the deployer's stacks
   image=REPO       Use, build, tag and push images such as ghcr.io/acme/*
+  submodule=PATH   Change a Git source that reads private submodules such as acme/theme
   backup=LOCATION  Back up volumes to this repository
   log=ADDRESS      Ship logs to this address
   subnet=CIDR      Create a network with this subnet

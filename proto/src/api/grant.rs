@@ -12,6 +12,9 @@ pub const LEGACY_GRANTS: [&str; 2] = ["domain=*", "port=1024-65535"];
 /// The grant that lets a Git source mount the Docker socket. With `=viewer`, it allows only that role.
 pub const DOCKER_SOCKET: &str = "docker-socket";
 
+/// The start of a grant that lets a Git source use its credentials for a submodule's repository.
+pub const SUBMODULE_PREFIX: &str = "submodule=";
+
 /// Returns the placement constraints that `grants` impose.
 #[must_use]
 pub fn imposed_constraints(grants: &[String]) -> Vec<String> {

@@ -11,14 +11,16 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 use shoal_files::free_space::has_free_space;
+use shoal_proto::api::git_source::USER_PREFIX;
 use shoal_proto::git_lfs::{LfsFile, LfsObject};
+use shoal_proto::git_url::GitScheme;
 use shoal_proto::text::hex;
 use shoal_proto::v1::GitCommit;
 
 use super::cache::CachedDir;
 use super::command::{self, Budget};
 use super::repository::{Repository, Role};
-use super::{FetchError, GitClient, RemoteRepository, lfs, submodule};
+use super::{FetchError, GitClient, RemoteRepository, SubmoduleError, lfs, submodule};
 use crate::helper::scratch::Scratch;
 
 /// Maximum number of submodules that one sync tries to fetch, at all levels.
@@ -27,6 +29,7 @@ const MAX_SUBMODULES: usize = 256;
 /// The archive of a fetched commit.
 pub struct CommitArchive {
     client: GitClient,
+    stack: String,
     /// Starts the cache keys. What was fetched with other credentials is out of reach.
     scope: String,
     file: File,
@@ -63,6 +66,7 @@ impl CommitArchive {
         let path = format!("/proc/self/fd/{}", read_only.as_raw_fd());
         let archive = Self {
             client: client.clone(),
+            stack: stack.to_owned(),
             scope,
             file: File::options().read(true).write(true).open(path)?,
             source,
@@ -83,30 +87,31 @@ impl CommitArchive {
         Ok(self.file.try_clone()?.into())
     }
 
-    /// Appends the files of the submodule at `path`, without its own submodules.
+    /// Appends the files of the submodule at `path`, without its own submodules. The source's
+    /// credentials are used only if its `grants` name the submodule's repository.
     ///
     /// # Errors
-    /// Fails if the submodule is on another server, cannot be fetched or exceeds a limit.
-    pub async fn add_submodule(&mut self, path: &Path) -> Result<(), FetchError> {
+    /// Fails if the submodule is on another server, needs a grant, cannot be fetched or exceeds a limit.
+    pub async fn add_submodule(
+        &mut self,
+        path: &Path,
+        grants: &[String],
+    ) -> Result<(), FetchError> {
         self.submodule_attempts += 1;
         if self.submodule_attempts > MAX_SUBMODULES {
             return Err(FetchError::TooManySubmodules(MAX_SUBMODULES));
         }
         let (root, parent) = self.owner(path);
         let inner = path.strip_prefix(root).ok().and_then(Path::to_str);
-        let (prefix, inner) = path.to_str().zip(inner).ok_or(submodule::SubmoduleError::Path)?;
-        let (remote, id) = submodule::locate(parent, inner).await?;
+        let (prefix, inner) = path.to_str().zip(inner).ok_or(SubmoduleError::Path)?;
+        let (remote, id) = submodule::locate(&self.source.remote, parent, inner).await?;
 
-        // Some servers redirect to the URL with the suffix, and Git follows no redirect with a token.
-        let with_suffix = submodule::with_git_suffix(&remote);
-        let mut fetched = self.fetch_submodule(remote, &id, prefix).await;
-        if let Some(remote) = with_suffix.filter(|_| matches!(fetched, Err(FetchError::Remote(_))))
-            && let Ok(retried) = self.fetch_submodule(remote, &id, prefix).await
-        {
-            fetched = Ok(retried);
-        }
-
-        let (repository, mut archive) = fetched?;
+        let has_credentials = remote.basic_auth.is_some() || remote.parts.scheme == GitScheme::Ssh;
+        let missing_grant = submodule::missing_grant(grants, &remote.parts.path);
+        let (repository, mut archive) = match missing_grant.filter(|_| has_credentials) {
+            Some(grant) => self.fetch_without_credentials(remote, &id, prefix, grant).await?,
+            None => self.fetch_with_credentials(remote, &id, prefix).await?,
+        };
         let bytes = archive.metadata()?.len();
         self.append(bytes, move |file| io::copy(&mut archive, file).map(drop)).await?;
         self.submodules.insert(path.to_owned(), repository);
@@ -147,22 +152,59 @@ impl CommitArchive {
         found.unwrap_or((Path::new(""), &self.source))
     }
 
+    async fn fetch_with_credentials(
+        &mut self,
+        remote: RemoteRepository,
+        id: &str,
+        path: &str,
+    ) -> Result<(Repository, File), FetchError> {
+        // Some servers redirect to the URL with the suffix, and Git follows no redirect with a token.
+        let with_suffix = submodule::with_git_suffix(&remote);
+        let fetched = self.fetch_submodule(remote, id, path).await;
+        if let Some(remote) = with_suffix.filter(|_| matches!(fetched, Err(FetchError::Remote(_))))
+            && let Ok(retried) = self.fetch_submodule(remote, id, path).await
+        {
+            return Ok(retried);
+        }
+        fetched
+    }
+
+    /// Fetches a public submodule. The error for any other names the `grant` that the source lacks.
+    async fn fetch_without_credentials(
+        &mut self,
+        remote: RemoteRepository,
+        id: &str,
+        path: &str,
+        grant: String,
+    ) -> Result<(Repository, File), FetchError> {
+        let subject = if remote.parts.scheme == GitScheme::Ssh {
+            "using the source's deploy key for it"
+        } else {
+            let anonymous = RemoteRepository { basic_auth: None, ..remote };
+            // Servers refuse a private repository in many ways, and this one has just sent the commit.
+            match self.fetch_submodule(anonymous, id, path).await {
+                Err(FetchError::Remote(_)) => {}
+                fetched => return fetched,
+            }
+            "it cannot be read anonymously, and using the source's token for it"
+        };
+        let user = format!("{USER_PREFIX}{}", self.stack);
+        Err(SubmoduleError::NotGranted { subject, grant, user }.into())
+    }
+
     async fn fetch_submodule(
         &mut self,
         remote: RemoteRepository,
         id: &str,
         path: &str,
     ) -> Result<(Repository, File), FetchError> {
-        let lacks_token = self.source.remote.basic_auth.is_some() && remote.basic_auth.is_none();
-        let hint = if lacks_token { "; the token is not used for another owner" } else { "" };
-
         let Self { client, scope, downloads, files, .. } = self;
+        // What the token has fetched is out of reach once its grant is removed.
+        let scope = format!("{scope} {}", remote.basic_auth.is_some());
         let (url, role) = (remote.url.clone(), Role::Submodule(path));
-        match Repository::fetch(client, scope, remote, id, role, downloads, *files).await {
+        match Repository::fetch(client, &scope, remote, id, role, downloads, *files).await {
             Ok((repository, _, archive)) => Ok((repository, archive)),
-            Err(FetchError::Remote(cause)) => {
-                Err(FetchError::Remote(format!("{url}: {cause}{hint}")))
-            }
+            Err(FetchError::Remote(cause)) => Err(FetchError::Remote(format!("{url}: {cause}"))),
             Err(error) => Err(error),
         }
     }

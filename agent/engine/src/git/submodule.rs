@@ -2,9 +2,14 @@
 //!
 //! `git submodule` never runs. Of `.gitmodules`, only the path of a URL is used, and it is joined to
 //! the server of the source. A name, an update command or a transport there has no effect.
+//!
+//! Anyone who can push chooses the submodules, so the source's credentials are used only for the
+//! repositories that an admin has granted.
 
 use shoal_files::truncate_text::excerpt;
+use shoal_proto::api::grant::{SUBMODULE_PREFIX, missing_grant_message};
 use shoal_proto::git_url::{GitScheme, GitUrl};
+use shoal_proto::text::wildcard;
 
 use super::repository::Repository;
 use super::{FetchError, RemoteRepository};
@@ -26,10 +31,22 @@ pub enum SubmoduleError {
         "it is on another server, {0}; mirror it on the repository's server, or commit its files"
     )]
     OtherServer(String),
+    /// The repository cannot be read without the source's credentials.
+    #[error("{}", missing_grant_message(subject, grant, user))]
+    NotGranted {
+        /// What needs the grant.
+        subject: &'static str,
+        /// The grant that would allow it.
+        grant: String,
+        /// The name as which the source acts.
+        user: String,
+    },
 }
 
-/// Returns the remote and the commit ID of the submodule at `path` in `parent`.
+/// Returns the remote and the commit ID of the submodule at `path` in `parent`. The remote has the
+/// credentials of `source`.
 pub(super) async fn locate(
+    source: &RemoteRepository,
     parent: &Repository,
     path: &str,
 ) -> Result<(RemoteRepository, String), FetchError> {
@@ -41,24 +58,25 @@ pub(super) async fn locate(
 
     let declared = declared_url(&settings, path).ok_or(SubmoduleError::NoUrl)?;
     let (url, parts) = resolve(&parent.remote.url, &parent.remote.parts, declared)?;
-    let mut remote = RemoteRepository { url, parts, ..parent.remote.clone() };
-    // A token often reads all that its user can, whereas a deploy key is added to each repository.
-    if !has_same_owner(&parent.remote.parts.path, &remote.parts.path) {
-        remote.basic_auth = None;
-    }
-    Ok((remote, id.trim_end().to_owned()))
+    Ok((RemoteRepository { url, parts, ..source.clone() }, id.trim_end().to_owned()))
 }
 
-/// Returns whether two repository paths start with the same user, organization or top-level group.
-fn has_same_owner(parent: &str, submodule: &str) -> bool {
-    let (parent, submodule) = (parent.to_ascii_lowercase(), submodule.to_ascii_lowercase());
-    // A server may decode these to "../".
-    let may_leave = ["%2e", "%2f", "%5c"].into_iter().any(|code| submodule.contains(code));
-    !may_leave && owner(&parent) == owner(&submodule)
+/// Returns the grant for the repository at `path` on the source's server, unless `grants` include it.
+pub(super) fn missing_grant(grants: &[String], path: &str) -> Option<String> {
+    let name = repository_name(path);
+    // A server may decode an escape to "../", and so leave what a wildcard stands for.
+    let has_escape = name.replace("%20", "").contains('%');
+    let covers =
+        |pattern: &str| pattern == name || (!has_escape && wildcard::matches(pattern, name));
+
+    let patterns = grants.iter().filter_map(|grant| grant.strip_prefix(SUBMODULE_PREFIX));
+    let is_granted = patterns.map(repository_name).any(covers);
+    (!is_granted).then(|| format!("{SUBMODULE_PREFIX}{name}"))
 }
 
-fn owner(path: &str) -> Option<&str> {
-    path.trim_matches('/').split_once('/').map(|(owner, _)| owner)
+fn repository_name(path: &str) -> &str {
+    let path = path.trim_matches('/');
+    path.strip_suffix(".git").unwrap_or(path)
 }
 
 /// Returns `remote` with ".git" appended, if it uses a token and lacks that suffix.
@@ -183,17 +201,20 @@ mod tests {
     }
 
     #[test]
-    fn token_is_only_for_repositories_of_the_same_owner() {
-        for (parent, submodule, expected) in [
-            ("/acme/shop.git", "/acme/lib.git", true),
-            ("/acme/web/shop", "/Acme/tools/lib", true),
-            ("/shop.git", "/lib.git", true),
-            ("/acme/shop.git", "/bank/lib.git", false),
-            ("/acme/shop.git", "/acme-bank/lib.git", false),
-            ("/acme/shop.git", "/acme/%2E%2E/bank/lib.git", false),
-            ("/shop.git", "/bank/lib.git", false),
+    fn credentials_are_only_for_granted_repositories() {
+        for (grant, path, missing) in [
+            ("submodule=acme/lib", "/acme/lib.git", None),
+            ("submodule=/acme/lib.git", "acme/lib", None),
+            ("submodule=acme/*", "/acme/tools/my%20lib", None),
+            ("submodule=acme/a%2Bb", "/acme/a%2Bb", None),
+            ("host", "/acme/lib.git", Some("submodule=acme/lib")),
+            ("image=*", "/acme/lib.git", Some("submodule=acme/lib")),
+            ("submodule=acme/lib", "/acme/lib-keys", Some("submodule=acme/lib-keys")),
+            ("submodule=acme/*", "/acme-bank/lib", Some("submodule=acme-bank/lib")),
+            ("submodule=acme/*", "/acme/%2E%2E/bank", Some("submodule=acme/%2E%2E/bank")),
         ] {
-            assert_eq!(has_same_owner(parent, submodule), expected, "{parent} {submodule}");
+            let found = missing_grant(&[grant.to_owned()], path);
+            assert_eq!(found.as_deref(), missing, "{grant} {path}");
         }
     }
 

@@ -33,6 +33,8 @@ pub enum GrantKind {
     Config,
     /// The tags of an image repository.
     Image,
+    /// The path of a repository that a Git source may read as a submodule with its credentials.
+    Submodule,
     /// The location of a backup repository.
     Backup,
     /// The address of a log collector.
@@ -55,7 +57,7 @@ pub enum GrantKind {
     Constraint,
 }
 
-const KINDS: [(GrantKind, &str); 20] = [
+const KINDS: [(GrantKind, &str); 21] = [
     (GrantKind::Host, "host"),
     (GrantKind::Bind, "bind"),
     (GrantKind::DockerSocket, DOCKER_SOCKET),
@@ -66,6 +68,7 @@ const KINDS: [(GrantKind, &str); 20] = [
     (GrantKind::Secret, "secret"),
     (GrantKind::Config, "config"),
     (GrantKind::Image, "image"),
+    (GrantKind::Submodule, "submodule"),
     (GrantKind::Backup, "backup"),
     (GrantKind::Log, "log"),
     (GrantKind::Port, "port"),
@@ -158,6 +161,10 @@ impl Grant {
             GrantKind::DockerSocket => (
                 matches!(self.pattern.as_str(), "" | VIEWER_SOCKET),
                 "docker-socket or docker-socket=viewer",
+            ),
+            GrantKind::Submodule => (
+                !self.pattern.contains([':', '@']),
+                "a repository's path without the server, such as submodule=acme/theme",
             ),
             QuotaSize => (self.quota().is_some(), "a size, such as quota-size=200MiB"),
             QuotaMirror => (self.quota().is_some(), "a size, such as quota-mirror=50GiB"),

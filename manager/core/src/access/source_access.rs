@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::StackId;
-use shoal_proto::api::grant::CONSTRAINT_PREFIX;
+use shoal_proto::api::grant::{CONSTRAINT_PREFIX, SUBMODULE_PREFIX};
 use shoal_proto::v1::{Access, UserRole};
 
 use super::{Denied, OWNER_LABEL, Policy, grant};
@@ -15,7 +15,8 @@ use crate::clock_random::Context;
 use crate::store::{Change, Changes, Cluster, Key, Object, Store, Token};
 
 /// Prefixes of the grants that give a container no further access.
-const HARMLESS_GRANTS: [&str; 4] = ["port=", "domain=", "quota-", CONSTRAINT_PREFIX];
+const HARMLESS_GRANTS: [&str; 5] =
+    ["port=", "domain=", "quota-", CONSTRAINT_PREFIX, SUBMODULE_PREFIX];
 /// Number of former stack patterns from which further patterns are recorded as `*`.
 const MAX_FORMER_PATTERNS: usize = 256;
 

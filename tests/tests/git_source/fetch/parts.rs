@@ -39,7 +39,11 @@ fn used_submodules_and_lfs_files_arrive_once_and_within_the_limit() {
     let shop = project(server, |_| "private/fonts.git".to_owned());
     let (token, ca) = (agent.file("token", GitServer::TOKEN), server.ca_file());
     let flags = ["--git-ca", &ca, "--git-token-file", &token, "--fetch-limit=1m"];
-    assert_output(deploy(agent, &shop.private_url, &flags), 0, "Adding submodule lib/fonts");
+    assert_output(deploy(agent, &shop.private_url, &flags), 1, "--grant submodule=private/lib\"");
+    assert!(!server.log().contains("/lib.git/git-upload-pack"), "{}", server.log());
+
+    let grants = ["--grant=submodule=private/lib", "--grant=submodule=private/f*"];
+    assert_output(deploy(agent, &shop.private_url, &grants), 0, "Adding submodule lib/fonts");
     assert_eq!(in_task(agent, "cat /opt/lib/code /opt/lib/fonts/sans"), "code\nglyphs\n");
 
     let mount = |name: &str| {
@@ -58,6 +62,17 @@ fn used_submodules_and_lfs_files_arrive_once_and_within_the_limit() {
     let script = "cat /opt/lib/fonts/sans; wc -l </used";
     assert_eq!(in_task(agent, script), "glyphs\n200000\n");
     assert_eq!(requests(), [before[0], before[1] + 1]);
+
+    // The leader's cache does not outlast the grant.
+    agent.must(&[
+        "stack",
+        "source",
+        "update",
+        "shop",
+        "--detach",
+        "--grant-rm=submodule=private/lib",
+    ]);
+    assert_output(sync(agent), 1, "needs the grant submodule=private/lib;");
 }
 
 #[test]
@@ -83,6 +98,7 @@ fn submodules_and_lfs_files_arrive_over_ssh() {
     let key = agent.must(&["stack", "source", "key", "shop"]);
     let shell = agent.file("shell", &shell);
     server.sshd().authorize(&format!("command=\"sh {shell}\" {}", key.trim()));
-    assert_output(sync(agent), 0, "");
+    assert_output(sync(agent), 1, "deploy key for it needs the grant submodule=");
+    assert_output(deploy(agent, &shop.ssh_url, &["--grant=submodule=*"]), 0, "");
     assert_eq!(in_task(agent, "cat /opt/lib/code /opt/lib/fonts/sans"), "code\nglyphs\n");
 }

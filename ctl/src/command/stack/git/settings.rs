@@ -96,8 +96,8 @@ pub(crate) struct SourceSettings {
     secret_file: Vec<String>,
 
     /// Let the repository exceed a deployer's limits, as with port=8080 or domain=example.com (see
-    /// "ctl token create --help"), or mount the Docker socket with docker-socket[=viewer]; only for
-    /// admins
+    /// "ctl token create --help"), read a private submodule with submodule=OWNER/NAME, or mount the
+    /// Docker socket with docker-socket[=viewer]; only for admins
     #[arg(long, alias = "grant-add", value_name = "GRANT", help_heading = HEADING)]
     grant: Vec<String>,
     /// Let new grants apply to whatever deployers have left in the stack and its source

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::GitSourceId;
-use shoal_proto::api::grant::CONSTRAINT_PREFIX;
+use shoal_proto::api::grant::{CONSTRAINT_PREFIX, SUBMODULE_PREFIX};
 use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::{self, GitSecrets, GitSourceSpec, GitSyncChoices, SetGitSourceRequest};
 
@@ -207,8 +207,10 @@ fn set_grants(
 
     let mut added = grants.clone();
     added.retain(|grant| !source.status.grants.contains(grant));
-    if added.iter().any(|grant| Grant::is_for_docker_socket(grant)) && !preview::is_active(store) {
-        return Err(SourceError::DockerSocketNeedsUpgrade);
+    let needs_upgrade =
+        |grant: &&String| Grant::is_for_docker_socket(grant) || grant.starts_with(SUBMODULE_PREFIX);
+    if let Some(grant) = added.iter().find(needs_upgrade).filter(|_| !preview::is_active(store)) {
+        return Err(SourceError::GrantNeedsUpgrade(grant.clone()));
     }
     added.retain(|grant| !grant.starts_with(CONSTRAINT_PREFIX));
     if request.trust_edits && caller.access.is_none() {

@@ -39,8 +39,8 @@ pub enum SourceError {
     Managed(String),
     #[error("the commit {}", .missing.describe(.stack))]
     Incomplete { stack: String, missing: Box<shoal_proto::v1::GitMissingInputs> },
-    #[error("not all managers support the grant docker-socket yet; run \"ctl cluster upgrade\"")]
-    DockerSocketNeedsUpgrade,
+    #[error("not all managers support the grant {0} yet; run \"ctl cluster upgrade\"")]
+    GrantNeedsUpgrade(String),
     #[error("no commit of stack {0} waits for approval; see \"ctl stack source inspect {0}\"")]
     NothingToReview(String),
     #[error(
