@@ -59,7 +59,8 @@ pub enum Event {
         /// The size of the contents that the cluster lacks.
         bytes: u64,
     },
-    /// A commit's directory is mounted from a checkout on a node, where deletions are not noticed.
+    /// A commit's directory is mounted from a checkout on a node, and no earlier sync has recorded which
+    /// of its files are committed.
     DeletionsUnchecked {
         /// The absolute project path.
         path: String,
@@ -232,8 +233,9 @@ impl fmt::Display for Event {
             ),
             Self::DeletionsUnchecked { path, host_path } => write!(
                 f,
-                "warning: files that commits delete from {path} stay in {host_path} on its node; \
-                 delete them there, or add \":ro\" to the mount if services only read it"
+                "warning: {host_path} on its node may still have files that were deleted from \
+                 {path} before this commit; update that checkout, or add \":ro\" to the mount if \
+                 services only read it"
             ),
             Self::FilesChanged { files, volume } => {
                 write!(f, "Changed files for volume {volume}: {files}")

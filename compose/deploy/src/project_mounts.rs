@@ -162,6 +162,25 @@ impl<'a> Cluster<'a> {
         self.project_node.as_ref().is_some_and(|node| node.id == node_id)
     }
 
+    /// Returns whether tasks would get only what the project has at a path, because the cluster has
+    /// nothing for it.
+    fn needs_contents(&self, delivery: &Delivery) -> bool {
+        match delivery {
+            Delivery::Stored(Location::Volume { name, .. }) => !self.has_volume(name),
+            Delivery::Stored(Location::Host { .. })
+            | Delivery::EachNode
+            | Delivery::Inherited(_) => false,
+            Delivery::Stored(Location::Snapshot { .. })
+            | Delivery::Copy(_)
+            | Delivery::ImageCopy
+            | Delivery::Direct { .. } => true,
+        }
+    }
+
+    fn has_volume(&self, name: &str) -> bool {
+        self.volumes.iter().any(|volume| volume.name == name && remote::is_in_use(volume))
+    }
+
     /// Returns whether the current tasks of `service` have writable copies at `target`.
     fn has_writable_copy(&self, service: &str, target: &str) -> bool {
         let container = self.deployed.get(service).and_then(container_of);
@@ -317,6 +336,11 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
         let mut mount = new_source_mount(source, stack, path);
         let old = cluster.previous.iter().find(|old| old.path == mount.path);
 
+        if source.is_omitted(&path.path) && cluster.needs_contents(&delivery) {
+            self.errors.push(omitted_from_export(path));
+            return (mount, None);
+        }
+
         let mut files = None;
         match (delivery, &cluster.project_node) {
             (Delivery::Copy(tree), _) => {
@@ -348,7 +372,7 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
             (Delivery::Stored(Location::Host { path: host_path, node_id }), _) => {
                 mount.host_path = host_path;
                 mount.node_id = node_id;
-                self.add_host_path(stack, path, &mount, old);
+                self.add_host_path(stack, path, &mut mount, old);
             }
             (Delivery::Stored(Location::Volume { name, subpath }), _) => {
                 mount.volume = name;
@@ -449,6 +473,16 @@ fn job_input_digest(
         && !source.is_untrusted(stack, &path.path);
     let tree = is_input.then(|| source.read_tree(stack, &path.path))?;
     tree.ok().as_ref().map(tree_digest)
+}
+
+/// Explains why a path that an export omits cannot be deployed.
+fn omitted_from_export(path: &ProjectPath) -> Diagnostic {
+    path.diagnostic(format!(
+        "the export omits the files of {}, and the stack has no copy that this mount can use; add \
+         them to the export, or an empty directory to start without them, and delete the path from \
+         \"omitted\" in shoal-export.json",
+        path.path
+    ))
 }
 
 /// Explains why a read-only path cannot be deployed from a machine that is not a node.

@@ -169,6 +169,11 @@ pub trait ProjectSource: Sync {
         None
     }
 
+    /// Returns whether the project is an export that lacks some or all contents of the mounted `path`.
+    fn is_omitted(&self, _path: &str) -> bool {
+        false
+    }
+
     /// Returns a service of `stack` with a writable mount of a directory at, above or below `path`.
     fn writing_service(&self, stack: &Stack, path: &str) -> Option<String>;
 

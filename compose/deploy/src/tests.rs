@@ -14,6 +14,8 @@ pub(crate) struct MemoryProject {
     compose: SourceFile,
     pub(crate) files: BTreeMap<&'static str, &'static str>,
     pub(crate) variables: BTreeMap<String, String>,
+    /// The path that the project omits, as an export does.
+    pub(crate) omitted: Option<&'static str>,
 }
 
 impl MemoryProject {
@@ -22,6 +24,7 @@ impl MemoryProject {
             compose: SourceFile::new("compose.yml", compose),
             files: BTreeMap::new(),
             variables: BTreeMap::new(),
+            omitted: None,
         }
     }
 }
@@ -101,6 +104,10 @@ impl ProjectSource for MemoryProject {
 
     fn archive(&self, _: &Stack, _: &str, _: bool) -> io::Result<ArchiveWriter> {
         Ok(Box::new(|_| Ok(())))
+    }
+
+    fn is_omitted(&self, path: &str) -> bool {
+        self.omitted == Some(path)
     }
 
     fn writing_service(&self, _: &Stack, _: &str) -> Option<String> {

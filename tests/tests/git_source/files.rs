@@ -103,7 +103,7 @@ fn large_directory_survives_the_leader_and_rolls_back() {
 
 #[test]
 #[ignore = "make acceptance"]
-fn commit_stops_if_a_checkout_on_a_node_lacks_its_files() {
+fn commit_stops_if_a_checkout_on_a_node_has_other_files() {
     let GitFixture { agent, server, .. } = &GitFixture::start();
     let repository = server.repository("t");
     let compose = format!("services: {{web: {{{SERVICE}, volumes: [./conf:/conf]}}}}");
@@ -124,5 +124,15 @@ fn commit_stops_if_a_checkout_on_a_node_lacks_its_files() {
 
     fs::write(format!("{clone}/conf/app.conf"), "two").unwrap();
     let result = deploy(agent, &repository, 0);
-    assert!(result.contains("files that commits delete from ./conf stay in"), "{result}");
+    assert!(result.contains("files that were deleted from ./conf before this commit"), "{result}");
+
+    in_task(agent, "t_web", "touch /conf/own");
+    fs::remove_file(repository.dir.join("conf/app.conf")).unwrap();
+    repository.commit("Delete", &[]);
+    let refusal = deploy(agent, &repository, 1);
+    assert!(refusal.contains("cannot deliver the deletion of conf/app.conf,"), "{refusal}");
+
+    fs::remove_file(format!("{clone}/conf/app.conf")).unwrap();
+    deploy(agent, &repository, 0);
+    assert_eq!(in_task(agent, "t_web", "ls /conf"), "own\n");
 }

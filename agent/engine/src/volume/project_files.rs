@@ -5,6 +5,7 @@
 //! differs from the record, and is replaced only if it still matches the record.
 
 mod disk;
+mod host_path;
 mod image;
 mod owner;
 #[cfg(test)]
@@ -202,24 +203,6 @@ impl<'a> Examiner<'a> {
 
 fn requested_files(request: &CompareVolumeFilesRequest) -> &[VolumeFile] {
     request.files.as_ref().map(|files| files.files.as_slice()).unwrap_or_default()
-}
-
-/// Returns the files of the request that differ in the host path that it names. Nothing records which
-/// side has changed there, so each is a conflict.
-fn compare_host_path(
-    request: &CompareVolumeFilesRequest,
-) -> io::Result<BTreeMap<String, FileAction>> {
-    let root = SafeDir::from_path(Path::new("/"))?;
-    let mut examiner = Examiner::new(&root, request);
-    let mut actions = BTreeMap::new();
-    for file in requested_files(request) {
-        let path = disk::join(request.name.trim_start_matches('/'), &file.path)?;
-        let found = examiner.examine(&path)?;
-        if !matches!(found, Found::File { digest, .. } if digest == file.digest) {
-            actions.insert(file.path.clone(), FileAction::Conflict);
-        }
-    }
-    Ok(actions)
 }
 
 /// A volume that is locked for a comparison or a delivery.
@@ -460,11 +443,18 @@ impl Volumes {
         &self,
         request: &CompareVolumeFilesRequest,
     ) -> Result<BTreeMap<String, FileAction>, VolumeError> {
-        let actions = match request.name.starts_with('/') {
-            true => compare_host_path(request),
-            false => self.open_merge(request)?.compare(),
+        let name = &request.name;
+        if !name.starts_with('/') {
+            return self.open_merge(request)?.compare().map_err(self.failed(name));
+        }
+
+        let record_file =
+            self.dir.join(host_path::RECORDS_DIR).join(shoal_proto::volume::file_name(name));
+        let actions = match request.record {
+            true => host_path::record(&record_file, request).map(|()| BTreeMap::new()),
+            false => host_path::compare(&record_file, request),
         };
-        actions.map_err(self.failed(&request.name))
+        actions.map_err(self.failed(name))
     }
 
     /// Returns the groups of files in which [`Self::compare_files`] may find something to do.

@@ -54,7 +54,7 @@ pub(crate) struct Merges {
 }
 
 impl Merges {
-    /// Returns whether [`Self::record_choices`] has anything to record.
+    /// Returns whether [`Self::record_choices`] has anything to record for a volume.
     pub(super) fn has_updates(&self) -> bool {
         self.volumes.iter().any(Merge::has_updates)
     }
@@ -72,7 +72,7 @@ impl Merges {
         let choices = absolute_choices(dir, stack, choices)?;
         let mut errors = Errors::default();
         let mut notices = self.check_unlisted(dir, &choices, &mut errors);
-        for path in &self.on_hosts {
+        for path in &mut self.on_hosts {
             path.check(client, dir, &choices, &mut errors).await?;
         }
 
@@ -167,6 +167,9 @@ impl Merges {
                 let is_new = false;
                 merge.record(client, node, volume, is_new).await?;
             }
+        }
+        for path in &self.on_hosts {
+            path.record(client).await?;
         }
         Ok(())
     }

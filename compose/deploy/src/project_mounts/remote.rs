@@ -179,7 +179,7 @@ impl<S: ProjectSource> Finder<'_, S> {
         let ancestors = movable.flat_map(|path| Path::new(&path.path).ancestors());
         for root in ancestors.filter_map(Path::to_str) {
             let name = self.volume_name(root);
-            if self.has_volume(&name) {
+            if self.cluster.has_volume(&name) {
                 found.push((root.to_owned(), self.volume_location(name, root)));
             }
         }
@@ -242,7 +242,7 @@ impl<S: ProjectSource> Finder<'_, S> {
     fn location_of(&self, old: &SourceMount) -> Option<Location> {
         let SourceMount { host_path: path, node_id, volume: name, subpath, .. } = old.clone();
         match path.is_empty() {
-            true => self.has_volume(&name).then_some(Location::Volume { name, subpath }),
+            true => self.cluster.has_volume(&name).then_some(Location::Volume { name, subpath }),
             false => Some(Location::Host { path, node_id }),
         }
     }
@@ -284,10 +284,6 @@ impl<S: ProjectSource> Finder<'_, S> {
             true => Location::Host { path: volume.name.clone(), node_id: volume.node_id.clone() },
             false => self.volume_location(volume.name.clone(), &path.path),
         })
-    }
-
-    fn has_volume(&self, name: &str) -> bool {
-        self.cluster.volumes.iter().any(|volume| volume.name == name && is_in_use(volume))
     }
 
     fn volume_prefix(&self) -> String {
@@ -357,8 +353,8 @@ impl<S: ProjectSource> Finder<'_, S> {
             self.volume_name(path),
             hex(&hasher.0.finalize()[..PROJECT_VERSION_BYTES])
         );
-        let seed =
-            (!self.has_volume(&name)).then(|| Seed { volume: name.clone(), path: path.to_owned() });
+        let seed = (!self.cluster.has_volume(&name))
+            .then(|| Seed { volume: name.clone(), path: path.to_owned() });
         Ok((Location::Snapshot { name, subpath: self.subpath(path) }, seed))
     }
 }

@@ -140,12 +140,13 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
         &mut self,
         stack: &Stack,
         path: &ProjectPath,
-        mount: &SourceMount,
+        mount: &mut SourceMount,
         old: Option<&SourceMount>,
     ) {
         let source = self.source;
         // A commit is compared with the node's files. Another machine's files may be its own data.
         let is_compared = source.git_sync().is_some() && self.cluster.uses_images;
+        let follows_commits = is_compared && old.is_some_and(|old| old.is_committed);
         let mut files = VolumeFiles::default();
         if is_compared && source.is_dir(&path.path).is_ok() {
             match self.contents.list(source, stack, &path.path, Purpose::Merge) {
@@ -158,13 +159,16 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
             }
         }
 
-        // Only the node's users can tell a deleted file from one that a task has created.
+        mount.is_committed = !files.files.is_empty();
+
+        // Without an earlier commit, a deleted file looks like one that a task has created.
         let notice = Event::DeletionsUnchecked {
             path: path.path.clone(),
             host_path: mount.host_path.clone(),
         };
         let has_visible_files = files.files.iter().any(|file| !file.path.starts_with('.'));
-        if has_visible_files && !mount.is_file && !self.notices.contains(&notice) {
+        let may_have_deleted_files = has_visible_files && !mount.is_file && !follows_commits;
+        if may_have_deleted_files && !self.notices.contains(&notice) {
             self.notices.push(notice);
         }
 
@@ -190,7 +194,8 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
             is_changed,
             host_path,
             nodes,
-            files,
+            files: (mount.is_committed || follows_commits).then_some(files),
+            is_kept: false,
         });
     }
 }

@@ -162,6 +162,36 @@ fn existing_data_is_used_wherever_the_project_is_deployed_from() {
 }
 
 #[test]
+fn path_that_an_export_omits_must_be_in_the_cluster() {
+    let kept = ClusterVolume {
+        name: "shop_project-dir".to_owned(),
+        state: VolumeState::Ready.into(),
+        ..ClusterVolume::default()
+    };
+    // An omitted directory can still have an exported file, such as an env file.
+    for (mount, file, has_volume, is_refused) in [
+        ("./dir:/d", "/shop/other", false, true),
+        ("./dir:/d", "/shop/dir/app.env", false, true),
+        ("./dir:/d:ro", "/shop/other", false, true),
+        ("./dir:/d:ro", "/shop/dir/app.env", false, true),
+        ("./dir:/d", "/shop/other", true, false),
+        ("./new:/d", "/shop/other", false, false),
+    ] {
+        let compose = format!("services: {{s: {{image: i, volumes: ['{mount}']}}}}");
+        let mut source = MemoryProject::new(&compose);
+        source.files.insert(file, "");
+        source.omitted = Some("/shop/dir");
+        let mut stack = crate::load(&source, None).unwrap();
+
+        let volumes = Vec::from_iter(has_volume.then(|| kept.clone()));
+        let remote = Cluster { project_node: None, volumes, ..cluster() };
+        let error = deliver(&source, &mut stack, &remote).err().map(|error| error.to_string());
+        let message = error.unwrap_or_default();
+        assert_eq!(message.contains("the export omits"), is_refused, "{mount} {file}: {message}");
+    }
+}
+
+#[test]
 fn summary_has_one_line_per_kind() {
     let web = ("replicas: 2", "./file:/f, ./db:/db:ro");
     let db = ("", "./dir:/d, data:/v, /srv/db:/s, /etc/localtime:/etc/localtime");

@@ -221,15 +221,18 @@ impl Exported {
         Path::new(&path).is_file() && !written.any(is_same_file)
     }
 
-    /// Returns the deployed source if the export omitted `path` and the user has not added it.
-    pub(super) fn inherited(&self, path: &str) -> Option<&StackSource> {
+    /// Returns whether the export omitted `path` and the user has not added it.
+    pub(super) fn is_omitted(&self, path: &str) -> bool {
         if !self.manifest.omitted.contains(&relative(self.original_dir(), path)) {
-            return None;
+            return false;
         }
         // A directory with exported files exists, but lacks the rest of its contents.
-        let is_omitted =
-            self.manifest.has_files_in(path) || !Path::new(&self.locate(path)).exists();
-        self.deployed.as_ref().filter(|_| is_omitted)
+        self.manifest.has_files_in(path) || !Path::new(&self.locate(path)).exists()
+    }
+
+    /// Returns the deployed source if `path` [is omitted](Self::is_omitted).
+    pub(super) fn inherited(&self, path: &str) -> Option<&StackSource> {
+        self.deployed.as_ref().filter(|_| self.is_omitted(path))
     }
 }
 
@@ -253,8 +256,9 @@ pub(super) async fn complete_from_cluster(
         }
     }
 
-    for path in exported.manifest.omitted.iter().filter(|path| exported.manifest.has_files_in(path))
-    {
+    let is_partial =
+        |path: &&String| exported.deployed.is_some() && exported.manifest.has_files_in(path);
+    for path in exported.manifest.omitted.iter().filter(is_partial) {
         crate::ui::output::note(format!(
             "warning: the mount of {path:?} keeps its deployed files; to deploy the local files, \
              delete the path from \"omitted\" in {MANIFEST}"

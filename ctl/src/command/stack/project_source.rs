@@ -55,6 +55,10 @@ impl ProjectSource for ProjectInput {
         self.exported.as_ref()?.inherited(path)
     }
 
+    fn is_omitted(&self, path: &str) -> bool {
+        self.exported.as_ref().is_some_and(|exported| exported.is_omitted(path))
+    }
+
     fn load_options<'a>(&'a self, name: Option<&'a str>) -> LoadOptions<'a> {
         self.options(name)
     }

@@ -181,8 +181,38 @@ fn host_path_names_the_files_that_differ() {
     let volume = Volume::with(&[("same", "1"), ("edited", "1"), ("own", "1")]);
     let name = volume.path("").canonicalize().unwrap().display().to_string();
     let files = request(&[("same", "1"), ("edited", "2"), ("added", "2")]);
-    let actions = compare_host_path(&CompareVolumeFilesRequest { name, ..files }).unwrap();
+    let commit = CompareVolumeFilesRequest { name, ..files };
+    let actions = host_path::compare(&volume.0.path().join("record"), &commit).unwrap();
     assert_eq!(Vec::from_iter(actions.into_keys()), ["added", "edited"]);
+}
+
+#[test]
+fn host_path_names_deleted_files_until_they_are_gone_or_kept() {
+    let volume = Volume::with(&[("same", "1"), ("old", "1"), ("pulled", "1"), ("own", "1")]);
+    let name = volume.path("").canonicalize().unwrap().display().to_string();
+    let record_file = volume.0.path().join("records/path");
+    let commit =
+        |files: &[(&str, &str)]| CompareVolumeFilesRequest { name: name.clone(), ..request(files) };
+    let compare = |commit: &CompareVolumeFilesRequest| {
+        Vec::from_iter(host_path::compare(&record_file, commit).unwrap())
+    };
+
+    let first = commit(&[("same", "1"), ("old", "1"), ("pulled", "1")]);
+    host_path::record(&record_file, &first).unwrap();
+    fs::remove_file(volume.path("pulled")).unwrap();
+    let second = commit(&[("same", "1")]);
+    assert_eq!(compare(&second), [("old".to_owned(), FileAction::Delete)]);
+    assert_eq!(compare(&commit(&[])).len(), 2, "the commit deletes the whole directory");
+
+    let groups = Vec::from_iter((0..GROUPS).filter(|group| *group != group_of("old")));
+    let other_groups = CompareVolumeFilesRequest { groups, ..second.clone() };
+    assert!(compare(&other_groups).is_empty());
+    host_path::record(&record_file, &other_groups).unwrap();
+    assert_eq!(compare(&second).len(), 1);
+
+    host_path::record(&record_file, &second).unwrap();
+    assert!(compare(&second).is_empty());
+    assert_eq!(volume.read("old"), "1");
 }
 
 /// Writes an image with one layer in `dir`. Each regular file of `files` must have its contents.
