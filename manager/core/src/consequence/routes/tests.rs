@@ -171,7 +171,7 @@ fn port_that_is_not_left_out_is_harmless_or_needs_consent() {
     for (earlier, current, asks) in [
         (PortSpec { host_ip: "127.0.0.1".to_owned(), ..port(8080) }, closed(), false),
         (PortSpec { target_port: 22, ..port(8080) }, closed(), false),
-        (port(8080), app(&[restricted(), route("b.lan")]), false),
+        (port(8080), app(&[restricted(), route("b.lan")]), true),
         (port(8080), with_port(&[restricted()], port(8081)), false),
         (PortSpec { extra_ports: 5, ..port(8080) }, closed(), true),
     ] {
@@ -194,6 +194,41 @@ fn port_does_not_bypass_the_rule_for_one_path() {
         for (fixture, outcome) in ways_back(&deployed) {
             assert_eq!(outcome.asked == [Kind::PublicRoute], asks, "{outcome:?}");
             assert!(asks || fixture.spec("app_web").ports.is_empty(), "{outcome:?}");
+        }
+    }
+}
+
+#[test]
+fn port_stays_closed_beside_an_open_host_and_after_a_change_of_port() {
+    let both_hosts = [restricted(), route("b.lan")];
+    for (earlier, current) in [
+        (both_hosts.to_vec(), both_hosts.to_vec()),
+        (vec![route("b.lan")], both_hosts.to_vec()),
+        (vec![route("a.lan")], vec![HttpRoute { port: 81, ..restricted() }]),
+    ] {
+        let deployed = Fixture::new(&[with_port(&earlier, port(8080)), app(&current)]);
+        for (fixture, outcome) in ways_back(&deployed) {
+            assert!(outcome.asked.is_empty(), "{outcome:?}");
+            assert!(fixture.spec("app_web").ports.is_empty(), "{outcome:?}");
+        }
+    }
+}
+
+#[test]
+fn earlier_version_that_is_open_on_another_host_and_port_needs_consent() {
+    let mut moved = app(&[HttpRoute { port: 81, ..restricted() }]);
+    let task = declared(&mut moved, "web").task.get_or_insert_default();
+    task.container.get_or_insert_default().image = "web:2".to_owned();
+
+    for (earlier, asks) in [
+        (with_port(&[], port(8080)), true),
+        (app(&[route("old.lan")]), true),
+        (app(&[HttpRoute { host: "old.lan".to_owned(), ..restricted() }]), false),
+        (app(&[route("a.lan")]), false),
+        (app(&[]), false),
+    ] {
+        for (_, outcome) in ways_back(&Fixture::new(&[earlier, moved.clone()])) {
+            assert_eq!(outcome.asked == [Kind::PublicRoute], asks, "{outcome:?}");
         }
     }
 }

@@ -5,10 +5,12 @@
 //! A backend that clients now reach only through restricted routes stays protected: its routes on
 //! other hosts get the rules too, and its port is not published. A route stays open if its location is
 //! public now, or if the earlier revision already had those rules beside it. If only some paths of a backend
-//! are restricted, those paths get the rules on the other hosts, and the port is not published either.
+//! are restricted, those paths get the rules on the other hosts. No port with a restricted route is
+//! published anew, even beside an open host, because clients of that port choose their `Host` header.
 
 mod comparison;
 mod layout;
+mod moved_backends;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +21,7 @@ use shoal_proto::spec::route::{AuthUrl, parse_range};
 use shoal_proto::v1::{HttpRoute, ServiceSpec};
 
 use self::comparison::{Comparison, Edits};
+pub(super) use self::layout::RouteIndex;
 use self::layout::{Layout, Routed};
 use crate::clock_random::Context;
 use crate::rules::budget::Exhausted;
@@ -65,6 +68,8 @@ pub(crate) struct CurrentRules<'a> {
     guards: Vec<Routed<'a>>,
     /// The restricted routes of the backends that are open at other paths.
     path_guards: Vec<Routed<'a>>,
+    /// All restricted routes whose backends are not published.
+    unpublished: Vec<Routed<'a>>,
     ingress_ports: [u16; 2],
 }
 
@@ -87,6 +92,7 @@ impl<'a> CurrentRules<'a> {
         Some(Self {
             path_guards: current.path_guards(&guards),
             guards,
+            unpublished: current.unpublished_routes().into_values().flatten().collect(),
             current,
             unchanged: unchanged.map(|service| &*service.spec).collect(),
             ingress_ports: super::settings(store).ports(),
@@ -104,6 +110,7 @@ impl<'a> CurrentRules<'a> {
         let mut lost =
             comparison.lost_by_routes().unwrap_or_else(|Exhausted| vec![LostRules::unknown()]);
         lost.extend(comparison.lost_by_ports());
+        lost.extend(moved_backends::lost(self, &comparison.next));
         lost
     }
 

@@ -82,11 +82,45 @@ pub(super) struct Comparison<'a> {
     rules: &'a CurrentRules<'a>,
     restored: Layout<'a>,
     /// The restored and the unchanged services.
-    next: Layout<'a>,
+    pub(super) next: Layout<'a>,
     /// The current route of each protected backend, by that backend's place in `next`.
     guards: BTreeMap<Backend<'a>, Routed<'a>>,
     /// All restricted routes of those backends in `guards` that are open at other paths.
     path_guards: BTreeMap<Backend<'a>, Vec<Routed<'a>>>,
+    /// A current restricted route of each backend in `next` that must not be published.
+    port_guards: BTreeMap<Backend<'a>, Routed<'a>>,
+}
+
+/// Returns the restricted routes that no published port bypasses now, by their backends in `next`.
+/// These include the port on which the restored version of the same service gets their requests.
+fn port_guards<'a>(
+    rules: &CurrentRules<'a>,
+    next: &Layout<'a>,
+) -> BTreeMap<Backend<'a>, Routed<'a>> {
+    let now = &rules.current;
+    let mut same_ports = BTreeMap::new();
+    let mut other_ports: BTreeMap<Backend<'a>, Vec<Routed<'a>>> = BTreeMap::new();
+    for guard in rules.unpublished.iter().copied() {
+        if !next.specs.contains_key(guard.service) {
+            continue;
+        }
+        same_ports.extend(next.backend(guard).map(|backend| (backend, guard)));
+
+        let successor = next.routes.serving(&guard.route.host, &guard.route.path).copied();
+        let successor = successor.filter(|successor| successor.service == guard.service);
+        if let Some(backend) = successor.and_then(|successor| next.backend(successor))
+            && !now.is_on_host(backend)
+        {
+            other_ports.entry(backend).or_default().push(guard);
+        }
+    }
+
+    // A port that is published now stays published.
+    now.take_published(&mut other_ports);
+    for (backend, guards) in other_ports {
+        same_ports.entry(backend).or_insert(guards[0]);
+    }
+    same_ports
 }
 
 impl<'a> Comparison<'a> {
@@ -106,7 +140,11 @@ impl<'a> Comparison<'a> {
                 path_guards.entry(backend).or_default().push(guard);
             }
         }
-        Self { rules, restored: Layout::new(restored.iter().copied()), next, guards, path_guards }
+
+        let mut port_guards = port_guards(rules, &next);
+        port_guards.extend(guards.clone());
+        let restored = Layout::new(restored.iter().copied());
+        Self { rules, restored, next, guards, path_guards, port_guards }
     }
 
     /// Returns the rules that the restored routes lack.
@@ -118,12 +156,13 @@ impl<'a> Comparison<'a> {
     /// Returns the rules of the protected backends that clients would reach without a route.
     pub(super) fn lost_by_ports(&self) -> Vec<LostRules> {
         let published = self.next.ports().filter_map(|(name, port)| self.opened_by(name, port));
-        let on_host = self.guards.keys().copied().filter(|backend| self.next.is_on_host(*backend));
+        let on_host =
+            self.port_guards.keys().copied().filter(|backend| self.next.is_on_host(*backend));
         let opened: BTreeSet<Backend<'a>> = published.chain(on_host).collect();
 
         let lost = opened.into_iter().filter_map(|backend| {
-            let Routed { service, route } = *self.guards.get(&backend)?;
-            let address = format!("port {} of service {service}", route.port);
+            let Routed { service, route } = *self.port_guards.get(&backend)?;
+            let address = format!("port {} of service {service}", backend.1);
             LostRules::between(address, route, &HttpRoute::default())
         });
         lost.collect()
@@ -132,7 +171,7 @@ impl<'a> Comparison<'a> {
     /// Returns a protected backend that `port` of `service` publishes.
     fn opened_by(&self, service: &'a str, port: &PortSpec) -> Option<Backend<'a>> {
         let exposed = self.next.exposed_by(service, port)?;
-        self.guards.range(exposed).next().map(|(backend, _)| *backend)
+        self.port_guards.range(exposed).next().map(|(backend, _)| *backend)
     }
 
     /// Returns the restored routes to a protected backend at locations that do not lead to it now.
@@ -306,14 +345,16 @@ impl<'a> Comparison<'a> {
                 if port.target_ports().count() > 1 {
                     continue;
                 }
-                let guard = self.guards[&backend];
+                let guard = self.port_guards[&backend];
                 let address = address(&guard.route.host, &guard.route.path);
 
                 if !reachable.contains(&backend) {
                     let has_rules =
                         guard.route.forward_auth.is_none() || has_auth_service(guard.route);
-                    // The guard's route alone would not serve the backend's open paths.
-                    let is_enough = has_rules && !self.path_guards.contains_key(&backend);
+                    // The guard's route alone would not serve the backend's open paths and hosts.
+                    let is_only_way = self.guards.contains_key(&backend)
+                        && !self.path_guards.contains_key(&backend);
+                    let is_enough = has_rules && is_only_way;
                     if !(can_add_routes && is_enough && self.has_room_for(guard, backend)) {
                         continue;
                     }

@@ -21,14 +21,14 @@ pub(super) struct Routed<'a> {
 }
 
 /// Values by the host and the path of a route.
-pub(super) struct RouteIndex<'a, T>(BTreeMap<&'a str, BTreeMap<&'a str, T>>);
+pub(crate) struct RouteIndex<'a, T>(BTreeMap<&'a str, BTreeMap<&'a str, T>>);
 
 impl<'a, T> RouteIndex<'a, T> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(BTreeMap::new())
     }
 
-    pub(super) fn insert(&mut self, host: &'a str, path: &'a str, value: T) {
+    pub(crate) fn insert(&mut self, host: &'a str, path: &'a str, value: T) {
         self.0.entry(host).or_default().insert(path.trim_end_matches('/'), value);
     }
 
@@ -56,7 +56,7 @@ impl<'a, T> RouteIndex<'a, T> {
     }
 
     /// Returns the value of the route that gets the requests for a host and path.
-    pub(super) fn serving(&self, host: &str, path: &str) -> Option<&T> {
+    pub(crate) fn serving(&self, host: &str, path: &str) -> Option<&T> {
         self.tables(host).into_iter().flatten().find_map(|paths| {
             let mut prefixes = successors(Some(path), |path| Some(path.rsplit_once('/')?.0));
             prefixes.find_map(|prefix| paths.get(prefix))
@@ -173,12 +173,18 @@ impl<'a> Layout<'a> {
         published
     }
 
+    /// Returns the restricted routes by their backends, unless clients can also connect directly.
+    pub(super) fn unpublished_routes(&self) -> BTreeMap<Backend<'a>, Vec<Routed<'a>>> {
+        let mut routes = self.restricted_routes();
+        self.take_published(&mut routes);
+        routes.retain(|backend, _| !self.is_on_host(*backend));
+        routes
+    }
+
     /// Returns the widest route of each protected backend, which is one that clients reach only
     /// through restricted routes. An open path below such a route, as for a webhook, does not count.
     pub(super) fn guards(&self) -> Vec<Routed<'a>> {
-        let mut protected = self.restricted_routes();
-        self.take_published(&mut protected);
-        protected.retain(|backend, _| !self.is_on_host(*backend));
+        let mut protected = self.unpublished_routes();
 
         let mut restricted = RouteIndex::new();
         for routed in protected.values().flatten().copied() {
@@ -201,9 +207,7 @@ impl<'a> Layout<'a> {
     /// Returns the restricted routes of each backend that is only partly open, such as a public site
     /// with a rule for `/admin`. `guards` are the result of [`Self::guards`].
     pub(super) fn path_guards(&self, guards: &[Routed<'a>]) -> Vec<Routed<'a>> {
-        let mut partly_open = self.restricted_routes();
-        self.take_published(&mut partly_open);
-        partly_open.retain(|backend, _| !self.is_on_host(*backend));
+        let mut partly_open = self.unpublished_routes();
         for backend in guards.iter().filter_map(|guard| self.backend(*guard)) {
             partly_open.remove(&backend);
         }
