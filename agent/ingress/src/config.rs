@@ -36,8 +36,8 @@ pub struct RoutedService {
     pub name: String,
     /// The routes and their password files.
     pub routes: ProxyRoutes,
-    /// Addresses of the ready tasks.
-    pub addresses: Vec<Ipv4Addr>,
+    /// The address and the spec version of each ready task.
+    pub tasks: Vec<(Ipv4Addr, u64)>,
 }
 
 impl IngressConfig {
@@ -87,15 +87,18 @@ impl IngressConfig {
             cluster_addresses: Some(self.cluster_addresses.clone()),
             ..ProxyUpdate::default()
         };
-        for RoutedService { name, routes, addresses } in services {
+        for RoutedService { name, routes, tasks } in services {
             update.routes.insert(name.clone(), routes.clone());
-            if !addresses.is_empty() {
-                let addresses = addresses.iter().map(ToString::to_string).collect();
-                update.endpoints.insert(name.clone(), ProxyEndpoints { addresses });
+            if !tasks.is_empty() {
+                let addresses = tasks.iter().map(|(address, _)| address.to_string()).collect();
+                let spec_versions = tasks.iter().map(|(_, version)| *version).collect();
+                update.endpoints.insert(name.clone(), ProxyEndpoints { addresses, spec_versions });
             }
         }
 
-        let routes = update.routes.values().flat_map(|service| &service.routes);
+        let current = update.routes.values().flat_map(|service| &service.routes);
+        let former = update.routes.values().flat_map(|service| &service.former_routes);
+        let routes = current.chain(former.flat_map(|version| &version.routes));
         let mut settings = routes.flat_map(|route| {
             let of_auth = route.forward_auth.as_ref().and_then(|auth| auth.backend_tls.as_ref());
             route.backend_tls.iter().chain(of_auth)
@@ -150,10 +153,12 @@ mod tests {
         for (id, name, tasks) in [("1", "a", 0), ("1", "a", 2), ("1", "b", 1), ("2", "a", 1)] {
             let route = HttpRoute { port: 80, ..HttpRoute::default() };
             let routes = ProxyRoutes { routes: vec![route], ..ProxyRoutes::default() };
-            let addresses = (0..tasks).map(Ipv4Addr::from_bits).collect();
+            let ready = (0..tasks).map(|number| (Ipv4Addr::from_bits(number), 1)).collect();
             let mut config = IngressConfig::default();
-            config
-                .set_service(id, Some(RoutedService { name: name.to_owned(), routes, addresses }));
+            config.set_service(
+                id,
+                Some(RoutedService { name: name.to_owned(), routes, tasks: ready }),
+            );
             for id in (0..tasks).map(|number| number.to_string()) {
                 let certificate = ProxyCertificate {
                     id: id.clone(),

@@ -55,10 +55,11 @@ impl Targets {
             self.routes.remove(&(route.host.clone(), route.path.clone()));
         }
 
-        for service in after.iter().filter(|service| !service.addresses.is_empty()) {
+        for service in after.iter().filter(|service| !service.tasks.is_empty()) {
             for route in &service.routes.routes {
                 let Some(port) = route.target_port() else { continue };
-                let addresses = service.addresses.iter().copied().map(IpAddr::V4).collect();
+                let addresses =
+                    service.tasks.iter().map(|(address, _)| IpAddr::V4(*address)).collect();
                 let target =
                     Target { port, http2: route.http2, tls: route.backend_tls.clone(), addresses };
                 self.routes.insert((route.host.clone(), route.path.clone()), target);

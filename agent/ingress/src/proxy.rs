@@ -51,7 +51,9 @@ use tokio_util::task::TaskTracker;
 
 use self::balancer::Balancer;
 use self::budget::Budget;
-pub use self::config::{CertificatePem, Change, ConfigError, Redirect, Route, Scheme, Settings};
+pub use self::config::{
+    CertificatePem, Change, ConfigError, FormerBackend, Redirect, Route, Scheme, Settings,
+};
 pub use self::forward_auth::ForwardAuth;
 use self::health_check::HealthCheck;
 pub(crate) use self::health_check::Unhealthy;
@@ -166,8 +168,8 @@ impl Proxy {
             Change::ClusterAddresses(addresses) => state.write().cluster_addresses = addresses,
             Change::NodeId(id) => state.write().node_id = id,
             Change::Routes { host, routes } => state.write().routes.set(host, routes)?,
-            Change::Endpoints { service, addresses } => {
-                state.write().services.entry(service).or_default().set(&addresses);
+            Change::Endpoints { service, tasks } => {
+                state.write().services.entry(service).or_default().set(&tasks);
             }
             Change::RemoveService(service) => {
                 if let Some(balancer) = state.write().services.remove(&service) {

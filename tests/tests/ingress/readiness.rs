@@ -84,6 +84,37 @@ fn update_waits_for_ports_that_were_open_and_rolls_back_without_them() {
 }
 
 #[test]
+fn tasks_get_requests_on_the_port_of_their_own_version() {
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let deploy = |text: &str, flag: &str| {
+        agent.must(&["stack", "deploy", "-f", &agent.file("rb.yml", text), flag, "rb"]);
+    };
+    deploy(&site("first", SERVE, &[80], "1m"), "--timeout=2m");
+    until_served(&agent, "first");
+
+    let slow = "until test -e /dev/shm/go; do sleep 0.1; done; exec httpd -f -p 81 -h /tmp";
+    deploy(&site("moved", slow, &[80], "5m").replace("port: 80", "port: 81"), "--detach");
+    let tasks = || agent.must(&["service", "ps", "--no-trunc", "rb_web"]);
+    until("the tasks wait", tasks, |tasks| tasks.matches("waiting for port 81").count() == 2);
+    assert_eq!(request(&agent), "first");
+
+    for container in agent.must(&["ps", "-q"]).lines() {
+        // The old tasks stop as soon as the new tasks are ready.
+        let _ = agent.ctl(&["exec", container, "touch", "/dev/shm/go"]);
+    }
+    let page = || {
+        let page = request(&agent);
+        assert!(page == "first" || page == "moved", "{page}");
+        page
+    };
+    until("the new version serves", page, |page| page == "moved");
+}
+
+#[test]
 #[ignore = "make acceptance"]
 fn closed_ports_do_not_keep_a_working_route_down() {
     let _turn = serial_guard();

@@ -60,7 +60,9 @@ pub(super) fn assign(node: &Node, assigned: &Assigned) {
         let address =
             endpoint.and_then(|endpoint| assigned.routed_address(service, endpoint, &node_id));
         let is_on_host = endpoint.is_some_and(|endpoint| endpoint.host_network);
-        Some((task.id.clone(), RoutedTask { service: Arc::clone(service), address, is_on_host }))
+        let service = Arc::clone(service);
+        let routed = RoutedTask { service, spec_version: task.spec_version, address, is_on_host };
+        Some((task.id.clone(), routed))
     });
     let new: BTreeMap<_, _> = routed.collect();
     if *node.routed_ports.borrow() != new {
@@ -163,7 +165,7 @@ impl PortWatcher {
 }
 
 fn target_ports(task: &RoutedTask) -> BTreeSet<u16> {
-    task.service.routes.iter().filter_map(HttpRoute::target_port).collect()
+    task.routes().iter().filter_map(HttpRoute::target_port).collect()
 }
 
 /// Returns whether a task is expected to open a port. What it has reported about the port stands.
@@ -307,7 +309,7 @@ async fn check_tls(task: &RoutedTask, port: u16, known: &[RoutedPort]) -> BTreeM
     let files = &task.service.password_files;
     let mut probes = BTreeMap::new();
 
-    for route in &task.service.routes {
+    for route in task.routes() {
         let Some((key, address)) = route.tls_check_key().zip(task.address) else { continue };
         // A restarted agent lacks the files until a manager sends them.
         let has_ca = route.backend_ca().is_none_or(|ca| files.contains_key(&ca.payload_id));

@@ -2,6 +2,7 @@
 //! host.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use shoal_proto::api::time::std_duration;
@@ -13,8 +14,8 @@ use shoal_proto::v1::{
 use crate::backend_tls::{TlsClient, set_system_roots};
 use crate::control::difference;
 use crate::proxy::{
-    CertificatePem, Change, ClusterAddresses, DashboardHost, ForwardAuth, IdentityHeaders,
-    Maintenance, RateLimit, Redirect, Route, Settings,
+    CertificatePem, Change, ClusterAddresses, DashboardHost, FormerBackend, ForwardAuth,
+    IdentityHeaders, Maintenance, RateLimit, Redirect, Route, Settings,
 };
 
 /// The configuration that the proxy has applied.
@@ -37,9 +38,11 @@ impl Config {
         changes.extend(update.settings.as_ref().map(settings));
 
         for (service, endpoints) in update.endpoints {
-            let addresses = endpoints.addresses.iter().flat_map(|text| text.parse()).collect();
+            let tasks = endpoints.addresses.iter().zip(&endpoints.spec_versions);
+            let tasks = tasks.filter_map(|(text, version)| Some((text.parse().ok()?, *version)));
+            let tasks: Vec<(IpAddr, u64)> = tasks.collect();
             set(&mut self.applied.endpoints, &service, endpoints);
-            changes.push(Change::Endpoints { service, addresses });
+            changes.push(Change::Endpoints { service, tasks });
         }
 
         for (host, new) in update.certificates {
@@ -76,6 +79,7 @@ impl Config {
 
             let mut pages = BTreeMap::new();
             let identity_headers = IdentityHeaders::of(&new.routes);
+            let mut former = former_backends(&new);
             // A route without a host only keeps the endpoints of an auth service.
             for spec in new.routes.iter().filter(|spec| !spec.host.is_empty()) {
                 let maintenance = spec.maintenance(&new.maintenance).and_then(|entry| {
@@ -83,7 +87,13 @@ impl Config {
                     pages.entry(&entry.host).or_insert_with(render).clone()
                 });
                 let identity_headers = identity_headers.clone();
-                let route = Route { maintenance, identity_headers, ..route(&service, spec, &new) };
+                let location = (spec.host.as_str(), spec.path.as_str());
+                let route = Route {
+                    maintenance,
+                    identity_headers,
+                    former_backends: former.remove(&location).unwrap_or_default(),
+                    ..route(&service, spec, &new)
+                };
                 self.hosts.entry(spec.host.clone()).or_default().push(route);
                 changed_hosts.insert(spec.host.clone());
             }
@@ -138,6 +148,25 @@ fn settings(settings: &IngressSettings) -> Change {
     })
 }
 
+/// Returns [`Route::former_backends`] by the host and the path of each route.
+fn former_backends(all: &ProxyRoutes) -> BTreeMap<(&str, &str), BTreeMap<u64, FormerBackend>> {
+    let mut backends: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+    for former in &all.former_routes {
+        for spec in &former.routes {
+            let Some(port) = spec.target_port() else { continue };
+            let by_version = backends.entry((spec.host.as_str(), spec.path.as_str())).or_default();
+            let backend = FormerBackend { port, tls: tls_client(spec, all) };
+            by_version.insert(former.spec_version, backend);
+        }
+    }
+    backends
+}
+
+fn tls_client(spec: &HttpRoute, all: &ProxyRoutes) -> Option<Arc<TlsClient>> {
+    let tls = spec.backend_tls.as_ref()?;
+    Some(Arc::new(TlsClient::new(tls, &spec.host, &all.password_files)))
+}
+
 /// Converts a route that the managers have validated.
 fn route(service: &str, spec: &HttpRoute, all: &ProxyRoutes) -> Route {
     let status = u16::try_from(spec.redirect_status).unwrap_or_default();
@@ -147,10 +176,8 @@ fn route(service: &str, spec: &HttpRoute, all: &ProxyRoutes) -> Route {
         port: spec.target_port().unwrap_or_default(),
         tls: spec.tls() != RouteTls::None,
         http2: spec.http2,
-        backend_tls: spec
-            .backend_tls
-            .as_ref()
-            .map(|tls| TlsClient::new(tls, &spec.host, &all.password_files).into()),
+        backend_tls: tls_client(spec, all),
+        former_backends: BTreeMap::new(),
         strip_prefix: spec.strip_prefix,
         redirect: (!spec.redirect.is_empty())
             .then(|| Redirect { url: spec.redirect.clone(), status }),

@@ -11,7 +11,7 @@ use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::endpoint::{Endpoint, Target};
+use super::endpoint::{Endpoint, Outage, Targets};
 use super::rejection::Rejection;
 
 /// How long other endpoints are preferred after a failed attempt to connect.
@@ -33,16 +33,20 @@ struct State {
 
 impl Balancer {
     /// Replaces the endpoints, and closes the idle connections to those that were removed.
-    pub(super) fn set(&self, addresses: &[IpAddr]) {
-        let mut previous = HashMap::new();
+    pub(super) fn set(&self, tasks: &[(IpAddr, u64)]) {
+        let mut previous: HashMap<(IpAddr, u64), Arc<Endpoint>> = HashMap::new();
         self.state.modify(|state| {
-            previous.extend(state.endpoints.drain(..).map(|endpoint| (endpoint.address, endpoint)));
+            for endpoint in state.endpoints.drain(..) {
+                previous.insert((endpoint.address, endpoint.spec_version), endpoint);
+            }
             if !previous.is_empty() {
                 state.emptied = Some(Instant::now());
             }
-            state.endpoints.extend(addresses.iter().map(|address| {
-                previous.remove(address).unwrap_or_else(|| Arc::new(Endpoint::new(*address)))
-            }));
+            for &(address, version) in tasks {
+                let known = previous.remove(&(address, version));
+                let endpoint = known.unwrap_or_else(|| Arc::new(Endpoint::new(address, version)));
+                state.endpoints.push(endpoint);
+            }
         });
         previous.values().for_each(|endpoint| endpoint.close_pools());
     }
@@ -60,15 +64,20 @@ impl Balancer {
 
     /// Chooses the endpoint that `cookie` names, or else the less busy of the next two in turn. If
     /// all endpoints are failing, chooses the endpoint that has had the longest time to recover.
-    pub(super) fn choose(&self, target: Target, cookie: Option<&str>) -> Option<Arc<Endpoint>> {
+    pub(super) fn choose(
+        &self,
+        targets: Targets<'_>,
+        cookie: Option<&str>,
+    ) -> Option<Arc<Endpoint>> {
         let state = self.state.borrow();
         let endpoints = &state.endpoints;
         if endpoints.len() <= 1 {
             return endpoints.first().cloned();
         }
 
-        let last_failure = |endpoint: &&Arc<Endpoint>| Some(endpoint.outage(target)?.last_failure);
-        let works = |endpoint: &&Arc<Endpoint>| !is_avoided(endpoint, target);
+        let last_failure =
+            |endpoint: &&Arc<Endpoint>| Some(outage(endpoint, targets)?.last_failure);
+        let works = |endpoint: &&Arc<Endpoint>| !is_avoided(endpoint, targets);
         let in_turn = || {
             let (before, after) =
                 endpoints.split_at(self.turn.fetch_add(1, Relaxed) % endpoints.len());
@@ -85,21 +94,20 @@ impl Balancer {
     }
 
     /// Returns whether an endpoint other than `chosen` has not failed recently.
-    pub(super) fn has_alternative(&self, target: Target, chosen: &Endpoint) -> bool {
+    pub(super) fn has_alternative(&self, targets: Targets<'_>, chosen: &Endpoint) -> bool {
         let state = self.state.borrow();
         state
             .endpoints
             .iter()
-            .any(|other| other.address != chosen.address && !is_avoided(other, target))
+            .any(|other| other.address != chosen.address && !is_avoided(other, targets))
     }
 
     /// Returns whether some endpoint has not failed since `time`.
-    pub(super) fn has_untried(&self, target: Target, time: Instant) -> bool {
+    pub(super) fn has_untried(&self, targets: Targets<'_>, time: Instant) -> bool {
         let state = self.state.borrow();
-        state
-            .endpoints
-            .iter()
-            .any(|endpoint| endpoint.outage(target).is_none_or(|outage| outage.last_failure < time))
+        state.endpoints.iter().any(|endpoint| {
+            outage(endpoint, targets).is_none_or(|outage| outage.last_failure < time)
+        })
     }
 
     /// Waits for an endpoint, until `hold` after the service lost its last endpoint.
@@ -116,6 +124,10 @@ impl Balancer {
     }
 }
 
-fn is_avoided(endpoint: &Endpoint, target: Target) -> bool {
-    endpoint.outage(target).is_some_and(|outage| outage.last_failure.elapsed() <= AVOID_INTERVAL)
+fn outage(endpoint: &Endpoint, targets: Targets<'_>) -> Option<Outage> {
+    endpoint.outage(targets.at(endpoint))
+}
+
+fn is_avoided(endpoint: &Endpoint, targets: Targets<'_>) -> bool {
+    outage(endpoint, targets).is_some_and(|outage| outage.last_failure.elapsed() <= AVOID_INTERVAL)
 }

@@ -41,8 +41,9 @@ pub enum Change {
     Endpoints {
         /// The name that [`Route::service`] refers to.
         service: String,
-        /// The addresses of its healthy tasks. When the list becomes empty, requests are held.
-        addresses: Vec<IpAddr>,
+        /// The address and the spec version of each healthy task. When the list becomes empty,
+        /// requests are held.
+        tasks: Vec<(IpAddr, u64)>,
     },
     /// Removes a service. Its requests fail at once instead of being held.
     RemoveService(String),
@@ -89,6 +90,8 @@ pub struct Route {
     pub http2: bool,
     /// The client for TLS to the tasks. `None` for plain HTTP.
     pub backend_tls: Option<std::sync::Arc<crate::TlsClient>>,
+    /// Replaces `port` and `backend_tls` for the tasks of other spec versions, by version.
+    pub former_backends: BTreeMap<u64, FormerBackend>,
     /// Whether to remove the prefix from the path.
     pub strip_prefix: bool,
     /// A redirect to send instead of forwarding the request.
@@ -121,6 +124,15 @@ pub struct Route {
     pub sticky_cookie: Option<String>,
     /// Whether to log the requests.
     pub access_log: bool,
+}
+
+/// How a route reaches the tasks that an update has yet to replace.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FormerBackend {
+    /// The container port.
+    pub port: u16,
+    /// The client for TLS to the tasks. `None` for plain HTTP.
+    pub tls: Option<Arc<crate::TlsClient>>,
 }
 
 /// The target of a redirect route.

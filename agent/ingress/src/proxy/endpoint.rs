@@ -22,6 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use self::socket::{FAILOVER_TIMEOUT, Socket, SocketHandle};
 use self::stream::Stream;
+use super::Route;
 use super::body::RequestBody;
 use super::listener::MAX_BUFFER_BYTES;
 use crate::backend_tls::{TlsClient, TlsFailure};
@@ -56,6 +57,7 @@ impl Drop for IdleSince {
 
 pub(super) struct Endpoint {
     pub(super) address: IpAddr,
+    pub(super) spec_version: u64,
     /// The value of the sticky cookie, which is the same on all nodes.
     pub(super) cookie: String,
     /// Its reference count grows with the requests that wait for response headers.
@@ -71,6 +73,29 @@ pub(super) struct Target {
     pub(super) is_http2: bool,
     /// Identifies the TLS settings.
     pub(super) tls: Option<u64>,
+}
+
+/// The targets of one request, which depend on the spec version of the task.
+#[derive(Clone, Copy)]
+pub(super) struct Targets<'a> {
+    pub(super) route: &'a Route,
+    pub(super) is_http2: bool,
+}
+
+impl<'a> Targets<'a> {
+    /// Returns the target for `endpoint`.
+    pub(super) fn at(self, endpoint: &Endpoint) -> Target {
+        let (port, tls) = self.backend(endpoint);
+        Target { port, is_http2: self.is_http2, tls: tls.map(|tls| tls.id) }
+    }
+
+    /// Returns the port of `endpoint`, and the TLS client if the port needs one.
+    pub(super) fn backend(self, endpoint: &Endpoint) -> (u16, Option<&'a TlsClient>) {
+        match self.route.former_backends.get(&endpoint.spec_version) {
+            Some(former) => (former.port, former.tls.as_deref()),
+            None => (self.route.port, self.route.backend_tls.as_deref()),
+        }
+    }
 }
 
 /// Why a connection could not be opened.
@@ -107,10 +132,11 @@ enum Sender {
 }
 
 impl Endpoint {
-    pub(super) fn new(address: IpAddr) -> Self {
+    pub(super) fn new(address: IpAddr, spec_version: u64) -> Self {
         let digest = digest(&SHA256, address.to_string().as_bytes());
         Self {
             address,
+            spec_version,
             cookie: BASE64_URL_SAFE_NO_PAD.encode(&digest.as_ref()[..12]),
             pending: Arc::default(),
             pools: Mutex::default(),

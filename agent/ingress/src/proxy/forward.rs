@@ -15,7 +15,7 @@ use super::Route;
 use super::balancer::Balancer;
 use super::body::{RequestBody, Upload};
 use super::endpoint::socket::{FAILOVER_TIMEOUT, SILENCE_TIMEOUT, SocketHandle};
-use super::endpoint::{ConnectError, Endpoint, Lease, Target};
+use super::endpoint::{ConnectError, Endpoint, Lease, Targets};
 use super::rejection::Rejection;
 
 const DEFAULT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,24 +58,21 @@ impl Destination<'_> {
         let is_repeatable = upload.is_none() && request.method().is_safe();
         let is_small = request.body().size_hint().upper().is_some_and(|n| n <= SMALL_BODY_BYTES)
             && !request.headers().contains_key(header::UPGRADE);
-        let target = Target {
-            port: self.route.port,
-            is_http2: request.version() == Version::HTTP_2,
-            tls: self.route.backend_tls.as_ref().map(|tls| tls.id),
-        };
+        let targets = Targets { route: self.route, is_http2: request.version() == Version::HTTP_2 };
 
         let mut max_idle = if is_repeatable { POOL_TIMEOUT } else { SHORT_POOL_TIMEOUT };
         let mut failures = 0;
         // Connections to lost nodes count toward the response timeout, not toward `MAX_ATTEMPTS`.
         let mut losses = 0_u32;
         while failures < MAX_ATTEMPTS {
-            let chosen = self.balancer.choose(target, self.cookie);
-            let mut lease =
-                match chosen.as_ref().and_then(|endpoint| endpoint.reuse(target, max_idle)) {
-                    Some(lease) => lease,
-                    // Boxed to keep the future of every request small.
-                    None => Box::pin(self.connect(target, chosen)).await?,
-                };
+            let chosen = self.balancer.choose(targets, self.cookie);
+            let reused =
+                chosen.as_ref().and_then(|endpoint| endpoint.reuse(targets.at(endpoint), max_idle));
+            let mut lease = match reused {
+                Some(lease) => lease,
+                // Boxed to keep the future of every request small.
+                None => Box::pin(self.connect(targets, chosen)).await?,
+            };
 
             // A live task with a full receive buffer or accept queue takes no data either, so the
             // response timeout must come first.
@@ -107,7 +104,7 @@ impl Destination<'_> {
             };
 
             if lease.socket.is_lost() {
-                lease.endpoint.record_failure(target);
+                lease.endpoint.record_failure(targets.at(&lease.endpoint));
                 losses += 1;
             } else {
                 failures += 1;
@@ -135,17 +132,16 @@ impl Destination<'_> {
     /// `hold_timeout` of an outage, and for the response timeout if the tasks may only be busy.
     async fn connect(
         &self,
-        target: Target,
+        targets: Targets<'_>,
         mut chosen: Option<Arc<Endpoint>>,
     ) -> Result<Lease, Rejection> {
-        let tls = self.route.backend_tls.as_deref();
         let started = Instant::now();
         let hold = self.route.hold_timeout.unwrap_or(DEFAULT_HOLD_TIMEOUT);
         let mut failures = 0;
         let mut may_be_busy = false;
 
         loop {
-            let next = chosen.take().or_else(|| self.balancer.choose(target, self.cookie));
+            let next = chosen.take().or_else(|| self.balancer.choose(targets, self.cookie));
             let Some(endpoint) = next else {
                 let remaining = hold.saturating_sub(started.elapsed());
                 let held = tokio::time::timeout(remaining, self.balancer.wait(hold));
@@ -153,11 +149,13 @@ impl Destination<'_> {
                 continue;
             };
 
+            let target = targets.at(&endpoint);
+            let (_, tls) = targets.backend(&endpoint);
             let _pending = endpoint.pending.clone();
             // One lost packet must not move a sticky session.
             let is_short = failures < MAX_SHORT_CONNECTS
                 && self.cookie != Some(endpoint.cookie.as_str())
-                && self.balancer.has_alternative(target, &endpoint);
+                && self.balancer.has_alternative(targets, &endpoint);
             let timeout = if is_short { SHORT_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
             let error = match endpoint.connect(target, tls, timeout, self.response_timeout()).await
             {
@@ -170,7 +168,7 @@ impl Destination<'_> {
             failures += 1;
             may_be_busy |= matches!(error, ConnectError::Silent);
             let may_retry = failures < MAX_ATTEMPTS || started.elapsed() < hold;
-            if self.balancer.has_untried(target, started) && may_retry {
+            if self.balancer.has_untried(targets, started) && may_retry {
                 continue;
             }
 

@@ -120,8 +120,8 @@ impl Fixture {
     }
 
     fn set_tasks(&self, addresses: &[&str]) {
-        let addresses = addresses.iter().map(|address| address.parse().unwrap()).collect();
-        self.proxy.apply(Change::Endpoints { service: "web".to_owned(), addresses }).unwrap();
+        let tasks = addresses.iter().map(|address| (address.parse().unwrap(), 1)).collect();
+        self.proxy.apply(Change::Endpoints { service: "web".to_owned(), tasks }).unwrap();
     }
 
     fn trust(&self, range: &str) {

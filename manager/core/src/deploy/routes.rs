@@ -2,18 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use shoal_proto::Feature;
 use shoal_proto::v1::{HttpRoute, RouteTls, ServiceSpec};
 
 use super::validate::invalid;
 use super::{DeployError, SpecError};
 use crate::rules::ingress::{self, backends};
-use crate::store::{Change, Changes, Claim, Conflict, Key, Object, Service, Store};
+use crate::store::{
+    Change, Changes, Claim, Conflict, Key, Object, Service, Store, cluster_protocol,
+};
 
 /// Length of a bcrypt hash in its text form.
 const BCRYPT_LEN: usize = 60;
 
-/// Warns about the working routes that `changes` moves to a port which only new tasks will open.
+/// Warns about the working routes that `changes` moves to a port which only new tasks will open, if
+/// the running tasks cannot keep their port.
 pub(super) fn moved_port_warnings(store: &Store, changes: &Changes) -> BTreeSet<String> {
+    // The proxies of release 0.2 know only one port per route.
+    let is_upgraded = Feature::PortGate.is_in(cluster_protocol(store));
     let mut warnings = BTreeSet::new();
     for change in changes.as_slice() {
         let Change::Put { object: Object::Service(new), .. } = change else { continue };
@@ -22,7 +28,11 @@ pub(super) fn moved_port_warnings(store: &Store, changes: &Changes) -> BTreeSet<
             continue;
         }
 
-        for HttpRoute { host, port, .. } in ingress::health::moved_routes(store, old, new) {
+        for moved in ingress::health::moved_routes(store, old, new) {
+            if is_upgraded && moved.keeps_former_port {
+                continue;
+            }
+            let HttpRoute { host, port, .. } = moved.route;
             warnings.insert(format!(
                 "route {host} moves to port {port} at once, also for the running tasks of {}; \
                  unless they listen on it, its requests fail until a new task is ready",

@@ -22,7 +22,7 @@ use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::dispatch::{standby, upcoming};
 use crate::rules::edge;
 use crate::rules::ingress::backends::{self, SharedNamespace};
-use crate::rules::ingress::forward_auth;
+use crate::rules::ingress::{former_routes, forward_auth};
 use crate::rules::settings::Settings;
 use crate::store::{Event, Key, Node, Object, Service, SingletonId, Store, Task};
 
@@ -194,12 +194,24 @@ fn add_dependents(store: &Store, event: &Event, touched: &mut BTreeSet<Key>) {
         if let Object::Service(service) = object {
             touched.extend(forward_auth::linked_services(store, service).map(Key::Service));
         }
+        // Revisions have the ports of the tasks of other spec versions.
+        if let Object::Revision(revision) = object {
+            touched.insert(Key::Service(revision.id.service));
+        }
         // A promotion withdraws the endpoints on the old primary.
         if let Object::Volume(volume) = object
             && volume.mirror.is_some()
         {
             touched.extend(store.volume_tasks(volume.id).map(|task| Key::Task(task.id)));
         }
+    }
+
+    if let Some((old, new)) = event.task()
+        && held_version(old) != held_version(new)
+    {
+        let tasks = old.into_iter().chain(new);
+        let outdated = tasks.filter(|task| former_routes::depends_on(store, task));
+        touched.extend(outdated.map(|task| Key::Service(task.service)));
     }
 
     // Tasks on a down node only receive connections if the service has no other endpoints.
@@ -230,6 +242,11 @@ fn add_dependents(store: &Store, event: &Event, touched: &mut BTreeSet<Key>) {
         }
         _ => {}
     }
+}
+
+/// Returns the spec version of a task that holds its resources.
+fn held_version(task: Option<&Task>) -> Option<u64> {
+    task.filter(|task| task.holds_resources()).map(|task| task.spec_version)
 }
 
 /// Returns whether the settings that every peer carries have changed: those for encryption, cloud

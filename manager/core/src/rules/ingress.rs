@@ -9,6 +9,7 @@ pub mod certificates;
 pub mod check;
 pub mod dashboard;
 pub mod dns;
+pub(crate) mod former_routes;
 pub(crate) mod forward_auth;
 pub(crate) mod health;
 pub mod maintenance;

@@ -78,8 +78,8 @@ pub(crate) fn begin(
     Ok(())
 }
 
-/// Records the ports to which `rollout` moves working routes without replacing the tasks. No task
-/// starts and waits for these ports, so the rollout must check them.
+/// Records the ports to which `rollout` moves working routes, so that it checks them. A task that is
+/// not replaced, or whose health check runs a command, does not wait for these ports.
 fn record_moved_ports(
     before: &Store,
     after: &Store,
@@ -96,12 +96,9 @@ fn record_moved_ports(
     for awaited in &mut rollout.services {
         let Some(old) = before.service_by_name(&awaited.name) else { continue };
         let Some(new) = after.service(old.id) else { continue };
-        if old.spec_version != new.spec_version {
-            continue;
-        }
 
         let mut ports: Vec<u32> =
-            moved_routes(before, old, new).iter().map(|route| route.port).collect();
+            moved_routes(before, old, new).iter().map(|moved| moved.route.port).collect();
         if let Some(earlier) = earlier_services.iter().find(|earlier| earlier.id == awaited.id) {
             ports.extend(&earlier.moved_ports);
         }

@@ -38,4 +38,13 @@ impl ServiceFrontend {
     pub fn http_routes(&self) -> &[HttpRoute] {
         if self.current_routes.is_empty() { &self.routes } else { &self.current_routes }
     }
+
+    /// Returns the routes with the ports on which the tasks of `spec_version` get their requests.
+    #[must_use]
+    pub fn routes_to(&self, spec_version: u64) -> &[HttpRoute] {
+        match self.former_routes.iter().find(|former| former.spec_version == spec_version) {
+            Some(former) => &former.routes,
+            None => &self.routes,
+        }
+    }
 }

@@ -71,7 +71,7 @@ impl HttpProbe {
     /// Adapts the request to the current routes of the task `id`.
     pub(super) fn follow_routes(&mut self, node: &Node, id: &str) {
         if let Some(task) = node.routed_ports.borrow().get(id) {
-            *self = Self::new(self.target.clone(), &task.service.routes);
+            *self = Self::new(self.target.clone(), task.routes());
         }
     }
 

@@ -1,6 +1,6 @@
 //! Derives the configuration of the HTTP ingress from a node's assignments.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use shoal_ingress::RoutedService;
@@ -72,16 +72,18 @@ impl Assigned {
         let routes = service.http_routes().to_vec();
         let password_files = service.password_files.clone();
         let ready = endpoints.iter().filter(|endpoint| is_ready(endpoint) && !service.closed);
+        let tasks = ready.filter_map(|endpoint| {
+            Some((self.routed_address(service, endpoint, own)?, endpoint.spec_version))
+        });
         RoutedService {
             name: service.name.clone(),
             routes: ProxyRoutes {
                 routes,
                 maintenance: service.maintenance.clone(),
                 password_files,
+                former_routes: service.former_routes.clone(),
             },
-            addresses: ready
-                .filter_map(|endpoint| self.routed_address(service, endpoint, own))
-                .collect(),
+            tasks: tasks.collect(),
         }
     }
 
@@ -93,20 +95,22 @@ impl Assigned {
         endpoints: &[&Endpoint],
         own: &str,
     ) -> Vec<SocketAddrV4> {
-        let addresses =
-            endpoints.iter().filter_map(|endpoint| self.routed_address(service, endpoint, own));
-        let backends = addresses.flat_map(|address| {
-            let ports = service.routes.iter().filter_map(HttpRoute::target_port);
-            ports.map(move |port| SocketAddrV4::new(address, port))
-        });
-        backends.collect()
+        let mut backends = Vec::new();
+        for endpoint in endpoints {
+            let Some(address) = self.routed_address(service, endpoint, own) else { continue };
+            // The current routes include those of `forward_auth`, which have no former port.
+            let routes = service.routes.iter().chain(service.routes_to(endpoint.spec_version));
+            let ports: BTreeSet<u16> = routes.filter_map(HttpRoute::target_port).collect();
+            backends.extend(ports.into_iter().map(|port| SocketAddrV4::new(address, port)));
+        }
+        backends
     }
 
     /// Returns the IDs of the local tasks whose stop would interrupt requests, with the routes. They
     /// include the tasks whose namespaces a routed task shares.
     pub(crate) fn routed_tasks(&self) -> impl Iterator<Item = (&str, &[HttpRoute])> {
         let routed = self.tasks().filter_map(|task| {
-            let routes = self.frontends.get(&task.service_id)?.routes.as_slice();
+            let routes = self.frontends.get(&task.service_id)?.routes_to(task.spec_version);
             (!routes.is_empty()).then_some((task, routes))
         });
         routed.flat_map(move |(task, routes)| {

@@ -98,10 +98,11 @@ async fn full_accept_queue_delays_a_request_beyond_the_hold_timeout() {
     // An alternative shortens the connect timeout.
     proxy.set_tasks(&[FIRST, DEAD]);
     let balancer = proxy.proxy.0.state.read().services["web"].clone();
-    let target = super::super::endpoint::Target { port, is_http2: false, tls: None };
+    let probed = Route { port, ..Route::default() };
     let started = tokio::time::Instant::now();
     tokio::spawn(async move {
-        while balancer.has_untried(target, started) {
+        let targets = super::super::endpoint::Targets { route: &probed, is_http2: false };
+        while balancer.has_untried(targets, started) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         listener.accept().await.unwrap();

@@ -56,8 +56,8 @@ async fn protected(sign_in: &str) -> Fixture {
         }
     }))
     .await;
-    let addresses = vec![FIRST.parse().unwrap()];
-    fixture.proxy.apply(Change::Endpoints { service: "auth".to_owned(), addresses }).unwrap();
+    let tasks = vec![(FIRST.parse().unwrap(), 1)];
+    fixture.proxy.apply(Change::Endpoints { service: "auth".to_owned(), tasks }).unwrap();
     fixture
 }
 

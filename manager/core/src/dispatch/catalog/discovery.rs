@@ -10,12 +10,18 @@ use shoal_proto::v1::{
 };
 
 use crate::rules::ingress::backends::{self, SharedNamespace};
-use crate::rules::ingress::{forward_auth, maintenance};
+use crate::rules::ingress::{former_routes, forward_auth, maintenance};
 use crate::store::{Object, Service, Store, Task};
 
 /// Describes a service's names, addresses, ports and routes.
 pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
     let routes = forward_auth::proxy_routes(store, service);
+    let former_routes = former_routes::of_service(store, service);
+    let mut password_files = backends::files(store, service, &routes);
+    for former in &former_routes {
+        password_files.extend(backends::files(store, service, &former.routes));
+    }
+
     let maintenance = maintenance::of_service(store, service);
     // The allocated ports lag behind the spec, but host-mode ports must match the spec version.
     let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
@@ -27,8 +33,9 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
     };
 
     ServiceFrontend {
-        password_files: backends::files(store, service, &routes),
+        password_files,
         routes,
+        former_routes,
         current_routes: Vec::new(),
         service_id: service.id.to_string(),
         name: service.spec.name.clone(),
@@ -84,6 +91,7 @@ pub(crate) fn endpoint(store: &Store, task: &Task, is_preferred: bool) -> Endpoi
         task_id: task.id.to_string(),
         node_id: task.node.map(|node| node.to_string()).unwrap_or_default(),
         slot: task.slot.0,
+        spec_version: task.spec_version,
         networks: task.networks.iter().map(Into::into).collect(),
         service_id: task.service.to_string(),
         state: state(task, is_preferred, store.is_lost(task)).into(),

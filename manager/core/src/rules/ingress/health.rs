@@ -3,12 +3,13 @@
 
 mod tls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::v1::{FailingRoute, HttpRoute, NodeState, RemedyKind, RouteFailure, RoutedPort};
 use shoal_proto::{Advice, advice};
 
+use super::former_routes::{self, FormerBackends};
 use super::forward_auth;
 use crate::rules::{edge, host_firewall};
 use crate::store::text::MAX_TEXT_LEN;
@@ -46,18 +47,37 @@ fn port_of<'a>(task: &'a Task, route: &HttpRoute) -> Option<&'a RoutedPort> {
     task.status.routed_ports.iter().find(|port| port.port == route.port)
 }
 
-/// Returns the routes of `new` that had another port in `old`, which is open in a ready task.
+/// A route that works on another port in a ready task.
+pub(crate) struct MovedRoute<'a> {
+    pub(crate) route: &'a HttpRoute,
+    /// Whether that task keeps its port until it is replaced, if its spec version is outdated.
+    pub(crate) keeps_former_port: bool,
+}
+
+/// Returns the routes of `new` whose requests a ready task of `old` serves on another port, once for
+/// each spec version of such tasks.
 pub(crate) fn moved_routes<'a>(
     store: &Store,
     old: &Service,
     new: &'a Service,
-) -> Vec<&'a HttpRoute> {
+) -> Vec<MovedRoute<'a>> {
+    let mut open_ports: BTreeMap<u64, BTreeSet<u32>> = BTreeMap::new();
+    for task in ready_tasks(store, old) {
+        let open = task.status.routed_ports.iter().filter(|report| report.open);
+        open_ports.entry(task.spec_version).or_default().extend(open.map(|report| report.port));
+    }
+
     let mut moved = Vec::new();
-    for route in new.routes().iter().filter(|route| route.target_port().is_some()) {
-        let is_same = |other: &&HttpRoute| other.host == route.host && other.path == route.path;
-        let Some(before) = old.routes().iter().find(is_same) else { continue };
-        if before.port != route.port && is_open(store, old, before.port) {
-            moved.push(route);
+    for (spec_version, open) in open_ports {
+        let declared = former_routes::declared(store, old, spec_version);
+        let backends = FormerBackends::new(declared, new.routes());
+        for route in new.routes() {
+            let Some(former) = backends.serving(route) else { continue };
+            let is_same_route = former.host == route.host && former.path == route.path;
+            if is_same_route && former.port != route.port && open.contains(&former.port) {
+                let keeps_former_port = backends.replacing(route).is_some();
+                moved.push(MovedRoute { route, keeps_former_port });
+            }
         }
     }
     moved
@@ -100,7 +120,10 @@ pub(super) fn is_port_check_pending(store: &Store, service: &Service, route: &Ht
                 && route.tls_check_key().is_some_and(|key| !port.tls_checks.contains_key(&key))
         })
     };
-    route.target_port().is_some() && ready_tasks(store, service).any(is_pending)
+    // The other tasks may get their requests on another port, and never check this one.
+    let mut updated =
+        ready_tasks(store, service).filter(|task| task.spec_version == service.spec_version);
+    route.target_port().is_some() && updated.any(is_pending)
 }
 
 /// Returns a failure if no client can reach the ingress on the TCP port.

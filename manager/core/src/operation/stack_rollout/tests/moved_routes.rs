@@ -3,6 +3,7 @@
 use shoal_proto::v1::{HttpRoute, RoutedPort};
 
 use super::*;
+use crate::dispatch::catalog::discovery::frontend;
 
 fn routed(version: u32, host: &str, port: u32) -> StackSpec {
     let mut spec = app(version);
@@ -53,12 +54,41 @@ fn deploy_fails_if_it_moves_a_working_route_to_a_closed_port() {
 }
 
 #[test]
-fn deploy_warns_if_a_route_moves_before_the_tasks_are_replaced() {
-    for (version, port, warns) in [(2, 81, true), (2, 80, false), (1, 81, false)] {
+fn rollout_checks_a_moved_port_although_it_replaces_the_tasks() {
+    let mut site = working_site();
+    // The second deploy finds only tasks of the first version.
+    for version in [2, 3] {
+        site.submit(&routed(version, "a.lan", 81)).unwrap();
+        let web = site.rollout().services.iter().find(|service| service.name == "app_web");
+        assert_eq!(web.unwrap().moved_ports, [81]);
+    }
+}
+
+#[test]
+fn running_tasks_keep_their_port_until_they_are_replaced() {
+    let mut site = working_site();
+    let first = site.web().spec_version;
+    let port_of_first =
+        |site: &Site| frontend(&site.cluster.store, &site.web()).routes_to(first)[0].port;
+
+    site.submit(&routed(1, "a.lan", 81)).unwrap();
+    assert_eq!(port_of_first(&site), 81);
+    for (version, port) in [(2, 82), (3, 83)] {
+        site.submit(&routed(version, "a.lan", port)).unwrap();
+        assert_eq!(port_of_first(&site), 81);
+    }
+}
+
+#[test]
+fn deploy_warns_if_the_running_tasks_cannot_keep_their_port() {
+    for (version, port, http2, warns) in
+        [(2, 81, true, true), (2, 81, false, false), (2, 80, true, false), (1, 81, true, false)]
+    {
         let mut site = working_site();
         let warnings = site.cluster.with(|store, context| {
             let mut changes = Changes::default();
-            let spec = routed(version, "a.lan", port);
+            let mut spec = routed(version, "a.lan", port);
+            declared(&mut spec, "web").routes[0].http2 = http2;
             deploy::deploy_stack(store, spec, true, context, &mut changes).unwrap();
             let options = deploy::WriterOptions::default();
             deploy::check_writers(store, options, context, &mut changes).unwrap()
