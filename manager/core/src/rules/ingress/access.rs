@@ -6,7 +6,7 @@
 //! other hosts get the rules too, and its port is not published. A route stays open if its location is
 //! public now, or if the earlier revision already had those rules beside it. If only some paths of a backend
 //! are restricted, those paths get the rules on the other hosts. No port with a restricted route is
-//! published anew, even beside an open host, because clients of that port choose their `Host` header.
+//! published again, even beside an open host, because clients of that port choose their `Host` header.
 
 mod comparison;
 mod layout;
