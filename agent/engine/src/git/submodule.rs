@@ -34,7 +34,7 @@ pub enum SubmoduleError {
     /// The repository cannot be read without the source's credentials.
     #[error("{}", missing_grant_message(subject, grant, user))]
     NotGranted {
-        /// The kind of content that needs the grant.
+        /// The start of the message, which names the access that needs the grant.
         subject: &'static str,
         /// The grant that would allow it.
         grant: String,
