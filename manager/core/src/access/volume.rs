@@ -140,9 +140,9 @@ impl Policy<'_> {
         Ok(())
     }
 
-    /// Checks a change of `dump` or `load` on a volume that has backups. The output of any command
-    /// counts as a backup, and expires the earlier snapshots. A new stack may bring any commands, so
-    /// that a deployer can restore a removed stack.
+    /// Checks a change or removal of `dump` or `load` on a volume that has backups. The output of any
+    /// command counts as a backup, and expires the earlier snapshots. Adding them needs no grant, nor
+    /// does a new stack, so that a deployer can restore a removed stack.
     pub(super) fn check_backup_commands(&self, new: &Stack) -> Result<(), Denied> {
         let store = self.store;
         let Some(old) = store.stack(new.id) else { return Ok(()) };
@@ -160,7 +160,8 @@ impl Policy<'_> {
             let revisions = store.stack_revisions(old.id).rev();
             let earlier = revisions.flat_map(|revision| &revision.snapshot.volumes);
             let last = old.spec.volumes.iter().chain(earlier).find(|last| last.name == volume.name);
-            let is_changed = last.and_then(only_commands) != only_commands(volume);
+            let commands = last.and_then(only_commands);
+            let is_changed = commands.is_some() && commands != only_commands(volume);
             if is_changed && self.has_backups(&volume.name) {
                 let subject =
                     format!("changing dump or load of {}, which has backups,", volume.name);

@@ -88,13 +88,13 @@ fn cluster_with_backup() -> Cluster {
 }
 
 #[test]
-fn changing_the_commands_of_a_volume_with_backups_needs_the_grant() {
+fn commands_of_a_volume_with_backups_need_the_grant_unless_they_are_added() {
     let real = with_commands("pg_dumpall", "psql");
-    for (old, new) in [
-        (with_commands("", ""), with_commands("date", "true")),
-        (real.clone(), with_commands("date", "psql")),
-        (real.clone(), with_commands("pg_dumpall", "true")),
-        (real, with_commands("", "")),
+    for (old, new, expected) in [
+        (with_commands("", ""), real.clone(), "ok"),
+        (real.clone(), with_commands("date", "psql"), "backup=/backups"),
+        (real.clone(), with_commands("pg_dumpall", "true"), "backup=/backups"),
+        (real, with_commands("", ""), "backup=/backups"),
     ] {
         let mut cluster = cluster_with_backup();
         assert_eq!(try_deploy(&mut cluster, &old, &[]), "ok", "a removed stack returns");
@@ -104,11 +104,12 @@ fn changing_the_commands_of_a_volume_with_backups_needs_the_grant() {
                 Cause { origin: "deployed", author: None, source: None, after_failure: false };
             history::record(store, "a", cause, context, changes).unwrap();
         });
-        assert_needs(&mut cluster, &new, "backup=/backups");
+        assert_eq!(try_deploy(&mut cluster, &new, &[]), expected);
+        assert_eq!(try_deploy(&mut cluster, &new, &["backup=/backups"]), "ok");
 
         deploy_as_admin(&mut cluster, stack_spec("a", &["web"]));
         assert_eq!(try_deploy(&mut cluster, &old, &[]), "ok", "the volume returns as it was");
-        assert_needs(&mut cluster, &new, "backup=/backups");
+        assert_eq!(try_deploy(&mut cluster, &new, &[]), expected);
     }
 }
 
