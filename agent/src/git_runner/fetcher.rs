@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use shoal_deploy::checkout::Fetcher;
-use shoal_engine::{CommitArchive, FetchError};
+use shoal_engine::{CommitArchive, FetchError, SubmoduleError};
 use shoal_manager::git::{GitError, GitRemote};
+use shoal_proto::StatusExt as _;
 use shoal_proto::git_lfs::LfsFile;
+use shoal_proto::v1::ErrorReason;
 use tonic::Status;
 
 pub(super) struct ArchiveFetcher {
@@ -18,9 +20,15 @@ pub(super) struct ArchiveFetcher {
 
 impl ArchiveFetcher {
     fn status(&self, error: &FetchError) -> Status {
-        match super::convert(&self.remote, error) {
+        let status = match super::convert(&self.remote, error) {
             GitError::Permanent(message) => Status::failed_precondition(message),
             GitError::Transient(message) => Status::unavailable(message),
+        };
+        match error {
+            FetchError::Submodule(SubmoduleError::NotGranted { grant, .. }) => {
+                status.with_object(ErrorReason::PermissionRequired, "grant", grant)
+            }
+            _ => status,
         }
     }
 }

@@ -173,7 +173,7 @@ async fn submit(
     let observer = Observer::new(caller, fetch_limit);
     let parser =
         Parser { stack: &name, additions: &additions, archive, limit: &parser_limit, observer };
-    let mut completer = Completer::new(fetcher, Arc::clone(&log));
+    let mut completer = Completer::new(&name, fetcher, Arc::clone(&log));
     let parse = async |settings: StackSource| completer.parse(&parser, settings).await;
     let draft = draft::load(settings, parse).await?;
     drop(completer);

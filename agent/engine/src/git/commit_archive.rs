@@ -161,7 +161,8 @@ impl CommitArchive {
         // Some servers redirect to the URL with the suffix, and Git follows no redirect with a token.
         let with_suffix = submodule::with_git_suffix(&remote);
         let fetched = self.fetch_submodule(remote, id, path).await;
-        if let Some(remote) = with_suffix.filter(|_| matches!(fetched, Err(FetchError::Remote(_))))
+        let has_failed = matches!(fetched, Err(FetchError::Remote(_) | FetchError::Refused(_)));
+        if let Some(remote) = with_suffix.filter(|_| has_failed)
             && let Ok(retried) = self.fetch_submodule(remote, id, path).await
         {
             return Ok(retried);
@@ -169,7 +170,8 @@ impl CommitArchive {
         fetched
     }
 
-    /// Fetches a public submodule. The error for any other names the `grant` that the source lacks.
+    /// Fetches a public submodule. The error names the `grant` that the source lacks, and is permanent
+    /// only if the server has refused the request.
     async fn fetch_without_credentials(
         &mut self,
         remote: RemoteRepository,
@@ -181,9 +183,12 @@ impl CommitArchive {
             "using the source's deploy key for it"
         } else {
             let anonymous = RemoteRepository { basic_auth: None, ..remote };
-            // Servers refuse a private repository in many ways, and this one has just sent the commit.
             match self.fetch_submodule(anonymous, id, path).await {
-                Err(FetchError::Remote(_)) => {}
+                Err(FetchError::Refused(_)) => {}
+                Err(FetchError::Remote(cause)) => {
+                    let hint = format!("if it is private, it needs the grant {grant}");
+                    return Err(FetchError::Remote(format!("{cause}; {hint}")));
+                }
                 fetched => return fetched,
             }
             "it cannot be read anonymously, and using the source's token for it"
@@ -205,6 +210,7 @@ impl CommitArchive {
         match Repository::fetch(client, &scope, remote, id, role, downloads, *files).await {
             Ok((repository, _, archive)) => Ok((repository, archive)),
             Err(FetchError::Remote(cause)) => Err(FetchError::Remote(format!("{url}: {cause}"))),
+            Err(FetchError::Refused(cause)) => Err(FetchError::Refused(format!("{url}: {cause}"))),
             Err(error) => Err(error),
         }
     }

@@ -15,9 +15,12 @@ pub enum FetchError {
     /// The host lacks a program.
     #[error("{0} is not installed on the leader; install it on every manager")]
     NotInstalled(&'static str),
-    /// The server cannot be reached, or has refused the request.
+    /// The server cannot be reached, or the request has failed.
     #[error("{0}")]
     Remote(String),
+    /// An HTTP server demands other credentials, or says that the repository does not exist.
+    #[error("{0}")]
+    Refused(String),
     /// A command has stalled or taken too long.
     #[error("git timed out after {} s", .0.as_secs())]
     Timeout(Duration),

@@ -104,7 +104,7 @@ impl Repository {
 
         let by_id = self.fetch_command(Some("--depth=1"), &single(&self.id))?;
         let message = match transport.run(by_id, limits).await {
-            Err(FetchError::Remote(message)) => message,
+            Err(FetchError::Remote(message) | FetchError::Refused(message)) => message,
             fetched => return fetched.map(drop),
         };
 

@@ -41,6 +41,10 @@ const EXPLANATIONS: [(&str, &str); 6] = [
 ];
 const UNTRUSTED_CERTIFICATE: &str = "the server's TLS certificate is expired or not trusted; for a private CA, add its certificate to the source";
 
+/// The ends of Git's messages for the HTTP statuses 401, 403 and 404. A server answers a request for a
+/// private repository with any of them.
+const REFUSALS: [&str; 3] = ["terminal prompts disabled", "returned error: 403", "' not found"];
+
 /// A repository and its credentials. Has no `Debug` because of them.
 #[derive(Clone)]
 pub struct RemoteRepository {
@@ -196,8 +200,19 @@ impl<'a> Transport<'a> {
         }
         let known = EXPLANATIONS.iter().find(|(message, _)| output.stderr.contains(message));
         let reason = self.proxy.last_error().or(known.map(|&(_, text)| text.to_owned()));
-        FetchError::Remote(reason.unwrap_or_else(|| output.summary()))
+        let reason = reason.unwrap_or_else(|| output.summary());
+        if self.remote.parts.scheme != GitScheme::Ssh && is_refusal(&output.stderr) {
+            FetchError::Refused(reason)
+        } else {
+            FetchError::Remote(reason)
+        }
     }
+}
+
+/// Returns whether Git's `stderr` reports one of [`REFUSALS`]. Git has no exit code for them.
+fn is_refusal(stderr: &str) -> bool {
+    let cause = stderr.lines().find(|line| line.starts_with("fatal: ")).unwrap_or_default();
+    REFUSALS.iter().any(|&ending| cause.ends_with(ending))
 }
 
 /// Returns the directory of Git's transport programs.
@@ -207,4 +222,30 @@ async fn exec_path(git: &Path) -> Result<PathBuf, FetchError> {
     let output = shoal_spawn::blocking(move || command.output()).await;
     let output = output.map_err(io::Error::other)??;
     Ok(String::from_utf8_lossy(&output.stdout).trim_end().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outage_is_not_a_refusal() {
+        let access = |cause: &str| format!("fatal: unable to access 'http://a/b.git/': {cause}\n");
+        let login = "fatal: could not read Username for 'http://a': terminal prompts disabled\n";
+        let missing = "remote: Not found.\nfatal: repository 'http://a/b.git/' not found\n";
+        let quoting = "remote: upstream 'git' not found\nfatal: early EOF\n";
+
+        for (stderr, expected) in [
+            (login.to_owned(), true),
+            (missing.to_owned(), true),
+            (access("The requested URL returned error: 403"), true),
+            (access("The requested URL returned error: 429"), false),
+            (access("The requested URL returned error: 502"), false),
+            (access("Empty reply from server"), false),
+            (access("Recv failure: Connection reset by peer"), false),
+            (quoting.to_owned(), false),
+        ] {
+            assert_eq!(is_refusal(&stderr), expected, "{stderr}");
+        }
+    }
 }

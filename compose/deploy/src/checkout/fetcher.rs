@@ -8,8 +8,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use shoal_compose::Stack;
+use shoal_proto::StatusExt as _;
 use shoal_proto::git_lfs::LfsFile;
-use shoal_proto::v1::StackSource;
+use shoal_proto::v1::{ErrorReason, GitMissingInputs, MissingGrant, StackSource};
 use tonic::Status;
 
 use super::draft::Parser;
@@ -24,7 +25,8 @@ const MAX_ROUNDS: usize = 64;
 /// Appends to the archive of a commit. An error with the code `Unavailable` is temporary.
 #[tonic::async_trait(?Send)]
 pub trait Fetcher: Send {
-    /// Adds the files of the submodule at `path`, which is relative to the repository.
+    /// Adds the files of the submodule at `path`, which is relative to the repository. An error with
+    /// the reason [`ErrorReason::PermissionRequired`] names the grant that the source lacks.
     async fn add_submodule(&mut self, path: &Path) -> Result<(), Status>;
 
     /// Adds the contents of LFS pointer files.
@@ -36,15 +38,25 @@ type Entries = BTreeMap<PathBuf, Unfetched>;
 
 /// Completes the archive of one sync.
 pub(super) struct Completer {
+    stack: String,
     fetcher: Box<dyn Fetcher>,
     log: LogSink,
     attempted: BTreeSet<PathBuf>,
+    /// The grants that required submodules lack.
+    missing: GitMissingInputs,
     rounds: usize,
 }
 
 impl Completer {
-    pub(super) fn new(fetcher: Box<dyn Fetcher>, log: LogSink) -> Self {
-        Self { fetcher, log, attempted: BTreeSet::new(), rounds: 0 }
+    pub(super) fn new(stack: &str, fetcher: Box<dyn Fetcher>, log: LogSink) -> Self {
+        Self {
+            stack: stack.to_owned(),
+            fetcher,
+            log,
+            attempted: BTreeSet::new(),
+            missing: GitMissingInputs::default(),
+            rounds: 0,
+        }
     }
 
     /// Parses the project that `settings` selects, after fetching what it uses.
@@ -65,7 +77,8 @@ impl Completer {
     }
 
     /// Fetches what `observer` has seen missing, and what a `project` that has loaded goes on to use.
-    /// Returns whether the project must be loaded again.
+    /// Returns whether the project must be loaded again. Missing grants fail it only once nothing else
+    /// is required, so that one error lists them all.
     pub(super) async fn fetch_for(
         &mut self,
         project: Option<&(Checkout, Stack)>,
@@ -84,6 +97,11 @@ impl Completer {
         required.retain(|path, _| !self.attempted.contains(path));
         optional.retain(|path, _| !self.attempted.contains(path));
         let is_required = !required.is_empty();
+        if !is_required && self.missing.prevents_deploy() {
+            let needs = self.missing.describe(&self.stack);
+            return Err(Status::failed_precondition(format!("the commit {needs}")));
+        }
+
         let entries = if is_required { required } else { optional };
         if entries.is_empty() {
             return Ok(false);
@@ -102,13 +120,7 @@ impl Completer {
         for (path, entry) in entries {
             self.attempted.insert(path.clone());
             match entry {
-                Unfetched::Submodule => {
-                    let name = path.strip_prefix(ROOT).unwrap_or(&path);
-                    (self.log)(&format!("Adding submodule {}", name.display()));
-                    let added = self.fetcher.add_submodule(name).await;
-                    let subject = format!("{} is a submodule that", path.display());
-                    self.check(added, &subject, is_required)?;
-                }
+                Unfetched::Submodule => self.fetch_submodule(&path, is_required).await?,
                 Unfetched::LfsFile(file) => files.push(file),
                 Unfetched::InvalidPointer => {}
             }
@@ -122,6 +134,24 @@ impl Completer {
         (self.log)(&format!("Adding {subject}"));
         let added = self.fetcher.add_lfs_files(files).await;
         self.check(added, &subject, is_required)
+    }
+
+    /// Adds the submodule at the absolute `path`, or notes the grant that a required submodule lacks.
+    async fn fetch_submodule(&mut self, path: &Path, is_required: bool) -> Result<(), Status> {
+        let name = path.strip_prefix(ROOT).unwrap_or(path);
+        (self.log)(&format!("Adding submodule {}", name.display()));
+        let added = self.fetcher.add_submodule(name).await;
+
+        let grant = added.as_ref().err().and_then(missing_grant);
+        let Some(grant) = grant.filter(|_| is_required) else {
+            let subject = format!("{} is a submodule that", path.display());
+            return self.check(added, &subject, is_required);
+        };
+        if !self.missing.grants.iter().any(|known| known.grant == grant) {
+            let reason = format!("credentials for submodule {}", name.display());
+            self.missing.grants.push(MissingGrant { grant, reason, must_be_named: true });
+        }
+        Ok(())
     }
 
     /// Names `subject` in a failure, which is only logged unless the subject is required.
@@ -140,6 +170,11 @@ impl Completer {
         (self.log)(&shorten_paths(ROOT, &warning));
         Ok(())
     }
+}
+
+/// Returns the grant that an error of a [`Fetcher`] asks for.
+fn missing_grant(error: &Status) -> Option<String> {
+    error.detail("name").filter(|_| error.reason() == ErrorReason::PermissionRequired)
 }
 
 /// Visits the secrets, configs and mounted files of `stack`, so that the tree's observer learns which

@@ -72,7 +72,7 @@ fn used_submodules_and_lfs_files_arrive_once_and_within_the_limit() {
         "--detach",
         "--grant-rm=submodule=private/lib",
     ]);
-    assert_output(sync(agent), 1, "needs the grant submodule=private/lib;");
+    assert_output(sync(agent), 1, "grant submodule=private/lib (credentials for");
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn submodules_and_lfs_files_arrive_over_ssh() {
     let key = agent.must(&["stack", "source", "key", "shop"]);
     let shell = agent.file("shell", &shell);
     server.sshd().authorize(&format!("command=\"sh {shell}\" {}", key.trim()));
-    assert_output(sync(agent), 1, "deploy key for it needs the grant submodule=");
+    assert_output(sync(agent), 1, "(credentials for submodule lib)");
     assert_output(deploy(agent, &shop.ssh_url, &["--grant=submodule=*"]), 0, "");
     assert_eq!(in_task(agent, "cat /opt/lib/code /opt/lib/fonts/sans"), "code\nglyphs\n");
 }

@@ -5,13 +5,16 @@
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 
+use shoal_proto::StatusExt as _;
 use shoal_proto::api::git_source::DEFAULT_FETCH_LIMIT;
 use shoal_proto::git_lfs::{LfsFile, POINTER_PREFIX};
+use shoal_proto::v1::ErrorReason;
 use tonic::Status;
 
 use super::*;
 
-/// Has every LFS object, and the submodules `lib` and `lib/inner`.
+/// Has every LFS object, and the submodules `lib`, `lib/inner` and `vendor`. Those that are named
+/// `keys` or `theme` need a grant.
 struct Server(File);
 
 impl Server {
@@ -39,6 +42,12 @@ impl Fetcher for Server {
         let (name, text) = match path.to_str().unwrap() {
             "lib" => ("inner", "submodule"),
             "lib/inner" => ("compose.yaml", "services: {web: {image: a, env_file: ../../large}}"),
+            "vendor" => ("keys", "submodule"),
+            "keys" | "theme" | "vendor/keys" => {
+                let grant = format!("submodule=acme/{}", path.file_name().unwrap().display());
+                let denied = Status::failed_precondition("permission denied");
+                return Err(denied.with_object(ErrorReason::PermissionRequired, "grant", &grant));
+            }
             _ => return Err(Status::failed_precondition("it is on another server")),
         };
         self.append(path, "submodule");
@@ -61,6 +70,9 @@ async fn complete(compose: &str, dockerfile: &str) -> String {
         ("app/foreign", "submodule"),
         ("app/link", "-> foreign/file"),
         ("lib", "submodule"),
+        ("keys", "submodule"),
+        ("theme", "submodule"),
+        ("vendor", "submodule"),
         ("large", &pointer),
         ("media/a", &pointer),
         ("media/b", &pointer),
@@ -69,7 +81,7 @@ async fn complete(compose: &str, dockerfile: &str) -> String {
     let sink = Arc::clone(&lines);
     let log: LogSink = Arc::new(move |line: &str| sink.lock().push(line.to_owned()));
     let server = Server(archive.try_clone().unwrap().into());
-    let mut completer = Completer::new(Box::new(server), Arc::clone(&log));
+    let mut completer = Completer::new("shop", Box::new(server), Arc::clone(&log));
     let (_waiting, caller) = watch::channel(());
     let observer = Observer::new(caller, DEFAULT_FETCH_LIMIT);
 
@@ -124,6 +136,20 @@ async fn submodule_on_another_server_stops_only_a_build_that_reads_it() {
             "{log}"
         );
         assert_eq!(log.contains("warning"), !is_read, "{instruction}");
+    }
+}
+
+#[tokio::test]
+async fn one_command_grants_all_submodules_that_the_project_uses() {
+    for (volumes, flags) in [
+        ("./theme:/a", "--grant submodule=acme/theme"),
+        ("./keys:/a, ./theme:/b", "--grant submodule=acme/keys --grant submodule=acme/theme"),
+        ("./theme:/a, ./vendor:/b", "--grant submodule=acme/theme --grant submodule=acme/keys"),
+        ("./keys:/a, ./vendor:/b", "--grant submodule=acme/keys"),
+    ] {
+        let compose = format!("services:\n  web:\n    image: a\n    volumes: [{volumes}]");
+        let log = complete(&compose, "").await;
+        assert!(log.ends_with(&format!("\"ctl stack source update shop {flags}\"")), "{log}");
     }
 }
 
