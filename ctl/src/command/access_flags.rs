@@ -15,7 +15,7 @@ pub(super) async fn require_narrow_access(transport: Transport) -> anyhow::Resul
     let protocol = status.into_inner().versions.map_or(0, |versions| versions.protocol);
     ensure!(
         Feature::NarrowAccess.is_in(protocol),
-        "not all managers support that limit yet; run \"ctl cluster upgrade\""
+        "not all managers support that limit or grant yet; run \"ctl cluster upgrade\""
     );
     Ok(())
 }

@@ -142,7 +142,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 async fn create(transport: Transport, args: Create) -> anyhow::Result<()> {
     let Create { name, access, expires, quiet } = args;
     let access = v1::Access::from(access);
-    if access.is_narrowed() {
+    if access.needs_upgraded_managers() {
         require_narrow_access(transport.clone()).await?;
     }
 

@@ -29,10 +29,14 @@ impl Access {
         self.role() == UserRole::Viewer && !self.stacks.is_empty()
     }
 
-    /// Returns whether these permissions need [`crate::Feature::NarrowAccess`].
+    /// Returns whether these permissions need [`crate::Feature::NarrowAccess`]. An older manager would
+    /// ignore their limits, or not know a grant.
     #[must_use]
-    pub fn is_narrowed(&self) -> bool {
-        self.is_limited_viewer() || !imposed_constraints(&self.grants).is_empty()
+    pub fn needs_upgraded_managers(&self) -> bool {
+        let is_new = |grant: &String| {
+            grant.starts_with(CONSTRAINT_PREFIX) || grant.starts_with(SUBMODULE_PREFIX)
+        };
+        self.is_limited_viewer() || self.grants.iter().any(is_new)
     }
 }
 
