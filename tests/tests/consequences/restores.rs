@@ -96,9 +96,7 @@ fn older_data_is_migrated_again_and_a_removed_stack_keeps_its_data() {
     let plan = ctl(&agent, 0, "stack restore app --dry-run");
     assert!(plan.stderr.contains("--keep-data"), "{plan:?}");
     assert_fails(&agent, "stack restore app --keep-data --force", "empty anonymous volumes");
-    let keep = "stack restore app --keep-data --force --accept other-data";
-    assert_fails(&agent, keep, "may have newer passwords");
-    ctl(&agent, 0, &format!("{keep},reverted-variable"));
+    ctl(&agent, 0, "stack restore app --keep-data --force --accept other-data");
     assert_eq!(in_volume(&agent, "cat schema"), "v1\nv2\n");
 }
 

@@ -1,6 +1,6 @@
 //! Compares a backup with the data that its stack has left in the cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::{PayloadKind, VolumeState};
 
@@ -38,6 +38,9 @@ pub(super) fn earlier_secrets(store: &Store, point: &RestorePoint) -> Option<Str
     let spec = &point.revision.snapshot;
     let mut deleted: BTreeSet<&str> =
         spec.payloads.iter().filter_map(|declared| declared.own_secret()).collect();
+    if deleted.is_empty() && !has_variables(point) {
+        return None;
+    }
     deleted.retain(|name| store.newest_payload(PayloadKind::Secret, name).is_none());
 
     let is_removed = store.stack_by_name(&spec.name).is_none_or(|stack| stack.removing);
@@ -52,6 +55,25 @@ pub(super) fn earlier_secrets(store: &Store, point: &RestorePoint) -> Option<Str
         "takes the {values} from the backup, although the data may have newer passwords (if one has \
          changed since, its clients fail until you set it again)"
     ))
+}
+
+/// Returns whether the backup's stack has environment variables, interpolated variables, or values that
+/// its Git source stores. Any of them may be a password.
+fn has_variables(point: &RestorePoint) -> bool {
+    let stack = &point.revision.snapshot;
+    let mut specs = stack.services.iter().filter_map(|service| service.spec.as_ref());
+    let has_environment = specs.any(|spec| !spec.task().container().env.is_empty());
+
+    let source = point.revision.source.as_ref();
+    let given = source.and_then(|source| source.project.as_ref()).map(|project| &project.variables);
+    let from_files = source.map(|source| &source.file_variables);
+    let mut names = given.into_iter().chain(from_files).flat_map(BTreeMap::keys);
+    let is_interpolated = names.any(|name| !name.starts_with("COMPOSE_") && name != "HOME");
+
+    let stored = point.store.git_source(&stack.name).map(|source| &source.secrets);
+    let has_stored_values =
+        stored.is_some_and(|stored| !stored.variables.is_empty() || !stored.files.is_empty());
+    has_environment || is_interpolated || has_stored_values
 }
 
 /// Describes the anonymous volumes of the services that the restore creates again, with the names of

@@ -599,6 +599,29 @@ fn present_data_keeps_the_present_secrets_unless_the_stack_was_removed() {
 }
 
 #[test]
+fn removed_stack_without_secrets_or_variables_has_no_earlier_passwords() {
+    let (mut site, mut point) = Site::new();
+    site.remove();
+    point.revision.snapshot.payloads.clear();
+
+    for (environment, interpolated, asks) in [
+        (None, None, false),
+        (None, Some("COMPOSE_PROFILES"), false),
+        (None, Some("PASSWORD"), true),
+        (Some("PASSWORD=1"), None, true),
+    ] {
+        let task = declared(&mut point.revision.snapshot, "db").task.get_or_insert_default();
+        task.container.get_or_insert_default().env = Vec::from_iter(environment.map(str::to_owned));
+        let variables = interpolated.map(|name| (name.to_owned(), "1".to_owned()));
+        point.revision.source.get_or_insert_default().file_variables =
+            variables.into_iter().collect();
+
+        let question = present_data::earlier_secrets(&site.0.store, &point);
+        assert_eq!(question.is_some(), asks, "{environment:?} {interpolated:?}");
+    }
+}
+
+#[test]
 fn mount_path_that_changes_back_is_other_data_only_if_the_backup_lacks_the_volume() {
     let (mut site, mut point) = Site::new();
     let mut moved = app(2);
