@@ -448,8 +448,7 @@ impl Volumes {
             return self.open_merge(request)?.compare().map_err(self.failed(name));
         }
 
-        let record_file =
-            self.dir.join(host_path::RECORDS_DIR).join(shoal_proto::volume::file_name(name));
+        let record_file = host_path::record_path(&self.dir, request);
         let actions = match request.record {
             true => host_path::record(&record_file, request).map(|()| BTreeMap::new()),
             false => host_path::compare(&record_file, request),

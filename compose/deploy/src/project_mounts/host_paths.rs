@@ -15,6 +15,8 @@ use crate::stored_source::{absolute, relative};
 
 /// A project path that stays on the nodes that have it.
 pub(super) struct HostPath {
+    /// Stack name.
+    pub(super) stack: String,
     pub(super) path: ProjectPath,
     /// Whether the path is known to differ from the previous deploy's.
     pub(super) is_changed: bool,
@@ -98,6 +100,7 @@ impl HostPath {
         for node in &self.nodes {
             let request = CompareVolumeFilesRequest {
                 name: self.host_path.clone(),
+                stack: self.stack.clone(),
                 files: self.files.clone(),
                 has_image: true,
                 record,

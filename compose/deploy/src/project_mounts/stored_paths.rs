@@ -190,6 +190,7 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
         };
         let host_path = mount.host_path.clone();
         self.merges.on_hosts.push(HostPath {
+            stack: stack.spec.name.clone(),
             path: path.clone(),
             is_changed,
             host_path,

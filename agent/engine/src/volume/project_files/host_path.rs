@@ -11,12 +11,20 @@ use rustix::fs::FileType;
 use shoal_files::{SafeDir, atomic, kind, split};
 use shoal_proto::v1::{CompareVolumeFilesRequest, FileAction};
 use shoal_proto::volume::file_image::group_of;
+use shoal_proto::volume::file_name;
 
 use super::disk::{self, Found};
 use super::{Examiner, MAX_RECORD_BYTES, requested_files};
 
-/// Directory among the volumes that has the record of each host path.
-pub(super) const RECORDS_DIR: &str = ".committed-files";
+/// Directory among the volumes that has the records.
+const RECORDS_DIR: &str = ".committed-files";
+
+/// Returns the path of the record for the request's host path and stack. Stacks that share a checkout
+/// may deploy different commits, and keep different files.
+pub(super) fn record_path(volumes_dir: &Path, request: &CompareVolumeFilesRequest) -> PathBuf {
+    let key = format!("{}:{}", request.name, request.stack);
+    volumes_dir.join(RECORDS_DIR).join(file_name(&key))
+}
 
 /// Returns the files of the request that differ in the host path that it names, and the recorded files
 /// that only the host path still has. Nothing records which side has changed a file, so each

@@ -215,6 +215,27 @@ fn host_path_names_deleted_files_until_they_are_gone_or_kept() {
     assert_eq!(volume.read("old"), "1");
 }
 
+#[test]
+fn stacks_that_share_a_host_path_have_their_own_records() {
+    let volume = Volume::with(&[("same", "1"), ("old", "1")]);
+    let name = volume.path("").canonicalize().unwrap().display().to_string();
+    let commit = |stack: &str, files: &[(&str, &str)]| {
+        let (name, stack) = (name.clone(), stack.to_owned());
+        let commit = CompareVolumeFilesRequest { name, stack, ..request(files) };
+        (host_path::record_path(volume.0.path(), &commit), commit)
+    };
+    let (both, one) = ([("same", "1"), ("old", "1")], [("same", "1")]);
+    for (record_file, deployed) in [commit("a", &both), commit("b", &one), commit("c", &both)] {
+        host_path::record(&record_file, &deployed).unwrap();
+    }
+
+    for (stack, deletions) in [("a", 1), ("b", 0), ("c", 1)] {
+        let (record_file, next) = commit(stack, &one);
+        assert_eq!(host_path::compare(&record_file, &next).unwrap().len(), deletions, "{stack}");
+        host_path::record(&record_file, &next).unwrap();
+    }
+}
+
 /// Writes an image with one layer in `dir`. Each regular file of `files` must have its contents.
 fn image(dir: &Path, files: &[VolumeFile]) -> FileImage {
     let (changes, contents) = (dir.join("changes"), dir.join("contents"));
