@@ -1,4 +1,4 @@
-//! A routed task without a health check is ready once its routed ports are open.
+//! A routed task is not ready until its routed ports are open.
 
 use shoal_tests::{Agent, GitFixture, Output, serial_guard, skip, until};
 
@@ -60,7 +60,9 @@ fn update_waits_for_ports_that_were_open_and_rolls_back_without_them() {
     until_served(&agent, "first");
     let working = agent.running("rb");
 
-    let broken = site("broken", "sleep 9999", &[80], "3s");
+    // The application moves to another port, and its health check passes.
+    let check = "    healthcheck: {test: 'true', interval: 200ms}\n";
+    let broken = site("broken", "exec httpd -f -p 81 -h /tmp", &[80], "3s") + check;
     let error = deploy(&agent, 1, &broken, "--rollback-on-failure");
     assert!(error.contains("waiting for port 80 to open"), "{error}");
     assert_eq!(request(&agent), "first");

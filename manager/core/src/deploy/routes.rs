@@ -8,9 +8,8 @@ use shoal_proto::v1::{HttpRoute, RouteTls, ServiceSpec};
 use super::validate::invalid;
 use super::{DeployError, SpecError};
 use crate::rules::ingress::{self, backends};
-use crate::store::{
-    Change, Changes, Claim, Conflict, Key, Object, Service, Store, cluster_protocol,
-};
+use crate::rules::version::require_on_all_nodes;
+use crate::store::{Change, Changes, Claim, Conflict, Key, Object, Service, Store};
 
 /// Length of a bcrypt hash in its text form.
 const BCRYPT_LEN: usize = 60;
@@ -19,7 +18,7 @@ const BCRYPT_LEN: usize = 60;
 /// the running tasks cannot keep their port.
 pub(super) fn moved_port_warnings(store: &Store, changes: &Changes) -> BTreeSet<String> {
     // The proxies of release 0.2 know only one port per route.
-    let is_upgraded = Feature::PortGate.is_in(cluster_protocol(store));
+    let is_upgraded = require_on_all_nodes(store, Feature::PortGate).is_ok();
     let mut warnings = BTreeSet::new();
     for change in changes.as_slice() {
         let Change::Put { object: Object::Service(new), .. } = change else { continue };

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use shoal_proto::Feature;
 use shoal_proto::v1::{HttpRoute, PortGate, TaskSpec, TaskState, UpdateState};
 
+use crate::rules::ingress::former_routes;
 use crate::store::{Service, Store, Task, cluster_protocol};
 
 /// Maximum number of a service's tasks that are examined, besides the task's predecessors.
@@ -78,16 +79,19 @@ fn repeats(service: &Service, task: &Task, earlier: &Task) -> bool {
     }
 }
 
-/// Returns the routed ports that `model` has neither opened nor waited for.
+/// Returns the routed ports that `model` has neither opened nor waited for, except those to which a
+/// route has moved since.
 fn unused_ports(store: &Store, service: &Service, model: &Task) -> Vec<u32> {
-    // A running task also reports a port that is routed only for the spec that replaces it.
-    let mut revisions = store.revisions(service.id).rev();
-    let revision = revisions.find(|revision| revision.spec_version == model.spec_version);
-    let routes = revision.map_or(&service.spec.routes, |revision| &revision.spec.routes);
-
     let unused = model.status.routed_ports.iter().filter(|port| !port.open && !port.expected);
     let mut ports: Vec<u32> = unused.map(|port| port.port).collect();
-    ports.retain(|port| routes.iter().any(|route| route.port == *port));
+    if ports.is_empty() {
+        return ports;
+    }
+
+    // A running task also reports a port that is routed only for the spec that replaces it.
+    let routes = former_routes::declared(store, service, model.spec_version);
+    let moved = former_routes::moved_ports(routes, service.routes());
+    ports.retain(|port| routes.iter().any(|route| route.port == *port) && !moved.contains(port));
     ports
 }
 
@@ -165,6 +169,18 @@ mod tests {
             let gate = for_task(&cluster.store, &Task { spec_version: 2, ..task(9, &web, 1) });
             assert_eq!(gate.map(|gate| gate.unused_ports), unused, "{case}");
         }
+    }
+
+    #[test]
+    fn task_waits_for_an_unused_port_to_which_a_route_has_moved() {
+        let (mut cluster, mut web) = updating_cluster(PROTOCOL_VERSION);
+        Arc::make_mut(&mut web.spec).routes[0].port = 81;
+        cluster.put(web.clone());
+        let mut earlier = Task { spec_version: 1, ..task(1, &web, 1) };
+        earlier.status.routed_ports = vec![RoutedPort { port: 81, ..RoutedPort::default() }];
+        cluster.put(earlier);
+
+        assert_eq!(for_task(&cluster.store, &task(9, &web, 1)), Some(PortGate::default()));
     }
 
     #[test]

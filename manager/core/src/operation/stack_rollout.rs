@@ -11,9 +11,9 @@ mod tests;
 
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::StackId;
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{RolloutState, RolloutStatus, StackRollout, StackRolloutState};
-use shoal_proto::{ServiceId, StackId};
 
 pub(crate) use cancellation::{cancel, cancel_migration, end_replaced, pause_update};
 pub use supervisor::Supervisor;
@@ -80,16 +80,6 @@ fn tracker(rollout: &StackRollout) -> Tracker {
     let monitor = rollout.options.and_then(|options| options.monitor);
     Tracker::new(targets(rollout).collect(), monitor.as_ref().map_or(DEFAULT_MONITOR, std_duration))
         .with_conversions(rollout.converted_volumes.clone())
-        .with_moved_ports(moved_ports(rollout))
-}
-
-fn moved_ports(rollout: &StackRollout) -> Vec<(ServiceId, u32)> {
-    let mut ports = Vec::new();
-    for service in &rollout.services {
-        let Ok(id) = service.id.parse::<ServiceId>() else { continue };
-        ports.extend(service.moved_ports.iter().map(|port| (id, *port)));
-    }
-    ports
 }
 
 /// Records the result of a rollout, whose final state is already set.

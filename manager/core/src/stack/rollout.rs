@@ -2,14 +2,11 @@
 
 mod prior_failures;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{Author, RolloutService, StackRollout, StackRolloutState};
 
 use super::history::applied;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
-use crate::rules::ingress::health::moved_routes;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, Conflict, Stack, Store};
 use prior_failures::Comparison;
 
@@ -43,9 +40,6 @@ pub(crate) fn begin(
 
     let comparison = Comparison { before: store, after: &next, summary, now: context.now };
     rollout.already_failing = comparison.already_failing(stack, &rollout);
-    if Feature::PortGate.is_in(cluster_protocol(store)) {
-        record_moved_ports(store, &next, stack.rollout.as_ref(), &mut rollout);
-    }
 
     // The image of an interrupted update is untested, so a rollback must not return to it.
     if let Some(update) = stack.rollout.as_ref().filter(|last| !last.images.is_empty())
@@ -76,36 +70,6 @@ pub(crate) fn begin(
     rollout.converted_volumes.clone_from(&summary.converted_volumes);
     stack.rollout = Some(rollout);
     Ok(())
-}
-
-/// Records the ports to which `rollout` moves working routes, so that it checks them. A task that is
-/// not replaced, or whose health check runs a command, does not wait for these ports.
-fn record_moved_ports(
-    before: &Store,
-    after: &Store,
-    last: Option<&StackRollout>,
-    rollout: &mut StackRollout,
-) {
-    // A repeated request gets the same result.
-    let repeated = last.filter(|last| {
-        last.state() == StackRolloutState::InProgress
-            || (last.state() == StackRolloutState::Failed && !rollout.changed)
-    });
-    let earlier_services = repeated.map(|last| last.services.as_slice()).unwrap_or_default();
-
-    for awaited in &mut rollout.services {
-        let Some(old) = before.service_by_name(&awaited.name) else { continue };
-        let Some(new) = after.service(old.id) else { continue };
-
-        let mut ports: Vec<u32> =
-            moved_routes(before, old, new).iter().map(|moved| moved.route.port).collect();
-        if let Some(earlier) = earlier_services.iter().find(|earlier| earlier.id == awaited.id) {
-            ports.extend(&earlier.moved_ports);
-        }
-        ports.sort_unstable();
-        ports.dedup();
-        awaited.moved_ports = ports;
-    }
 }
 
 /// Returns the rollout in which `repeated` continues `last`.
@@ -143,7 +107,6 @@ pub fn awaited_services(
         name: service.spec.name.clone(),
         spec_version: service.spec_version,
         job_iteration: service.job.iteration,
-        moved_ports: Vec::new(),
     });
     services.collect()
 }

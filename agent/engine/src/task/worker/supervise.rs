@@ -116,7 +116,7 @@ impl Worker {
         if has_health_check {
             self.status.set_health(Health::Starting);
         }
-        let has_port_gate = self.has_port_gate(has_health_check);
+        let has_port_gate = self.has_port_gate();
         if has_port_gate {
             self.status.routed_ports = ports.initial_ports(&self.task, &self.status.routed_ports);
         }
@@ -140,13 +140,12 @@ impl Worker {
         }
     }
 
-    /// Returns whether the task's routed ports decide when it is ready. A health check command
-    /// replaces them. An HTTP check does not, because it also passes on a loopback address.
-    fn has_port_gate(&self, has_health_check: bool) -> bool {
+    /// Returns whether the task waits for its routed ports. A health check does not replace the
+    /// wait, because it can pass while the application listens on another port or on localhost.
+    fn has_port_gate(&self) -> bool {
         let check = self.spec().healthcheck.unwrap_or_default();
         let is_disabled = check.test.first().is_some_and(|kind| kind == "NONE");
-        let runs_command = has_health_check && check.http.is_empty();
-        self.task.port_gate.is_some() && !is_disabled && !runs_command
+        self.task.port_gate.is_some() && !is_disabled
     }
 
     fn report_health_wait(&mut self, started_at: SystemTime) {

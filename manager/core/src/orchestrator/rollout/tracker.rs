@@ -8,7 +8,7 @@ use shoal_proto::v1::{RolloutState, RolloutStatus, ServiceProgress, VolumeOperat
 
 use super::{RolloutOutcome, RolloutTarget};
 use crate::orchestrator::new_ports::{PORT_CONFLICT_TIMEOUT, PORT_REPORT_DELAY};
-use crate::rules::ingress::health::describe_closed_port;
+use crate::rules::ingress::health::describe_closed_moved_ports;
 use crate::store::{Object, Store};
 
 /// Maximum monitor period.
@@ -22,8 +22,6 @@ pub struct Tracker {
     ids: BTreeSet<ServiceId>,
     /// Names of the volumes whose conversions must succeed too.
     conversions: Vec<String>,
-    /// The ports to which working routes have moved, and which must therefore be open.
-    moved_ports: Vec<(ServiceId, u32)>,
     monitor: Duration,
     /// Deadline for the nodes to report conflicts on new ports. The first poll sets it.
     port_report_deadline: Option<Duration>,
@@ -43,7 +41,6 @@ impl Tracker {
             targets,
             ids,
             conversions: Vec::new(),
-            moved_ports: Vec::new(),
             monitor,
             port_report_deadline: None,
             fails_at: None,
@@ -55,12 +52,6 @@ impl Tracker {
     #[must_use]
     pub fn with_conversions(self, conversions: Vec<String>) -> Self {
         Self { conversions, ..self }
-    }
-
-    /// Also requires that each of these routed ports is open in a task of its service.
-    #[must_use]
-    pub fn with_moved_ports(self, moved_ports: Vec<(ServiceId, u32)>) -> Self {
-        Self { moved_ports, ..self }
     }
 
     /// Returns whether a change to `object` can change the status.
@@ -82,8 +73,9 @@ impl Tracker {
 
         let CombinedStatus { mut status, mut waits_only_for_ports } =
             combine_services(store, &self.targets, now);
-        let closed_ports = self.closed_ports(store);
-        if status.state() == RolloutState::Done && !closed_ports.is_empty() {
+        let is_done = status.state() == RolloutState::Done;
+        let closed_ports = if is_done { self.closed_ports(store) } else { Vec::new() };
+        if !closed_ports.is_empty() {
             status.set_state(RolloutState::InProgress);
             status.reasons = closed_ports;
             waits_only_for_ports = true;
@@ -107,12 +99,10 @@ impl Tracker {
         status
     }
 
-    /// Describes the moved ports that are open in no task.
+    /// Describes the closed ports to which routes have moved without replacing the tasks.
     fn closed_ports(&self, store: &Store) -> Vec<String> {
-        let describe = |&(service, port): &(ServiceId, u32)| {
-            describe_closed_port(store, store.service(service)?, port)
-        };
-        self.moved_ports.iter().filter_map(describe).collect()
+        let services = self.ids.iter().filter_map(|id| store.service(*id));
+        services.flat_map(|service| describe_closed_moved_ports(store, service)).collect()
     }
 
     /// Sets the deadline for port reports, once. Without a new port, there is nothing to wait for.

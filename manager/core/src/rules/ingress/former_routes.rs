@@ -4,7 +4,7 @@
 //! versions running. A task therefore keeps the port and the `backend_tls` of its own version. Hosts,
 //! paths and access rules are always the current ones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::{FormerRoutes, HttpRoute};
 
@@ -46,7 +46,7 @@ pub(crate) fn depends_on(store: &Store, task: &Task) -> bool {
 
 /// Returns the routes that were last deployed with `spec_version`, or the current routes if no
 /// revision has that version any more.
-pub(super) fn declared<'a>(
+pub(crate) fn declared<'a>(
     store: &'a Store,
     service: &'a Service,
     spec_version: u64,
@@ -60,24 +60,50 @@ pub(super) fn declared<'a>(
     }
 }
 
+/// Returns the ports of the `current` routes that have another port in `former`.
+pub(crate) fn moved_ports(former: &[HttpRoute], current: &[HttpRoute]) -> BTreeSet<u32> {
+    let mut former_ports = BTreeMap::new();
+    for route in former.iter().filter(|route| route.target_port().is_some()) {
+        former_ports.insert((&route.host, &route.path), route.port);
+    }
+
+    let mut moved = BTreeSet::new();
+    for route in current.iter().filter(|route| route.target_port().is_some()) {
+        if former_ports.get(&(&route.host, &route.path)).is_some_and(|port| *port != route.port) {
+            moved.insert(route.port);
+        }
+    }
+    moved
+}
+
 /// The routes of another spec version, for finding the backends of the current routes.
 pub(super) struct FormerBackends<'a> {
     routes: RouteIndex<'a, &'a HttpRoute>,
-    /// The former ports with an access rule that the current routes lack at its host and path.
+    /// The former ports that have lost or gained an access rule. A route that kept such a port could
+    /// evade that rule.
     unguarded_ports: BTreeSet<u32>,
 }
 
 impl<'a> FormerBackends<'a> {
     pub(super) fn new(former: &'a [HttpRoute], current: &[HttpRoute]) -> Self {
-        let current = index(current);
+        let (former_index, current_index) = (index(former), index(current));
         let mut unguarded_ports = BTreeSet::new();
         for route in former {
-            let successor = current.serving(&route.host, &route.path);
+            let successor = current_index.serving(&route.host, &route.path);
             if successor.is_some_and(|successor| !has_rules_of(successor, route)) {
                 unguarded_ports.insert(route.port);
             }
         }
-        Self { routes: index(former), unguarded_ports }
+
+        let open = HttpRoute::default();
+        for route in current {
+            let predecessor = former_index.serving(&route.host, &route.path).copied();
+            let stays_on_port = predecessor.is_none_or(|former| former.port == route.port);
+            if stays_on_port && !has_rules_of(predecessor.unwrap_or(&open), route) {
+                unguarded_ports.insert(route.port);
+            }
+        }
+        Self { routes: former_index, unguarded_ports }
     }
 
     /// Returns the former route that forwarded the requests of the current `route`.
@@ -88,15 +114,18 @@ impl<'a> FormerBackends<'a> {
 
     /// Returns the former route whose backend takes the place of that of the current `route`.
     ///
-    /// There is none if `route` would open a port that was protected. Nor is there one if `http2`
-    /// differs, because the proxy converts a request before it chooses a task.
+    /// There is none if `route` would open a protected port, or a protected path by stripping
+    /// another prefix. Nor is there one if `http2` differs, because the proxy converts a request
+    /// before it chooses a task.
     pub(super) fn replacing(&self, route: &HttpRoute) -> Option<&'a HttpRoute> {
         let former = self.serving(route)?;
         let has_moved = former.port != route.port
             || former.backend_tls.is_some() != route.backend_tls.is_some();
         let is_guarded =
             has_rules_of(route, former) && !self.unguarded_ports.contains(&former.port);
-        (has_moved && is_guarded && former.http2 == route.http2).then_some(former)
+        let sends_same_requests =
+            former.http2 == route.http2 && stripped_prefix(former) == stripped_prefix(route);
+        (has_moved && is_guarded && sends_same_requests).then_some(former)
     }
 
     /// Returns the current `route` as an entry of [`FormerRoutes`].
@@ -112,6 +141,10 @@ impl<'a> FormerBackends<'a> {
             ..HttpRoute::default()
         }
     }
+}
+
+fn stripped_prefix(route: &HttpRoute) -> &str {
+    if route.strip_prefix { route.path.trim_end_matches('/') } else { "" }
 }
 
 fn index(routes: &[HttpRoute]) -> RouteIndex<'_, &HttpRoute> {
@@ -137,7 +170,8 @@ mod tests {
 
     use super::*;
 
-    /// Parses routes such as `a.lan/admin:80`. Further fields are `allow`, `tls` and `http2`.
+    /// Parses routes such as `a.lan/admin:80`. Further fields are `allow`, `tls`, `http2` and
+    /// `strip`.
     fn routes(text: &str) -> Vec<HttpRoute> {
         text.split_whitespace().map(route).collect()
     }
@@ -152,6 +186,7 @@ mod tests {
             allow: Vec::from_iter(fields.contains(&"allow").then(|| "::1".to_owned())),
             backend_tls: fields.contains(&"tls").then(BackendTls::default),
             http2: fields.contains(&"http2"),
+            strip_prefix: fields.contains(&"strip"),
             ..HttpRoute::default()
         }
     }
@@ -172,6 +207,16 @@ mod tests {
             ("a.lan:80:allow", "a.lan:81", "a.lan:81"),
             ("a.lan:80:allow", "a.lan:81:allow a.lan/x:81", "a.lan:80 a.lan/x:81"),
             ("a.lan:80 a.lan/x:80:allow", "a.lan:81", "a.lan:81"),
+            ("a.lan:80", "a.lan:81 b.lan:80:allow", "a.lan:81 b.lan:80"),
+            ("a.lan:80 b.lan:80", "a.lan:81 b.lan:80:allow", "a.lan:81 b.lan:80"),
+            ("a.lan:80 b.lan:81:allow", "a.lan:81 b.lan:80:allow", "a.lan:80 b.lan:81"),
+            ("a.lan/x:80:strip", "a.lan/x:81:strip", "a.lan/x:80"),
+            // Port 80 would get `/y/x` as `/x`.
+            (
+                "a.lan:80 a.lan/x:80:allow",
+                "a.lan:80 a.lan/x:80:allow a.lan/y:81:strip",
+                "a.lan:80 a.lan/x:80 a.lan/y:81",
+            ),
         ] {
             let (former, current) = (routes(former), routes(current));
             let backends = FormerBackends::new(&former, &current);

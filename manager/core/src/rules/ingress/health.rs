@@ -89,10 +89,22 @@ fn is_open(store: &Store, service: &Service, port: u32) -> bool {
     reports.any(|report| report.port == port && report.open)
 }
 
-/// Describes a routed port, unless one of the service's ready tasks has it open or there are none.
-pub(crate) fn describe_closed_port(store: &Store, service: &Service, port: u32) -> Option<String> {
+/// Describes the ports that no ready task has open, among those to which a route has moved without
+/// a new spec version. No task has started and waited for these ports.
+pub(crate) fn describe_closed_moved_ports(store: &Store, service: &Service) -> Vec<String> {
+    let mut ports = BTreeSet::new();
+    for revision in store.revisions(service.id) {
+        if revision.spec_version == service.spec_version {
+            ports.extend(former_routes::moved_ports(&revision.spec.routes, service.routes()));
+        }
+    }
+    ports.into_iter().filter_map(|port| describe_closed_port(store, service, port)).collect()
+}
+
+/// Describes a routed port, unless a ready task has it open or no ready task reports its ports.
+fn describe_closed_port(store: &Store, service: &Service, port: u32) -> Option<String> {
     let route = service.routes().iter().find(|route| route.port == port)?;
-    let task = ready_tasks(store, service).next()?;
+    let task = ready_tasks(store, service).find(|task| !task.status.routed_ports.is_empty())?;
     if is_open(store, service, port) {
         return None;
     }

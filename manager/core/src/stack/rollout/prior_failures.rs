@@ -10,6 +10,7 @@ use crate::deploy::DeploySummary;
 use crate::orchestrator::diagnosis::diagnose;
 use crate::orchestrator::rollout::{RolloutOutcome, RolloutTarget, evaluate};
 use crate::orchestrator::{one_shots, run_state};
+use crate::rules::ingress::health::describe_closed_moved_ports;
 use crate::rules::version::cluster_protocol;
 use crate::store::{Service, Stack, Store};
 
@@ -113,7 +114,8 @@ impl Comparison<'_> {
         // The diagnosis also finds a crash loop whose task happens to be running.
         let found = diagnose(self.before, service, self.now);
         let problems = [found.crash_loop, found.unschedulable, found.unhealthy];
-        if problems.iter().any(Option::is_some) {
+        let has_closed_port = !describe_closed_moved_ports(self.before, service).is_empty();
+        if problems.iter().any(Option::is_some) || has_closed_port {
             return Condition::Failing;
         }
 

@@ -17,11 +17,15 @@ fn routed(version: u32, host: &str, port: u32) -> StackSpec {
 }
 
 impl Site {
-    fn report_port(&mut self, port: u32, open: bool) {
+    /// Reports whether each port is open, for all tasks.
+    fn report_ports(&mut self, ports: &[(u32, bool)]) {
+        let report =
+            |&(port, open): &(u32, bool)| RoutedPort { port, open, ..RoutedPort::default() };
+        let reports: Vec<RoutedPort> = ports.iter().map(report).collect();
         let tasks: Vec<_> = self.cluster.store.service_tasks(self.web().id).cloned().collect();
         for task in tasks {
             let mut status = task.status.clone();
-            status.routed_ports = vec![RoutedPort { port, open, ..RoutedPort::default() }];
+            status.routed_ports.clone_from(&reports);
             self.cluster.apply(vec![Change::Report { task: task.id, status }]);
         }
     }
@@ -29,7 +33,7 @@ impl Site {
 
 fn working_site() -> Site {
     let mut site = Site::running(&[routed(1, "a.lan", 80)]);
-    site.report_port(80, true);
+    site.report_ports(&[(80, true)]);
     site
 }
 
@@ -44,7 +48,7 @@ fn deploy_fails_if_it_moves_a_working_route_to_a_closed_port() {
         let mut site = working_site();
         site.options.rollback_on_failure = rolls_back;
         site.submit(&routed(1, host, 81)).unwrap();
-        site.report_port(81, is_open);
+        site.report_ports(&[(80, true), (81, is_open)]);
 
         let mut supervisor = Supervisor::default();
         site.supervise(&mut supervisor, Duration::ZERO);
@@ -54,14 +58,43 @@ fn deploy_fails_if_it_moves_a_working_route_to_a_closed_port() {
 }
 
 #[test]
-fn rollout_checks_a_moved_port_although_it_replaces_the_tasks() {
-    let mut site = working_site();
-    // The second deploy finds only tasks of the first version.
-    for version in [2, 3] {
-        site.submit(&routed(version, "a.lan", 81)).unwrap();
-        let web = site.rollout().services.iter().find(|service| service.name == "app_web");
-        assert_eq!(web.unwrap().moved_ports, [81]);
+fn service_update_fails_if_it_moves_a_route_to_a_closed_port() {
+    for (is_open, state) in [(false, RolloutState::Failed), (true, RolloutState::Done)] {
+        let mut site = working_site();
+        let web = site.web();
+        let mut spec = ServiceSpec::clone(&web.spec);
+        spec.routes[0].port = 81;
+        let changes = site.cluster.with(|store, context| {
+            let mut changes = Changes::default();
+            deploy::update_service(store, &web, 0, spec, context, &mut changes).unwrap();
+            changes
+        });
+        site.cluster.apply(changes.into_vec());
+        site.report_ports(&[(81, is_open)]);
+
+        let mut watcher = Tracker::new(targets(site.rollout()).collect(), Duration::ZERO);
+        let (store, now) = (&site.cluster.store, site.cluster.now);
+        watcher.poll(store, now, Duration::ZERO);
+        assert_eq!(watcher.poll(store, now, Duration::from_secs(60)).state(), state);
     }
+}
+
+#[test]
+fn closed_port_fails_a_retry_but_not_a_deploy_of_another_service() {
+    let mut site = working_site();
+    let mut spec = routed(1, "a.lan", 81);
+    site.report_ports(&[(81, false)]);
+    for _ in 0..2 {
+        site.submit(&spec).unwrap();
+        let mut supervisor = Supervisor::default();
+        site.supervise(&mut supervisor, Duration::ZERO);
+        site.supervise(&mut supervisor, Duration::from_secs(60));
+        assert_eq!(site.settle(), Failed);
+    }
+
+    declared(&mut spec, "db").labels.insert("changed".to_owned(), String::new());
+    site.submit(&spec).unwrap();
+    assert_eq!(site.rollout().already_failing, ["app_web"]);
 }
 
 #[test]
