@@ -77,6 +77,7 @@ pub(super) async fn run(
     let cluster = wait::before_start(client, &expected, &args).await?;
     let pending = plan::pending(&cluster.nodes, &expected.skipped);
     if pending.is_empty() {
+        output::note("No node was changed. To install a newer release, run its ctl");
         return print_result(&cluster);
     }
 
