@@ -19,7 +19,7 @@ cache=$(realpath -m "${HOSTS_CACHE:-$repository/target/hosts}")
 action=${1:-} number=${2:-}
 base=$cache/debian switch=${SWITCH:-hosts-${lab##*/}} root=$lab/host$number/root
 packages=systemd-sysv,systemd-resolved,udev,dbus,kmod,iproute2,nftables,iptables,ufw,firewalld
-packages+=,docker.io,docker-cli,linux-sysctl-defaults,openssh-server,rpm,restic,curl,procps,jq,sudo,busybox-static
+packages+=,docker.io,docker-cli,linux-sysctl-defaults,openssh-server,rpm,restic,git,curl,procps,jq,sudo,busybox-static
 
 bootstrap() (
     mkdir -p "$cache"

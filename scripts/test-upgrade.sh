@@ -38,6 +38,7 @@ if [ "$("$old/agent" --version)" = "agent $(shoal_version)" ]; then
 fi
 export SHOAL_UPGRADE_PACKAGES=$PWD/target/upgrade/packages
 scripts/package-revision.sh "${commit:-$previous_release}" "$old" "$SHOAL_UPGRADE_PACKAGES"
+need_rclone
 mkdir -p target/hosts
 as_root scripts/hosts.sh bootstrap
 scripts/test.sh --ignored upgrade::over_ssh::

@@ -75,6 +75,12 @@ impl SystemLab {
         systems
     }
 
+    /// Returns the hosts' switch, for servers that need no booted system.
+    #[must_use]
+    pub fn switch(&self) -> &Switch {
+        &self.0.switch
+    }
+
     /// Creates a command that runs a program of this machine at [`Self::OUTSIDE`].
     #[must_use]
     pub fn outside(&self, program: &str) -> Command {

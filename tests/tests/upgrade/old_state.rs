@@ -12,17 +12,22 @@ const DEPLOY_LOCAL: &str = "stack deploy -f local/compose.yml local";
 /// Deploys the stack `remote` through the API port, with a deployer's token.
 const DEPLOY_REMOTE: &str = "-c ci stack deploy -f remote/compose.yml remote";
 
+/// Returns the paths and texts of a project. `repository` is the directory for its backups.
+pub(super) fn project_files(port: u16, level: u8, repository: &str) -> [(&'static str, String); 5] {
+    [
+        ("compose.yml", include_str!("old_state.yml").to_owned()),
+        (".env", format!("LEVEL={level}\nPORT={port}\nREPOSITORY={repository}")),
+        ("key", "password".to_owned()),
+        ("site/Dockerfile", "FROM busybox\nRUN touch /built\nCOPY . /site".to_owned()),
+        ("notes/file", "project\n".to_owned()),
+    ]
+}
+
 /// Writes the project of a stack.
 fn write_project(agent: &Agent, stack: &str, port: u16, level: u8) {
     let repository = agent.dir().join("backups");
     fs::create_dir_all(&repository).unwrap();
-    for (name, text) in [
-        ("compose.yml", include_str!("old_state.yml")),
-        (".env", &format!("LEVEL={level}\nPORT={port}\nREPOSITORY={}", repository.display())),
-        ("key", "password"),
-        ("site/Dockerfile", "FROM busybox\nRUN touch /built\nCOPY . /site"),
-        ("notes/file", "project\n"),
-    ] {
+    for (name, text) in project_files(port, level, repository.to_str().unwrap()) {
         let path = agent.dir().join(stack).join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();

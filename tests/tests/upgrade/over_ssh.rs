@@ -2,10 +2,14 @@
 
 #![allow(clippy::print_stdout)] // A failure shows the steps so far.
 
+mod deployment;
+
 use std::path::PathBuf;
 
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_tests::{Output, System, SystemLab, until};
+
+use self::deployment::Deployment;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const UPGRADE: &str = "/srv/new/usr/bin/ctl cluster upgrade --package /srv/release";
@@ -15,9 +19,13 @@ const START_HOOK: &str = "[Service]
 ExecStartPre=sh -c 'while [ -e /hold ]; do touch /held; sleep 0.2; done; [ ! -e /broken ]'
 ";
 
-/// Requests a page from every host in turn, and logs the status codes.
-const CLIENT: &str = r#"while sleep 0.3; do
-    curl -s -m 20 -o /dev/null -w '%{http_code}\n' 'http://192.0.2.[1-4]:8080/' >>/requests
+/// Requests the published port and the Git stack's route from every host, and logs the status codes.
+const CLIENT: &str = r#"request() { curl -sk -m 20 -o /dev/null -w '%{http_code}\n' "$@" >>/requests; }
+while sleep 0.3; do
+    for host in 192.0.2.1 192.0.2.2 192.0.2.3 192.0.2.4; do
+        request "http://$host:8080/"
+        request --resolve "p8081.lan:443:$host" https://p8081.lan/Dockerfile
+    done
 done"#;
 
 /// Boots a host with the previous release, sshd and the user `admin`. The agent is not started.
@@ -70,8 +78,9 @@ fn start_service(manager: &System) {
                 sh -c 'mkdir /www; echo ok >/www/index.html; exec busybox httpd -f -h /www'");
 }
 
-fn server_pid(host: &System) -> String {
-    host.sh("pgrep -o -f '^busybox httpd'")
+/// Returns the names and PIDs of the host's running containers.
+fn containers(host: &System) -> String {
+    host.sh("set -o pipefail; ctl inspect -f '{{.Name}} {{.State.Pid}}' $(ctl ps -q) | sort")
 }
 
 #[test]
@@ -81,6 +90,7 @@ fn interrupted_upgrade_of_a_locked_cluster_resumes_without_a_failed_request() {
     let hosts = [(1, "shoal.deb"), (2, "shoal.deb"), (3, "shoal.deb"), (4, "shoal.tar.gz")]
         .map(|(number, package)| old_host(&lab, number, package));
     let [first, second, third, worker] = &hosts;
+    first.sh(r#"sed -i '1i api-listen = "0.0.0.0:2378"' /etc/shoal/agent.toml"#);
     first.start_agent();
     first.sh("ctl cluster update --node-down-after 20s");
     for (host, role) in [(second, "manager"), (third, "manager"), (worker, "worker")] {
@@ -90,10 +100,11 @@ fn interrupted_upgrade_of_a_locked_cluster_resumes_without_a_failed_request() {
     hosts.iter().for_each(System::import_images);
     first.sh("ctl cluster update --autolock");
     start_service(first);
+    let deployment = Deployment::create(&lab, &hosts);
     for host in &hosts {
         until("the port", || lab.get(&format!("http://{}:8080/", host.address())), Option::is_some);
     }
-    let pids = hosts.each_ref().map(server_pid);
+    let before = hosts.each_ref().map(containers);
 
     add_release(first);
     assert_stops(&upgrade(first, "--force"), ".tar.gz, which is not in /srv/release");
@@ -125,8 +136,9 @@ fn interrupted_upgrade_of_a_locked_cluster_resumes_without_a_failed_request() {
     let (saved, resumed) = (backup(), upgrade(first, "--force"));
     assert_eq!((resumed.code, resumed.stderr.matches("installing").count()), (0, 2));
     assert_eq!(backup(), saved);
+    deployment.deploy_unchanged();
     assert_eq!(first.sh("systemctl stop client; sort -u /requests"), "200");
-    assert_eq!(hosts.each_ref().map(server_pid), pids);
+    assert_eq!(hosts.each_ref().map(containers), before);
     assert!(first.sh("ctl status").contains(&format!("{VERSION} (protocol {PROTOCOL_VERSION})")));
     let events = first.sh("ctl events --since 1h --until 0s");
     assert!(!events.contains(" alert "), "{events}");
@@ -134,6 +146,9 @@ fn interrupted_upgrade_of_a_locked_cluster_resumes_without_a_failed_request() {
         host.sh("test ! -e /var/lib/shoal-install; systemctl cat shoal | grep -e --detach-shims");
     }
     assert_eq!(upgrade(first, "").code, 0);
+
+    deployment.check_invitation();
+    deployment.check_backups();
 }
 
 #[test]
@@ -181,7 +196,7 @@ fn single_node_upgrades_without_ssh_and_keeps_its_edited_unit() {
     host.start_agent();
     host.import_images();
     start_service(&host);
-    let pid = server_pid(&host);
+    let before = containers(&host);
     add_release(&host);
 
     let run = |options| host.try_sh(&format!("/srv/new/usr/bin/ctl cluster upgrade -f {options}"));
@@ -191,6 +206,6 @@ fn single_node_upgrades_without_ssh_and_keeps_its_edited_unit() {
     let output = run("--backup /srv/state");
     assert!(output.code == 0 && output.stderr.contains("was edited and is kept"), "{output:#?}");
     assert!(is_upgraded(&host));
-    assert_eq!(server_pid(&host), pid);
+    assert_eq!(containers(&host), before);
     assert_eq!(host.sh("stat -c %a /srv/state"), "600");
 }
