@@ -16,6 +16,29 @@ const NAME: [&str; 2] = ["--name", "stored"];
 const TAR: &str =
     "tar --xattrs --xattrs-include='trusted.*' --xattrs-include='user.*' --numeric-owner";
 
+/// Commands that store what protocol version 11 has added. The Git source precedes the deployer,
+/// whose existence would make its grants need `--trust-edits`.
+const WRITES_SINCE_11: [&str; 6] = [
+    "service create --detach --name limited --schedule @yearly --job-timeout 1h \
+     --mount type=bind,source=/bin/busybox,target=/busybox,readonly stored:1 /busybox true",
+    "stack deploy --detach --git http://127.0.0.1:1/site.git --domain site.lan:80 \
+     --fetch-limit 2g --build-constraint node.role==worker --grant docker-socket site",
+    "stack source suspend site",
+    "token create --role viewer --stack app narrow",
+    "token create --role deployer --grant constraint=node.role==worker placed",
+    "cluster update --template-catalog https://git.lan/templates.git",
+];
+
+/// Commands that read those objects, each with a part of its output.
+const READS_SINCE_11: [(&str, &str); 6] = [
+    ("service inspect app_checked", "80/ready"),
+    ("service inspect --format api limited", "3600s"),
+    ("stack source inspect site", "Fetch limit: 2GiB"),
+    ("stack source inspect site", "site.lan:80"),
+    ("token ls", "constraint=node.role==worker"),
+    ("cluster inspect", "https://git.lan/templates.git"),
+];
+
 fn fixture(version: u32) -> String {
     format!("{}/fixtures/data-{version}.tar.gz", env!("CARGO_MANIFEST_DIR"))
 }
@@ -60,6 +83,11 @@ fn data_of_every_release_is_usable() {
         agent.restart();
         assert_eq!(shell(agent.dir(), "cat data/format"), format!("{PROTOCOL_VERSION}\n"));
         check_cluster_state(&agent);
+        if version >= 11 {
+            for (line, expected) in READS_SINCE_11 {
+                until_output(&agent, line, expected);
+            }
+        }
         until_output(&agent, "logs single", "run\n");
         // The stored image has the platform of the host that wrote it.
         if cfg!(target_arch = "x86_64") {
@@ -69,7 +97,7 @@ fn data_of_every_release_is_usable() {
             assert_eq!(must(&agent, "start -a single"), "run\nrun\n", "the writable layer is kept");
         }
         let backup = Backup::open(&fs::read(agent.dir().join("backup")).unwrap(), None).unwrap();
-        assert_eq!(backup.store.services().count(), 1);
+        assert!(backup.store.service_by_name("app_db").is_some());
     }
 }
 
@@ -153,6 +181,9 @@ fn write_fixture() {
     agent.restart();
     must(&agent, "node update --label-add place=rack-7 stored");
     must(&agent, "token create --role viewer robot");
+    for line in WRITES_SINCE_11 {
+        must(&agent, line);
+    }
     must(&agent, &format!("cluster backup {}/backup", dir.display()));
     agent.kill("-INT");
     shell(&dir, &format!("{TAR} --sort=name -czf '{}' data backup", fixture(PROTOCOL_VERSION)));

@@ -14,6 +14,12 @@ services:
     deploy:
       restart_policy: {condition: any, delay: 0s}
       update_config: {monitor: 1ms}
+  # Since protocol version 11.
+  checked:
+    image: stored:1
+    entrypoint: [/busybox]
+    healthcheck: {x-shoal-http: 80/ready}
+    deploy: {replicas: 0}
 volumes: {data: {}}
 secrets: {password: {file: password}}
 configs: {settings: {file: settings}}
