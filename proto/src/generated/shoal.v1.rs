@@ -9564,7 +9564,7 @@ impl ::prost::Name for RoutedPort {
     }
 }
 /// Makes a task wait for its routed ports before it counts as running. It has no effect if the task's
-/// health check runs a command or is disabled.
+/// health check is disabled.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PortGate {
     /// Routed ports that the task does not wait for, because earlier tasks ran without opening them.
@@ -16746,10 +16746,6 @@ pub struct RolloutService {
     /// The run that must succeed, if the service is a job.
     #[prost(uint64, tag = "4")]
     pub job_iteration: u64,
-    /// Container ports to which the rollout moves working routes without replacing the tasks. The
-    /// rollout fails if one of them is open in no task.
-    #[prost(uint32, repeated, tag = "5")]
-    pub moved_ports: ::prost::alloc::vec::Vec<u32>,
 }
 impl ::prost::Name for RolloutService {
     const NAME: &'static str = "RolloutService";
@@ -16987,7 +16983,7 @@ pub struct SourceMount {
     #[prost(string, tag = "11")]
     pub stored_digest: ::prost::alloc::string::String,
     /// Whether `digest` is that of the path in the revision's commit, so that a later commit deletes the
-    /// files that it lacks.
+    /// files that it lacks. With `host_path`, whether the node has recorded that commit's files.
     #[prost(bool, tag = "50")]
     pub is_committed: bool,
 }
@@ -17127,7 +17123,8 @@ impl ::prost::Name for FileChoices {
 /// A project path to compare with its copy in a volume.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CompareVolumeFilesRequest {
-    /// Volume name. For an absolute path on the node, every file that differs is a conflict.
+    /// Volume name. For an absolute path on the node, every file that differs is a conflict, and a
+    /// recorded file that only the node still has is a deletion.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// Location of the mounted path in the volume.
@@ -17156,6 +17153,9 @@ pub struct CompareVolumeFilesRequest {
     /// first user other than root whose task can write to them.
     #[prost(bool, tag = "53")]
     pub is_new: bool,
+    /// For an absolute path, the stack whose commit has `files`. Each stack has its own record.
+    #[prost(string, tag = "54")]
+    pub stack: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CompareVolumeFilesRequest {
     const NAME: &'static str = "CompareVolumeFilesRequest";
@@ -29980,6 +29980,9 @@ pub struct Endpoint {
     /// The address at which the ingress reaches a task in another task's network namespace.
     #[prost(message, optional, tag = "104")]
     pub shared_network: ::core::option::Option<NetworkAttachment>,
+    /// The service's spec_version that the task runs. 0 from managers before protocol version 11.
+    #[prost(uint64, tag = "105")]
+    pub spec_version: u64,
 }
 impl ::prost::Name for Endpoint {
     const NAME: &'static str = "Endpoint";
@@ -30044,6 +30047,9 @@ pub struct ServiceFrontend {
     /// The entries of Stack.maintenance that concern `routes`.
     #[prost(message, repeated, tag = "116")]
     pub maintenance: ::prost::alloc::vec::Vec<Maintenance>,
+    /// Replaces `routes` for the tasks of other spec versions that listen on other ports.
+    #[prost(message, repeated, tag = "117")]
+    pub former_routes: ::prost::alloc::vec::Vec<FormerRoutes>,
 }
 impl ::prost::Name for ServiceFrontend {
     const NAME: &'static str = "ServiceFrontend";
@@ -30053,6 +30059,26 @@ impl ::prost::Name for ServiceFrontend {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ServiceFrontend".into()
+    }
+}
+/// How a service's current routes reach the tasks of another spec version.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FormerRoutes {
+    #[prost(uint64, tag = "1")]
+    pub spec_version: u64,
+    /// The current routes, with the port and the backend_tls of that version. Besides these, only the
+    /// host, the path, http2 and drain_timeout are set.
+    #[prost(message, repeated, tag = "2")]
+    pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
+}
+impl ::prost::Name for FormerRoutes {
+    const NAME: &'static str = "FormerRoutes";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FormerRoutes".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FormerRoutes".into()
     }
 }
 /// Availability of a task. Of the tasks that share a stable address, the highest state has it.
@@ -34685,6 +34711,8 @@ pub struct ProxyRoutes {
     >,
     #[prost(message, repeated, tag = "116")]
     pub maintenance: ::prost::alloc::vec::Vec<Maintenance>,
+    #[prost(message, repeated, tag = "117")]
+    pub former_routes: ::prost::alloc::vec::Vec<FormerRoutes>,
 }
 impl ::prost::Name for ProxyRoutes {
     const NAME: &'static str = "ProxyRoutes";
@@ -34701,6 +34729,9 @@ impl ::prost::Name for ProxyRoutes {
 pub struct ProxyEndpoints {
     #[prost(string, repeated, tag = "1")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The spec version of the task at each address.
+    #[prost(uint64, repeated, tag = "2")]
+    pub spec_versions: ::prost::alloc::vec::Vec<u64>,
 }
 impl ::prost::Name for ProxyEndpoints {
     const NAME: &'static str = "ProxyEndpoints";

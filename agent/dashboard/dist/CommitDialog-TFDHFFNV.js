@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-YJLUZ3DZ.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-67OYWJIP.js";import"/assets/chunk-JJF22NZ5.js";import"/assets/chunk-BLGBYJLD.js";import"/assets/chunk-734GOBEZ.js";export{o as CommitDialog};
