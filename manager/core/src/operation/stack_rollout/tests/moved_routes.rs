@@ -114,10 +114,18 @@ fn running_tasks_keep_their_port_until_they_are_replaced() {
 
 #[test]
 fn deploy_warns_if_the_running_tasks_cannot_keep_their_port() {
-    for (version, port, http2, warns) in
-        [(2, 81, true, true), (2, 81, false, false), (2, 80, true, false), (1, 81, true, false)]
-    {
+    for (case, node_protocol, version, port, http2, warns) in [
+        ("new port", PROTOCOL_VERSION, 2, 81, false, false),
+        ("new port and HTTP/2", PROTOCOL_VERSION, 2, 81, true, true),
+        ("new port on an old node", 10, 2, 81, false, true),
+        ("same port", PROTOCOL_VERSION, 2, 80, true, false),
+        ("same tasks", PROTOCOL_VERSION, 1, 81, true, false),
+    ] {
         let mut site = working_site();
+        let mut worker = node(1);
+        worker.description.protocol = node_protocol;
+        site.cluster.put(worker);
+
         let warnings = site.cluster.with(|store, context| {
             let mut changes = Changes::default();
             let mut spec = routed(version, "a.lan", port);
@@ -126,6 +134,6 @@ fn deploy_warns_if_the_running_tasks_cannot_keep_their_port() {
             let options = deploy::WriterOptions::default();
             deploy::check_writers(store, options, context, &mut changes).unwrap()
         });
-        assert_eq!(warnings.concat().contains("route a.lan moves to port 81"), warns);
+        assert_eq!(warnings.concat().contains("route a.lan moves to port 81"), warns, "{case}");
     }
 }
