@@ -136,6 +136,19 @@ pub(super) async fn info(
     Ok(ExitCode::SUCCESS)
 }
 
+/// The lines whose values a viewer who is limited to stacks receives. The others would show zeros.
+const LIMITED_VIEWER_LINES: &[&str] = &[
+    "Running",
+    "Paused",
+    "Stopped",
+    "Server Version",
+    "Swarm",
+    "NodeID",
+    "ClusterID",
+    "Name",
+    "ID",
+];
+
 /// Formats the text output with the lines of `docker info`, which scripts parse, plus Shoal's own
 /// fields.
 fn render(shown: &Value, info: &GetInfoResponse) -> String {
@@ -180,8 +193,10 @@ fn render(shown: &Value, info: &GetInfoResponse) -> String {
         (" Docker Root Dir", field("DockerRootDir")),
     ];
 
+    // Only the response to a limited viewer lacks the description.
+    let is_known = |name: &str| info.description.is_some() || LIMITED_VIEWER_LINES.contains(&name);
     // Most nodes have no generic resources.
-    let lines = lines.iter().filter(|(_, value)| !value.is_empty());
+    let lines = lines.iter().filter(|(name, value)| is_known(name.trim()) && !value.is_empty());
     let mut lines: String = lines.map(|(name, value)| format!("{name}: {value}\n")).collect();
     for finding in &info.findings {
         lines += &format!("{}: {}\n", finding.severity().name().to_uppercase(), finding.summary());
@@ -244,6 +259,25 @@ mod tests {
         }
         let template = Template::parse("{{.Driver}} {{.LoggingDriver}} {{.CgroupDriver}}").unwrap();
         assert_eq!(template.render(&shown).as_deref(), Ok("overlay2 json-file cgroupfs"));
+    }
+
+    #[test]
+    fn hidden_facts_are_not_shown_as_zero() {
+        let info = GetInfoResponse { node_name: "m1".to_owned(), ..GetInfoResponse::default() };
+        let text = render(&docker_info(&info, &[], 0), &info);
+
+        for (line, is_shown) in [
+            (" Running: 0", true),
+            (" Name: m1", true),
+            (" Images:", false),
+            (" Cgroup Version:", false),
+            (" Is Manager:", false),
+            (" Nodes:", false),
+            (" Services:", false),
+            (" CPUs:", false),
+        ] {
+            assert_eq!(text.contains(line), is_shown, "{line}: {text}");
+        }
     }
 
     #[test]
