@@ -212,17 +212,30 @@ impl<'a> View<'a> {
                     && task.is_live()
                     && !self.store.is_lost(task)
             }
-            // A one-shot that must run again has retired its completed task.
-            TaskState::Complete => is_job || (is_done(task) && !self.service.has_retired(task)),
+            TaskState::Complete => is_job || self.is_final_completion(task),
             _ => false,
         })
+    }
+
+    /// Returns whether the task has exited with code 0, and its slot needs no other task.
+    fn is_final_completion(&self, task: &Task) -> bool {
+        if self.must_complete {
+            // A one-shot that must run again has retired its completed task.
+            return is_done(task) && !self.service.has_retired(task);
+        }
+
+        // A deploy or a start marks the task for shutdown to run the service again.
+        let is_replaced = task.desired > TaskState::Running;
+        let is_routed = self.service.routes().iter().any(|route| route.target_port().is_some());
+        is_done(task) && !is_replaced && !is_routed
     }
 
     /// Returns whether every slot has completed and will not be restarted.
     fn are_all_slots_done(&self) -> bool {
         let mut wanted = self.wanted.slots.keys();
         let done = |slot: &Slot| {
-            self.in_slot(*slot).rfind(|task| self.is_newest(task)).is_some_and(|last| is_done(last))
+            let last = self.in_slot(*slot).rfind(|task| self.is_newest(task));
+            last.is_some_and(|last| self.is_final_completion(last))
         };
         !self.wanted.slots.is_empty() && wanted.all(done)
     }

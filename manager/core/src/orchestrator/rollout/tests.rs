@@ -5,11 +5,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    GlobalMode, JobStatus, NodeState, ReplicatedJobMode, RestartPolicy, Schedule, TaskStatus,
-    UpdateStatus,
+    GlobalMode, Health, HttpRoute, JobStatus, NodeState, ReplicatedJobMode, RestartPolicy,
+    Schedule, TaskStatus, UpdateStatus,
 };
 
 use super::*;
+use crate::orchestrator::retry_now;
 use crate::testing::{Cluster, node, placed, service, spec_of, task};
 
 /// A cluster with service `web` and a rollout watch on it.
@@ -165,6 +166,62 @@ fn intended_completion_counts_as_converged() {
     assert_eq!(judged(&wait), (RolloutOutcome::Converged, 1, TaskState::Running));
     wait.add(1, TaskState::Complete, "");
     assert_eq!(judged(&wait), (RolloutOutcome::Converged, 1, TaskState::Complete));
+}
+
+#[test]
+fn server_that_exited_with_code_0_needs_a_new_ready_task() {
+    use TaskState::{Complete, Failed, Running, Starting};
+
+    // The kind of service, whether a deploy or a start retries it, its next task, and the outcome.
+    for (kind, is_retried, next, expected) in [
+        ("routed", false, None, "failed"),
+        ("routed", true, None, "waits"),
+        ("routed", true, Some(Starting), "waits"),
+        ("routed", true, Some(Running), "converged"),
+        ("routed", true, Some(Failed), "failed"),
+        ("routed", true, Some(Complete), "failed"),
+        ("healthy", true, None, "waits"),
+        ("healthy", true, Some(Running), "converged"),
+        ("healthy", true, Some(Failed), "failed"),
+        ("one-shot", false, None, "converged"),
+        ("one-shot", true, None, "converged"),
+    ] {
+        let mut web = web();
+        let restart =
+            spec_of(&mut web).task.get_or_insert_default().restart.get_or_insert_default();
+        restart.set_condition(RestartCondition::None);
+        if kind == "routed" {
+            let route = HttpRoute {
+                host: "a.lan".to_owned(),
+                path: "/".to_owned(),
+                port: 80,
+                ..HttpRoute::default()
+            };
+            spec_of(&mut web).routes = vec![route];
+        }
+
+        let mut wait = Wait::new(web);
+        let mut exited = wait.task(1, Complete, "");
+        if kind == "healthy" {
+            exited.status.set_health(Health::Healthy);
+        }
+        wait.cluster.put(exited);
+
+        if is_retried {
+            let web = wait.service();
+            wait.cluster.commit(|store, context, changes| retry_now(store, &web, context, changes));
+        }
+        if let Some(state) = next {
+            wait.add(2, state, "");
+        }
+
+        let outcome = match wait.outcome() {
+            RolloutOutcome::Converged => "converged",
+            RolloutOutcome::InProgress(_) => "waits",
+            RolloutOutcome::Failed(_) => "failed",
+        };
+        assert_eq!(outcome, expected, "{kind}, retried: {is_retried}, next task: {next:?}");
+    }
 }
 
 #[test]

@@ -113,7 +113,8 @@ impl Comparison<'_> {
 
         // The diagnosis also finds a crash loop whose task happens to be running.
         let found = diagnose(self.before, service, self.now);
-        let problems = [found.crash_loop, found.unschedulable, found.unhealthy];
+        let problems =
+            [found.crash_loop, found.unschedulable, found.unhealthy, found.not_restarted];
         let has_closed_port = !describe_closed_moved_ports(self.before, service).is_empty();
         if problems.iter().any(Option::is_some) || has_closed_port {
             return Condition::Failing;
