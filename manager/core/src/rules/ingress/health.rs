@@ -192,7 +192,7 @@ impl<'a> Reports<'a> {
         let mut closed = ready_tasks(self.store, service)
             .map(|task| port_of(task, route).filter(|port| !port.open));
         let Some(first_closed) = closed.next() else {
-            return awaited_port(self.store, service);
+            return awaited_port(self.store, service, route);
         };
         // The proxy tries the other tasks if one refuses a connection, so all must refuse.
         if let Some(port) = first_closed
@@ -308,9 +308,18 @@ pub(crate) fn refused(service: &str, port: &RoutedPort) -> Failure {
 }
 
 /// Explains why a service without ready tasks has none, if a task waits for a routed port.
-fn awaited_port(store: &Store, service: &Service) -> Option<Failure> {
+fn awaited_port(store: &Store, service: &Service, route: &HttpRoute) -> Option<Failure> {
     let mut tasks = store.service_tasks(service.id);
     let waiting =
         tasks.find(|task| task.is_live() && task.status.awaits_ports() && !store.is_lost(task))?;
-    Some(refused(&service.spec.name, waiting.status.missing_port()?))
+    let missing = waiting.status.missing_port()?;
+    let own = port_of(waiting, route).unwrap_or(missing);
+    if !own.open {
+        return Some(refused(&service.spec.name, own));
+    }
+
+    let mut failure = refused(&service.spec.name, missing);
+    failure.reason = format!("the task waits for another route: {}", failure.reason);
+    failure.next_step = format!("Check the route to port {}.", missing.port).into();
+    Some(failure)
 }
