@@ -47,6 +47,8 @@ use crate::store::{Change, Changes, Conflict, Key, Service, Stack, Store, Volume
 pub struct Request<'a> {
     /// How the change came about.
     pub origin: Origin,
+    /// The origin that warnings name, if the change is judged by the rules of another.
+    pub named_as: Option<Origin>,
     /// The kinds of consequences that the user accepts.
     pub consent: Consent,
     /// The volumes that the services' images declare. Without them, images are not reviewed.
@@ -65,6 +67,7 @@ impl Request<'_> {
     pub fn new(origin: Origin) -> Self {
         Self {
             origin,
+            named_as: None,
             consent: Consent::default(),
             images: None,
             abandoned_paths: &[],
@@ -98,11 +101,12 @@ impl Verdict {
             Decision::Ask if !request.consent.covers(kind) => {
                 self.unaccepted.push(Consequence { kind: kind.into(), object, description });
             }
-            Decision::Ask | Decision::Warn => self.warn(request.origin, &description),
+            Decision::Ask | Decision::Warn => self.warn(request, &description),
         }
     }
 
-    fn warn(&mut self, origin: Origin, description: &str) {
+    fn warn(&mut self, request: Request<'_>, description: &str) {
+        let origin = request.named_as.unwrap_or(request.origin);
         self.warnings.push(format!("this {} {description}", origin.noun()));
     }
 
@@ -252,7 +256,7 @@ impl<'a> Review<'a> {
             verdict.add(self.request, kind, object, description);
         }
         for description in &self.suspected {
-            verdict.warn(self.request.origin, description);
+            verdict.warn(self.request, description);
         }
         verdict
     }

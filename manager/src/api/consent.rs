@@ -95,6 +95,7 @@ impl Api {
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
         let request = consequence::Request {
             origin: call.origin,
+            named_as: None,
             consent: *consent,
             images,
             abandoned_paths,

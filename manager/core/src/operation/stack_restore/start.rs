@@ -131,7 +131,8 @@ fn record_reviewed(
     let request = Request { consent, access, ..Request::new(Origin::Restore) };
     let mut verdict = if requester.keep_data {
         // An earlier revision on the present data has the consequences of a rollback.
-        let rollback = Request { origin: Origin::Rollback, ..request };
+        let rollback =
+            Request { origin: Origin::Rollback, named_as: Some(Origin::Restore), ..request };
         let mut verdict = consequence::review(store, deploy, rollback)?;
         for (service, description) in present_data::abandoned_anonymous_volumes(store, point) {
             verdict.add(rollback, ConsequenceKind::OtherData, service, description);
