@@ -1,4 +1,4 @@
-//! What the users of a cluster have set up with the old release: a Git source, a deployer's stack, an
+//! State that users have created with the old release: a Git source, a deployer's stack, an
 //! invitation and a backup policy. Commands run with the `ctl` that the first host has at that time.
 
 use shoal_tests::s3::S3Server;
