@@ -95,7 +95,7 @@ fn joining_container_socket_does_not_expose_shim() {
         lab.run(&["--pid", &format!("container:{hunter}")], &["true"]);
         let printed = lab.agent.must(&["logs", &hunter]);
         lab.agent.must(&["rm", "-f", &hunter]);
-        Some(printed).filter(|printed| printed.contains("took directory"))
+        Some(printed).filter(|printed| printed.starts_with("took "))
     });
     lab.record("shim directory access via an inherited socket", got);
     lab.assert_outcomes();
