@@ -133,7 +133,8 @@ class Host(Node):
         run("rm", "-rf", self.dir / "run")
         self.spawn("unshare", "--net", "--pid", "--kill-child", "--mount-proc", "sh", "-c",
                    "mount -t tmpfs -o mode=755 run /run; touch /run/booted; sleep infinity & wait", self.dir)
-        until(f"{self} has booted", lambda: self.sh("ls /run/booted"), interval=0.05)
+        # A command that entered the PID namespace first would become its init process, and end it.
+        until(f"{self} has booted", lambda: Path(f"/proc/{self.pid()}/root/run/booted").exists(), interval=0.05)
         run("ip", "link", "add", self.name, "up", "master", "lan", "type", "veth",
             "peer", "name", "eth0", "address", f"52:54:00:00:00:{self.number:02}", "netns", self.pid())
         self.sh(f"""ip link set lo up; ip link set eth0 up; ip address add {self.address}/24 dev eth0
