@@ -156,6 +156,8 @@ impl Agent {
             command.arg("--config").arg(self.config_path());
         }
         command.args(&self.flags);
+        // A test host reaches no name server, so each lookup of a registry would wait ten seconds.
+        command.env("RES_OPTIONS", "timeout:1 attempts:1");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command
     }
