@@ -217,4 +217,6 @@ class Lab:
         for guest in self.guests:
             with contextlib.suppress(OSError):
                 print(f"--- {guest}", *(guest.dir / "agent.log").read_text().splitlines()[-15:], sep="\n")
+                # Only the console shows why a guest did not boot.
+                print(*(guest.dir / "console.log").read_text(errors="replace").splitlines()[-15:], sep="\n")
                 print(guest.sh("grep cs: /proc/drbd; dmesg | tail", check=False, timeout=5), flush=True)
