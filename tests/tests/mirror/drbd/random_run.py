@@ -94,7 +94,14 @@ class Round:
     def move(self, *_):
         if not are_protected(self.stack.records()):
             return False
-        self.lab.ctl(f"volume move --detach {self.stack.volumes[0]} --to {self.stack.roles()[1]}")
+
+        try:
+            self.lab.ctl(f"volume move --detach {self.stack.volumes[0]} --to {self.stack.roles()[1]}")
+        except Failure as refusal:
+            # A mirror is still protected while an earlier move stops its services.
+            if f"the move of volume {self.stack.volumes[0]} is in progress" in str(refusal):
+                return False
+            raise
 
     def growth(self, *_):
         try:
