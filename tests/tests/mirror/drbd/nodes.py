@@ -182,8 +182,10 @@ class Guest(Node):
         for index, tap in enumerate([self.name, f"{self.name}c"]):
             devices += ["-netdev", f"tap,id={tap},ifname={tap},script=no,downscript=no", "-device",
                         f"virtio-net-pci,netdev={tap},romfile=,mac=52:54:00:00:0{index}:{self.number}"]
+        # Before version 8.1, QEMU omits memory barriers unless a second CPU is possible. Without them, a
+        # virtio queue can stall forever.
         self.spawn("qemu-system-x86_64", "-nodefaults", "-display", "none", "-no-reboot", "-accel", "tcg",
-                   "-cpu", "qemu64,+rdrand", "-m", "1280", "-serial", "stdio", *devices,
+                   "-cpu", "qemu64,+rdrand", "-smp", "1,maxcpus=2", "-m", "1280", "-serial", "stdio", *devices,
                    "-chardev", f"file,id=log,path={self.dir}/agent.log,append=on",
                    "-device", "virtio-serial-pci", "-device", "virtconsole,chardev=log",
                    "-kernel", self.lab / "kernel", "-initrd", self.lab / "initrd.gz", "-append",
