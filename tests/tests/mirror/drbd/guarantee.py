@@ -52,7 +52,7 @@ def capture(lab, stack):
         return path.read_bytes()
 
     def send_block():
-        block = f"grep -h -m1 {marker} /var/lib/shoal/volumes/{stack.name}_sqlite/_data/db* | head -c 999"
+        block = f"grep -h -o -m1 {marker} /var/lib/shoal/volumes/{stack.name}_sqlite/_data/db* | head -c 999"
         primary.sh(f"{block} | nc -w1 {standby.address} 2377", check=False)
 
     def remove_routes():
