@@ -8,12 +8,15 @@
 //! Volumes that are used together stay on one node. If the standby has the newer copy of only some of
 //! them, those copies send their later writes back to the primary.
 
+use std::time::Duration;
+
 use shoal_proto::v1::MirrorState::{Standalone, Syncing};
 use shoal_proto::v1::{MirrorDisk, MirrorPosition, MirrorReport};
 
 use super::control::Group;
 use super::pair::Pair;
 use super::placement::failover_refusal;
+use super::timers::{Timer, Timers};
 use super::transition::{edited, enter, exchange_roles};
 use super::verification;
 use crate::clock_random::Context;
@@ -23,6 +26,9 @@ use crate::volume::offline::is_offline;
 
 /// By how many seconds the positions of two current copies may differ, given the clocks of the nodes.
 const MAX_POSITION_LAG_SECONDS: u64 = 10;
+/// How long both nodes must be ready before the primary's copy is preferred. A standby can connect
+/// and take writes after it has reported a position, and that report stays until its next arrives.
+const REPORT_SETTLING_TIME: Duration = Duration::from_secs(7);
 
 /// The evidence in the reports about the copies of one interrupted mirror.
 struct Evidence {
@@ -37,12 +43,14 @@ struct Evidence {
 }
 
 /// Returns the group's new records if its primary was interrupted, and a copy can be chosen.
-pub(super) fn advance(group: &Group<'_>, context: &mut Context<'_>) -> Option<Vec<Volume>> {
-    let interrupted = group.pairs.iter().filter(|pair| is_interrupted(pair));
+pub(super) fn advance(
+    group: &Group<'_>,
+    timers: &mut Timers,
+    context: &mut Context<'_>,
+) -> Option<Vec<Volume>> {
+    let mut interrupted = group.pairs.iter().filter(|pair| is_interrupted(pair)).peekable();
+    let first = interrupted.peek()?.mirror;
     let evidence: Vec<Evidence> = interrupted.map(gather_evidence).collect::<Option<_>>()?;
-    if evidence.is_empty() {
-        return None;
-    }
 
     let is_primary_complete = evidence.iter().all(|mirror| mirror.is_primary_complete);
     let is_standby_complete = evidence.len() == group.volumes.len()
@@ -56,6 +64,11 @@ pub(super) fn advance(group: &Group<'_>, context: &mut Context<'_>) -> Option<Ve
         && (!is_primary_complete || (is_standby_ahead && is_as_good_as_primary(group, standby)))
     {
         return Some(group.pairs.iter().map(|pair| promote(pair, standby, context)).collect());
+    }
+
+    let discards_standby = evidence.iter().any(|mirror| mirror.is_primary_complete);
+    if discards_standby && !timers.exceeds(first, Timer::Reunion, REPORT_SETTLING_TIME) {
+        return None;
     }
     group.pairs.iter().map(|pair| keep_primary(pair, context)).collect()
 }

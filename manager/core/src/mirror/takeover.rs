@@ -54,7 +54,7 @@ pub(super) fn advance(
 
     let Some(standby) = standby else {
         return abandon(group, "the standby cannot take over")
-            .or_else(|| reunion::advance(group, context));
+            .or_else(|| reunion::advance(group, timers, context));
     };
     if state == FailingOver {
         let promoted = promote(group, standby, timers, context);

@@ -18,6 +18,7 @@ pub(super) enum Timer {
     Demoting,
     Disconnected,
     Isolated,
+    Reunion,
     Sealing,
     StandbyError,
     StandbyReport,

@@ -261,9 +261,16 @@ fn newer_of_two_interrupted_copies_continues() {
         position(&mut fixture, STANDBY).transferred_kib = 44;
         edit(&mut fixture);
 
-        let volume = next_volume(fixture.cluster());
-        let chosen = volume.node.filter(|_| volume.mirror.unwrap().state() == Standalone);
-        assert_eq!(chosen.map(|id| id.bits()), expected, "{name}");
+        let (mut cluster, mut mirrors) = (fixture.cluster(), Mirrors::default());
+        let mut chosen_after = |seconds| {
+            let uptime = Duration::from_secs(seconds);
+            cluster.commit(|store, context, changes| mirrors.run(store, uptime, context, changes));
+            let volume = cluster.store.volume_by_name("data").unwrap();
+            let is_chosen = volume.mirror.as_ref().unwrap().state() == Standalone;
+            volume.node.filter(|_| is_chosen).map(|id| id.bits())
+        };
+        assert_ne!(chosen_after(0), Some(PRIMARY), "{name}: the standby's report may be outdated");
+        assert_eq!(chosen_after(7), expected, "{name}");
     }
 }
 
