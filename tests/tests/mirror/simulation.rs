@@ -104,6 +104,19 @@ fn stalled_primary_fails_over_within_60_seconds() {
     run_seeds(disks::stalled_primary, &GROUP_SEED, 0);
 }
 
+/// With this seed, the standby takes a write for a failed primary while it has no session. Its
+/// earlier report is still in the store when it returns.
+#[test]
+fn outdated_position_does_not_choose_the_copy() {
+    random::run(820);
+}
+
+/// With these seeds, both nodes lose their power, and one returns from before it had a copy.
+#[test]
+fn lone_interrupted_copy_can_be_adopted() {
+    [420, 681].into_iter().for_each(random::run);
+}
+
 #[test]
 fn group_with_its_newest_writes_on_different_nodes_heals() {
     run_seeds(disks::failed_disk_of_partly_protected_group, &GROUP_SEED, 0);

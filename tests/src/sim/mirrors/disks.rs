@@ -26,7 +26,8 @@ pub fn stalled_primary(seed: u64) {
 /// Fails the primary's disk while only the second volume of a group has its standby, so that neither
 /// node has every write. The group heals by itself, and the copy that has caught up is verified.
 pub fn failed_disk_of_partly_protected_group(seed: u64) {
-    let mut sim = Simulation::protected(seed);
+    // Only an odd seed has a second volume.
+    let mut sim = Simulation::protected(seed | 1);
     let primary = sim.primary();
     sim.grow();
     sim.run_until("the exclusion", |sim| sim.mirror().state() == MirrorState::Standalone);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_core::mirror;
 use shoal_core::store::Volume;
-use shoal_proto::v1::{MirrorDisk, MirrorState, NodeAvailability, StoreSnapshot};
+use shoal_proto::v1::{MirrorDisk, MirrorState, NodeAvailability, NodeState, StoreSnapshot};
 use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
 use super::availability::{MAX_FAILOVER, MAX_PAUSE};
@@ -197,10 +197,28 @@ impl Simulation {
     }
 
     /// Returns whether the leader has stopped at positions that speak against the primary's copy.
-    /// The standby may have continued with an unflushed resync, or the primary's agent was down.
+    /// The standby may have continued with an unflushed resync, or the primary's agent was down. The
+    /// leader also stops if it has no second position to compare.
     fn needs_adoption(&self) -> bool {
         let is_stuck = self.world.now >= self.last_transition + MAX_FAILOVER;
-        is_stuck && self.store.volumes().any(|volume| self.has_doubtful_positions(volume))
+        let is_in_doubt =
+            |volume: &Volume| self.has_doubtful_positions(volume) || self.has_lone_position(volume);
+        is_stuck && self.store.volumes().any(|volume| is_in_doubt(volume))
+    }
+
+    /// Returns whether one copy was interrupted, and the other node has returned without a copy.
+    fn has_lone_position(&self, volume: &Volume) -> bool {
+        let Some(mirror) = &volume.mirror else { return false };
+        let ids = volume.node.into_iter().chain(volume.standby());
+        let reports: Vec<_> = ids
+            .filter_map(|id| self.store.node(id))
+            .filter(|node| node.status.state() == NodeState::Ready)
+            .filter_map(|node| node.status.mirrors.get(&mirror.id))
+            .collect();
+
+        mirror.state() != MirrorState::Standalone
+            && reports.iter().any(|report| report.position.is_some())
+            && reports.iter().any(|report| report.error.contains("copy is missing"))
     }
 
     fn has_doubtful_positions(&self, volume: &Volume) -> bool {
