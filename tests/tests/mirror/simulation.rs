@@ -111,6 +111,12 @@ fn outdated_position_does_not_choose_the_copy() {
     random::run(820);
 }
 
+/// With this seed, the primary's disk fails again after it has caught up, and before the next write.
+#[test]
+fn primary_keeps_the_writes_with_which_it_has_caught_up() {
+    random::run(979);
+}
+
 /// With these seeds, both nodes lose their power, and one returns from before it had a copy.
 #[test]
 fn lone_interrupted_copy_can_be_adopted() {

@@ -84,6 +84,10 @@ impl<D: Driver> Replica<'_, D> {
         // DRBD does not suspend a primary that loses its peer during a resync, although the peer may
         // already consider itself up to date.
         if !self.device.primary && self.device.is_up_to_date() && self.device.has_current_peer() {
+            // DRBD's handshake may have resynced this copy from the standby, which flushes nothing.
+            if !mirror.checks_copies {
+                self.driver.flush()?;
+            }
             self.act(|driver| driver.promote(Promotion::Connected))?;
         }
         // A verification shows whether a filesystem that cannot be mounted is intact on the standby.
