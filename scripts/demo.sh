@@ -29,8 +29,8 @@ if ! is_running && (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; then
     fail "port $port is already in use; try PORT=$((port + 1)) make demo"
 fi
 
-# A cold build takes about 20 minutes of CPU time.
-[ "$is_built" ] || say "building: about $((20 / $(nproc) + 1)) minutes on $(nproc) cores (first run only)"
+# A cold build takes 7 to 20 minutes of CPU time, depending on the processor.
+[ "$is_built" ] || say "building: up to $((20 / $(nproc) + 1)) minutes on $(nproc) cores (first run only)"
 cargo build -p shoal-agent -p shoal-ctl
 [ "${1:-}" != --prepare ] || exec examples/hello/image.sh >/dev/null
 
