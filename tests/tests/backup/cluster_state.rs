@@ -80,6 +80,7 @@ fn restores_backup_on_another_host() {
 const BEYOND_HISTORY: usize = 7;
 
 #[test]
+#[ignore = "make acceptance"]
 fn anonymous_volumes_survive_restore_without_their_tasks() {
     volumes_outlast_a_restore(BEYOND_HISTORY);
 }

@@ -258,6 +258,7 @@ fn force_new_cluster_demotes_lost_managers() {
 }
 
 #[test]
+#[ignore = "make acceptance"]
 fn old_majority_steps_down_for_recovered_cluster() {
     let _permit = serial_guard();
     if skip() {

@@ -67,6 +67,7 @@ fn set_policy(agent: &Agent, repository: &Path) {
 }
 
 #[test]
+#[ignore = "make acceptance"]
 fn older_data_is_migrated_again_and_a_removed_stack_keeps_its_data() {
     let _turn = serial_guard();
     if skip() {

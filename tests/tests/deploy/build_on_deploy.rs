@@ -214,6 +214,7 @@ fn deploy_rebuilds_and_replaces_only_changed_services() {
 }
 
 #[test]
+#[ignore = "make acceptance"]
 fn image_built_on_one_node_runs_on_all_nodes() {
     let _permit = serial_guard();
     if !skip() {

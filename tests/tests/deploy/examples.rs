@@ -165,6 +165,7 @@ fn database_restores_from_backup() {
 }
 
 #[test]
+#[ignore = "make acceptance"]
 fn existing_and_new_replicas_follow_primary() {
     let Some((_turn, file)) = setup("replicas") else { return };
     let host = host(&file);
@@ -188,6 +189,7 @@ fn existing_and_new_replicas_follow_primary() {
 }
 
 #[test]
+#[ignore = "make acceptance"]
 fn readings_are_queued_while_recorder_is_down() {
     let Some((_turn, file)) = setup("sensors") else { return };
     let host = host(&file);

@@ -107,6 +107,7 @@ fn guide_examples_deploy() {
 }
 
 #[test]
+#[ignore = "make acceptance"]
 fn twenty_updates_under_load_lose_no_request() {
     let _turn = serial_guard();
     if skip() {

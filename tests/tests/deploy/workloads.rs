@@ -77,6 +77,7 @@ fn count_version(seen: &ClientReport, version: &str) -> usize {
 }
 
 #[test]
+#[ignore = "make acceptance"]
 fn shop_example_updates_under_keep_alive_clients() {
     let _turn = serial_guard();
     if skip() || images_missing(IMAGES) {

@@ -101,6 +101,7 @@ fn acknowledged_writes_survive_leader_and_quorum_loss() {
 }
 
 #[test]
+#[ignore = "make acceptance"]
 fn five_managers_survive_rolling_restart_and_two_failures() {
     let _turn = serial_guard();
     if skip() {

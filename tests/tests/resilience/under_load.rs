@@ -79,6 +79,7 @@ fn agent_restarts_drop_no_connections() {
 }
 
 #[test]
+#[ignore = "make acceptance"]
 fn long_agent_outage_drops_no_connections() {
     let _turn = serial_guard();
     if skip() {
