@@ -139,8 +139,8 @@ fn standby_with_a_bad_sector_starts_again_from_nothing() {
 }
 
 #[test]
-fn difference_is_repaired_from_a_trusted_primary() {
-    run_seeds(disks::damaged_standby, &GROUP_SEED, 0);
+fn difference_awaits_the_operators_choice() {
+    run_seeds(disks::difference, &GROUP_SEED, 0);
 }
 
 #[test]

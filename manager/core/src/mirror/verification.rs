@@ -1,8 +1,8 @@
 //! Schedules the verification of protected mirrors, and draws the conclusions.
 //!
 //! The primary scans the volume with DRBD's online verification. Both nodes then recheck the blocks
-//! that differed. A confirmed difference ends the protection until a full resync from the trusted
-//! copy has repaired it.
+//! that differed. A confirmed difference ends the protection until an operator has chosen a copy,
+//! and a full resync from that copy has repaired the other.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -121,8 +121,8 @@ impl Verifications {
             finish(verification, differing_bytes, context);
             if differing_bytes == 0 {
                 note_equal_copies(pair, mirror, context);
-            } else if pair.primary.seems(|report| !report.filesystem_problem.is_empty()) {
-                // The services have met damage in the primary's copy.
+            } else {
+                // Two copies cannot show which is damaged: the services may never read the block.
                 mirror.trusted_node_id.clear();
             }
         }

@@ -72,27 +72,27 @@ pub fn unreadable_standby(seed: u64) {
     sim.world.require(sim.roles() == (primary, standby), "the roles have changed");
 }
 
-/// Damages the standby's copy. A verification finds that, and the primary's copy repairs it.
-pub fn damaged_standby(seed: u64) {
-    let mut sim = Simulation::protected(seed);
-    let (primary, standby) = sim.roles();
-    let intact = sim.resources[0].cold_block(primary);
-    sim.resources[0].damage(standby);
-
-    sim.verify();
-    sim.run_until("the difference", Simulation::has_known_difference);
-    sim.expect_protection(VolumeProtection::Degraded);
-    sim.expect_repair(intact);
+/// Finds a difference between copies that have kept their roles.
+pub fn difference(seed: u64) {
+    expect_choice(|| Simulation::protected(seed));
 }
 
-/// Finds a difference after a switch. Neither copy is overwritten until the operator chooses one.
+/// Finds a difference after a switch.
 pub fn difference_after_switch(seed: u64) {
-    for chooses_primary in [true, false] {
+    expect_choice(|| {
         let mut sim = Simulation::protected(seed);
-        let (standby, primary) = sim.roles();
-        sim.move_to(primary);
-        sim.run_until("the move", |sim| sim.is_healthy() && sim.primary() == primary);
+        let (_, standby) = sim.roles();
+        sim.move_to(standby);
+        sim.run_until("the move", |sim| sim.is_healthy() && sim.primary() == standby);
+        sim
+    });
+}
 
+/// Damages each copy in turn. Neither copy is overwritten until the operator chooses one.
+fn expect_choice(protected: impl Fn() -> Simulation) {
+    for chooses_primary in [true, false] {
+        let mut sim = protected();
+        let (primary, standby) = sim.roles();
         let (chosen, other) = if chooses_primary { (primary, standby) } else { (standby, primary) };
         sim.resources[0].damage(other);
         let contents =

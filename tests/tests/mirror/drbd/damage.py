@@ -36,6 +36,10 @@ def damaged_standby(lab, stack):
     with stack.not_restarted():
         assert int(verification(stack.verify())["differingBytes"]) == BLOCK_BYTES
         lab.wait_for_alert("MIRROR_DIFFERENT")
+        stack.keeps_writing(15)
+        assert stack.differences(stack.records()[0]) == [block], "a copy was overwritten"
+
+        lab.ctl(f"volume adopt {stack.volumes[0]} --node {primary.name} --force")
         stack.wait_until("the standby is repaired", lambda record: verification_result(record) == "REPAIRED")
     stack.wait_for("PROTECTED", on=primary)
     stack.compare_copies()

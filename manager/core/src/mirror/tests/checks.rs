@@ -325,6 +325,8 @@ fn only_a_block_at_rest_on_both_nodes_confirms_a_difference() {
         fixture.primary.verification = Some(recheck(2, Some(11)));
         fixture.standby.verification = Some(report);
 
-        assert_eq!(next_mirror(&fixture).verification.unwrap().result(), expected, "{name}");
+        let volume = next_volume(fixture.cluster());
+        assert_eq!(crate::mirror::awaits_choice(&volume), expected == Different, "{name}");
+        assert_eq!(volume.mirror.unwrap().verification.unwrap().result(), expected, "{name}");
     }
 }

@@ -32,8 +32,8 @@ export function VerifyDialog({ volume }: { volume: ClusterVolume }) {
   return (
     <FormDialog title={`Verify ${volume.name}`} submitLabel="Verify" onSubmit={verify}>
       <p>
-        Both nodes read the whole volume and compare their copies while the services run. A
-        difference is repaired if one copy is known to be right. Otherwise, you choose a copy.
+        Both nodes read the whole volume and compare their copies while the services run. If they
+        differ, neither is overwritten until you choose a copy.
       </p>
       {volume.mirror?.primaryUnreadable && (
         <Notice tone="warning">
