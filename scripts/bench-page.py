@@ -35,12 +35,11 @@ BASELINE = re.compile(r"bare |plain |DRBD |restic alone|a restart under Docker")
 COMPARISON_HEADER = ["Measurement", "Shoal", "Peer", "Shoal is"]
 # A smaller difference than this factor counts as level.
 NOISE = 1.1
-# The figures that open the page and are in the README: the part, the start of the name, and a title
-# that needs no section around it.
+# The figures that the README repeats: the part, the start of the name, and a title that needs no
+# section around it.
 HEADLINES = (
     ("cluster/application", "first deploy", "First deploy of Django and PostgreSQL on three empty nodes"),
     ("cluster/application", "one-line change", "A one-line change, until three replicas serve it"),
-    ("cluster/application", "daemons start after a reboot", "First response after all nodes reboot"),
     ("cluster/rollout", "scale from 1 to 30", "Scale from 1 to 30 replicas"),
     ("cluster/rollout", "update 30 tasks", "Update 30 tasks at once"),
     ("host/containers", "run --rm with a network", "run --rm of a cached image"),
@@ -79,10 +78,12 @@ def environment():
     cpu = shell("lscpu | sed -n 's/^Model name: *//p' | head -1")
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     system = shell(". /etc/os-release && echo $PRETTY_NAME")
+    # The version number does not tell a release from the development builds that follow it.
+    revision = shell("git describe --always --dirty --exclude '*'")
     cgroups = 2 if Path("/sys/fs/cgroup/cgroup.controllers").exists() else 1
     return {
         "Date": str(datetime.date.today()),
-        "Shoal": shell("target/release/agent --version").rpartition(" ")[2],
+        "Shoal": f"revision {revision}",
         "Machine": f"{shell('nproc')} cores ({cpu}), {memory:.0f} GiB",
         "System": f"{system}, Linux {os.uname().release.split('-')[0]}, cgroup v{cgroups}",
         "Filesystem": shell("findmnt -fno FSTYPE -T ${TMPDIR:-/tmp}"),
@@ -161,41 +162,31 @@ def headline_figures(results):
 
 
 def headline_table(results):
-    """Yields the table that the page and the README share, unless it would be empty."""
+    """Yields the README's table, unless it would be empty."""
     figures = headline_figures(results)
     rows = [comparison(results, figure, peer, amount) for figure in figures for peer in figure["peers"]]
     if rows:
         yield table(COMPARISON_HEADER, rows)
 
 
-def summary(results, files):
-    if figures := list(headline_figures(results)):
-        svg = chart(bars(results, figure) for figure in figures)
-        yield "## Summary"
-        yield image(files, "summary", "Bar chart of the following table", svg)
-        yield from headline_table(results)
-
-
-def losses(results):
-    """Yields the comparisons in which Shoal is not ahead: with peers first, then with baselines."""
-    with_peers, with_baselines = [], []
-    for figure in results["figures"]:
-        for name in figure["peers"]:
-            rows = with_baselines if BASELINE.match(name) else with_peers
-            rows.append([figure["section"], *comparison(results, figure, name, amount)])
-
-    header = ["Section", *COMPARISON_HEADER]
-    worse = [row for row in with_peers if row[-1].endswith("worse")]
-    level = [row for row in with_peers if row[-1] == "level"]
-    yield "## Where peers are ahead"
-    yield f"Of {len(with_peers)} comparisons with peers, Shoal is worse in {len(worse)} and level in {len(level)}."
-    if worse or level:
-        yield table(header, worse + level)
-
-    if overheads := [row for row in with_baselines if row[-1].endswith("worse")]:
-        yield "## Overhead"
-        yield "These baselines do less work: they are the bare kernel, or the same work without the feature."
-        yield table([name.replace("Peer", "Baseline") for name in header], overheads)
+def summary(results):
+    """Yields the counts of comparisons and targets, and links to the sections where peers are ahead."""
+    figures = results["figures"]
+    verdicts = [
+        (figure["section"], verdict(figure, peer))
+        for figure in figures
+        for name, peer in figure["peers"].items()
+        if not BASELINE.match(name)
+    ]
+    worse = [name for name, result in verdicts if result.endswith("worse")]
+    level = [name for name, result in verdicts if result == "level"]
+    links = [f"[{name}](#{name.lower().replace(' ', '-')})" for name in dict.fromkeys(worse)]
+    yield "## Summary"
+    yield f"Of {len(verdicts)} comparisons with peers, Shoal is worse in {len(worse)} and level in {len(level)}."
+    if links:
+        yield f"Peers are ahead in: {', '.join(links)}."
+    met = [row[-1] == "yes" for row in target_rows(results, bench_targets.TARGETS)]
+    yield f"Shoal meets {sum(met)} of its own {len(met)} targets, which `scripts/bench_targets.py` defines."
 
 
 def target_row(target, figure, results):
@@ -212,10 +203,15 @@ def target_row(target, figure, results):
     return row + ["yes" if bench_targets.is_met(target, figure, value) else "**no**"]
 
 
-def targets(results, selected=bench_targets.TARGETS):
-    """Yields the table of the selected targets whose figures were measured, unless it would be empty."""
+def target_rows(results, selected):
+    """Returns a row for each selected target whose figure was measured."""
     found = ((target, find(results, target.part, target.name)) for target in selected)
-    if rows := [target_row(target, figure, results) for target, figure in found if figure]:
+    return [target_row(target, figure, results) for target, figure in found if figure]
+
+
+def targets(results, selected=bench_targets.TARGETS):
+    """Yields the table of the selected targets, unless it would be empty."""
+    if rows := target_rows(results, selected):
         yield table(["Measurement", "Shoal", "Compared with", "Ratio", "Target", "Met"], rows)
 
 
@@ -229,22 +225,34 @@ def timelines(results, figure, files):
     return image(files, name, f"Timeline: {title(figure)}", timeline(title(figure), runs))
 
 
+def labeled(results, figure, notes):
+    """Returns the figure with the number of its note, and a dagger unless it is from the newest run."""
+    setups = results["environments"]
+    is_newest = setups[figure["part"]]["Date"] == max(setup["Date"] for setup in setups.values())
+    note = f" (note {notes.index(figure['note']) + 1})" if "note" in figure else ""
+    return figure | {"name": figure["name"] + note + ("" if is_newest else " †")}
+
+
+def comparison_rows(results, figure):
+    """Returns a row for each peer. Only the first has the title and Shoal's result."""
+    first, *others = (comparison(results, figure, peer, with_range) for peer in figure["peers"])
+    return [first, *(["", "", *row[2:]] for row in others)]
+
+
 def section(results, name, files):
     figures = [figure for figure in results["figures"] if figure["section"] == name]
+    notes = list(dict.fromkeys(figure["note"] for figure in figures if "note" in figure))
+    shown = [labeled(results, figure, notes) for figure in figures]
     yield f"## {name}"
-    yield from dict.fromkeys(figure["note"] for figure in figures if "note" in figure)
 
-    if compared := [figure for figure in figures if figure["peers"]]:
-        svg = chart(bars(results, figure) for figure in compared)
+    if compared := [figure for figure in shown if figure["peers"]]:
+        svg = chart(bars(results, figure) for figure in figures if figure["peers"])
         yield image(files, name, "Bar chart of the following table", svg)
-        rows = [comparison(results, figure, peer, with_range) for figure in compared for peer in figure["peers"]]
-        yield table(COMPARISON_HEADER, rows)
-    if alone := [figure for figure in figures if not figure["peers"]]:
+        yield table(COMPARISON_HEADER, [row for figure in compared for row in comparison_rows(results, figure)])
+    if alone := [figure for figure in shown if not figure["peers"]]:
         yield table(COMPARISON_HEADER[:2], [[cell(figure), with_range(figure, figure["shoal"])] for figure in alone])
-    if revised := [figure for figure in figures if "before" in figure]:
-        header = ["Measurement", f"Revision {revised[0]['before']['revision']}", "Now"]
-        rows = [[cell(figure), *(with_range(figure, figure[key]) for key in ("before", "shoal"))] for figure in revised]
-        yield table(header, rows)
+    if notes:
+        yield "\n".join(f"{position}. {note}" for position, note in enumerate(notes, 1))
 
     for figure in figures:
         if "timelines" in figure:
@@ -267,10 +275,7 @@ def environments(results):
 
 def page(results, files):
     """Yields the page's paragraphs, and adds its charts to `files`."""
-    yield from summary(results, files)
-    yield from losses(results)
-    yield "## Targets"
-    yield from targets(results)
+    yield from summary(results)
     for name in dict.fromkeys(figure["section"] for figure in results["figures"]):
         yield from section(results, name, files)
     yield from environments(results)
