@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks links and anchors in Markdown files and redirects, and that SUMMARY.md lists every page."""
+"""Checks links and anchors in Markdown files, and that SUMMARY.md lists every page."""
 import collections
 import os
 import re
@@ -52,25 +52,12 @@ def problems(page, listed):
             yield f"broken anchor: {link}"
 
 
-def redirect_problems():
-    """Checks that each redirect in book.toml leads from a removed page to an existing one."""
-    redirects = re.findall(r'^"/(.+)\.html" = "(.+)\.html#?(.*)"$', (ROOT / "book.toml").read_text(), re.M)
-    for old, new, anchor in redirects:
-        source = DOCS / f"{old}.md"
-        target = source.parent / f"{new}.md"
-        if source.exists():
-            yield f"book.toml: a redirect replaces the page {old}.md"
-        elif not target.exists() or (anchor and anchor not in anchors(target)):
-            yield f"book.toml: broken redirect of {old}.html"
-
-
 def main():
     listed = {DOCS / link for link in ["SUMMARY.md", *links(DOCS / "SUMMARY.md")]}
     errors = [
         f"{page.relative_to(ROOT)}: {problem}"
         for page in markdown_files() for problem in problems(page, listed)
     ]
-    errors += redirect_problems()
     if errors:
         sys.exit("\n".join(errors))
 

@@ -10,8 +10,6 @@ cd "$(dirname "$0")/.."
 
 export VERSION PROFILE=${PROFILE:-release} OUT=${OUT:-target/dist}
 VERSION=$(shoal_version)
-notes=docs/releases/$VERSION.md
-[ -e "$notes" ] || fail "the release notes are missing; write $notes"
 grep -q "^## $VERSION\b" CHANGELOG.md || fail "CHANGELOG.md has no section for $VERSION"
 [[ $PROFILE = release || $PROFILE = release-test ]] || fail "unknown profile $PROFILE; valid values: release, release-test"
 for word; do
@@ -58,7 +56,8 @@ for target in "${targets[@]}"; do
 done
 scripts/licenses.py "$host-gnu" agent ctl >"$OUT/THIRD-PARTY-LICENSES.txt"
 cp packaging/get-shoal.sh "$OUT"
-cp "$notes" "$OUT/RELEASE-NOTES.md"
+# The release notes are the changelog's section for this version.
+awk -v version="$VERSION" '/^## / { is_selected = $2 == version } is_selected' CHANGELOG.md >"$OUT/RELEASE-NOTES.md"
 
 say "the release is in $OUT"
 cd "$OUT"
