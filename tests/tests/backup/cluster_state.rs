@@ -64,7 +64,9 @@ fn restores_backup_on_another_host() {
         restored.set_flags(&["--name", "m2", "--force-new-cluster"]);
         restored.restart();
         let w1 = || restored.ctl(&["node", "ls", "-f", "name=w1", "--format", "{{.Role}}"]).stdout;
-        until(&format!("w1 is a {role}"), w1, |found| found.trim() == role);
+        // Either manager may win the election after the restart.
+        let has_role = |found: &String| found.trim().replace("leader", "manager") == role;
+        until(&format!("w1 is a {role}"), w1, has_role);
         if role == "worker" {
             let list = || cluster.workers[0].ctl(&["node", "ls"]).stderr;
             until("w1 steps down", list, |stderr| stderr.contains("this node is a worker"));
