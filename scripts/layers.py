@@ -30,7 +30,7 @@ LAYERS = {
     "manager/core/src/operation": "admission < git_source image_update restore_point < stack_rollout"
     " < stack_clone stack_restore recovery < control",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",
-    "agent/engine/src": "host client_disconnect directory_size log_driver span"
+    "agent/engine/src": "host client_disconnect directory_size log_driver log_reads span"
     " < volume log_shipper task_logs < node"
     " < container mirrors < task < standalone < helper < build backup check git volume_steps < ops < grpc",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
@@ -69,6 +69,11 @@ WRAPPED = [
         "parking_lot",
         # These locks guard no value.
         ("agent/engine/src/backup/locks.rs", "agent/image/src/store/cache_mounts.rs"),
+    ),
+    (
+        r"\bLogReader::open\b",
+        "shoal_engine::AsyncLogReader",
+        ("agent/runtime/", "agent/engine/src/log_reads.rs"),
     ),
     (r"\bsend_(modify|if_modified)\b", "shoal_spawn::sync::Modify", ("proto/spawn/",)),
 ]

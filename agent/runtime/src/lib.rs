@@ -58,7 +58,7 @@ pub use launch::held_socket::HeldSocket;
 pub use launch::mount_lock::userns_disabled;
 pub use log::cursor::{CursorReader, LogCursor};
 pub use log::is_log_read;
-pub use log::reader::{LogEntry, LogQuery, LogReader};
+pub use log::reader::{LogEntry, LogQuery, LogReader, LogStep};
 pub use mirror_fence::MirrorDevices;
 pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
 pub use rootfs::volume_populate::{PopulateMode, VolumeFiles, keep_volume_owner};

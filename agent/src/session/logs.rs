@@ -90,9 +90,9 @@ async fn read(
     let follows = subscription.options.is_some_and(|options| options.follow);
     let template =
         PublishLogsRequest { subscription_id: subscription.id.clone(), ..Default::default() };
-    let task_logs = node.task_logs.clone();
+    let task_logs = &node.task_logs;
 
-    let sources = shoal_spawn::blocking(move || sources(&node, &subscription)).await.ok()?;
+    let sources = sources(&node, &subscription).await;
     let hold = task_logs.hold(sources.iter().map(|source| source.task.clone()).collect());
 
     let mut logs = MergedLogs::new(sources);
@@ -101,10 +101,7 @@ async fn read(
         if is_caught_up && logs.backlog().is_none() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let task_logs = task_logs.clone();
-        let round = move || (logs.read_round(|task| task_logs.is_retained(task)), logs);
-        let mut entries;
-        (entries, logs) = shoal_spawn::blocking(round).await.ok()?;
+        let mut entries = logs.read_round(|task| task_logs.is_retained(task)).await;
 
         while !entries.is_empty() {
             let entries = entries.drain(..batch_len(&entries)).collect();
@@ -136,8 +133,8 @@ fn bytes(entries: &[LogEntry]) -> usize {
     entries.iter().map(|entry| entry.line.len()).sum()
 }
 
-/// Returns the logs that a subscription selects. Blocks on the disk.
-fn sources(node: &Node, subscription: &LogSubscription) -> Vec<Source> {
+/// Returns the logs that a subscription selects.
+async fn sources(node: &Node, subscription: &LogSubscription) -> Vec<Source> {
     let options = subscription.options.unwrap_or_default();
     let query = LogQuery {
         tail: options.tail.and_then(|lines| usize::try_from(lines).ok()),
@@ -176,7 +173,7 @@ fn sources(node: &Node, subscription: &LogSubscription) -> Vec<Source> {
             }
         }
         if let Some(lines) = query.tail {
-            share_tail(&mut removed, lines);
+            share_tail(&mut removed, lines).await;
         }
         sources.extend(removed);
     }

@@ -10,11 +10,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_runtime::{CursorReader, LogCursor};
+use shoal_runtime::{CursorReader, LogCursor, LogEntry};
 use tokio::sync::watch;
 
 use super::collector::{Batch, Collector, ShipError};
 use super::{Assignment, LogShipper, LogSource, Phase};
+use crate::log_reads;
 
 const CURSOR_FILE: &str = "cursor.json";
 /// Size of the cursor file. Overwriting it in place is cheap and works on a full disk.
@@ -27,6 +28,8 @@ const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the log of a removed container waits for its collector.
 const REMOVED_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Approximate number of bytes of a discarded log that are counted in one turn.
+const MAX_SKIP_BYTES: usize = 256 << 10;
 
 /// The result of one step.
 enum Progress {
@@ -130,6 +133,15 @@ impl Follower {
         self.reader.take().unwrap_or_else(|| CursorReader::new(&self.dir.join("log"), self.cursor))
     }
 
+    async fn take_collector(&mut self) -> Result<Collector, ShipError> {
+        if let Some(collector) = self.collector.take() {
+            return Ok(collector);
+        }
+        // The TLS files may be on any filesystem, so reading them must not take up a turn.
+        let source = Arc::clone(&self.source);
+        shoal_spawn::blocking(move || Collector::new(&source)).await.map_err(io::Error::from)?
+    }
+
     /// Sends the next batch, if there is one.
     async fn step(&mut self) -> Result<Progress, ShipError> {
         self.confirm()?;
@@ -139,15 +151,13 @@ impl Follower {
         }
 
         // The reader and the collector move to a blocking thread and back.
+        let mut collector = self.take_collector().await?;
         let mut reader = self.take_reader();
-        let collector = self.collector.take();
-        let source = Arc::clone(&self.source);
-        let read = shoal_spawn::blocking(move || -> Result<(_, _, Batch), ShipError> {
-            let mut collector = collector.map_or_else(|| Collector::new(&source), Ok)?;
+        let read = log_reads::in_turn(move || -> io::Result<(_, _, Batch)> {
             let batch = collector.read_batch(&mut reader)?;
             Ok((reader, collector, batch))
         });
-        let (reader, collector, batch) = read.await.map_err(io::Error::from)??;
+        let (reader, collector, batch) = read.await??;
         let end = self.reader.insert(reader).cursor();
         let collector = self.collector.insert(collector);
         if batch.lines == 0 {
@@ -246,13 +256,24 @@ impl Follower {
     async fn discard(&mut self) -> Result<Progress, ShipError> {
         self.rewind();
         let mut reader = self.take_reader();
-        let skipped = shoal_spawn::blocking(move || {
-            while let Ok(Some(_)) = reader.next_ready() {}
-            reader.cursor()
-        });
-        let end = skipped.await.map_err(io::Error::from)?;
+        let mut has_more = true;
+        while has_more {
+            let skip = move || (skip_entries(&mut reader), reader);
+            (has_more, reader) = log_reads::in_turn(skip).await?;
+        }
+        let end = reader.cursor();
         let undelivered = end.read - self.cursor.read;
         self.advance(end, undelivered);
         Ok(Progress::Delivered)
     }
+}
+
+/// Passes over the next entries. Returns whether more may follow.
+fn skip_entries(reader: &mut CursorReader) -> bool {
+    let mut bytes = 0;
+    while bytes < MAX_SKIP_BYTES {
+        let Ok(Some(entry)) = reader.next_ready() else { return false };
+        bytes += size_of::<LogEntry>() + entry.line.len();
+    }
+    true
 }

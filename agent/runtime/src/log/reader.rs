@@ -1,4 +1,7 @@
 //! Reads container logs in the agent and follows them across rotations.
+//!
+//! No call reads much of a log. The caller can thus share its threads fairly between readers, and
+//! abandon a reader at any time.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,8 +15,8 @@ use super::time;
 
 /// The placeholder for lines that were deleted before they were read.
 const MISSED: &[u8] = b"(lines are missing here: the log was rotated before they could be read)";
-/// Interval for polling a followed log.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of bytes after which a step ends without an entry.
+const MAX_STEP_BYTES: usize = 256 << 10;
 
 /// One line of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +49,17 @@ pub struct LogQuery {
     pub until_now: bool,
 }
 
+/// The result of [`LogReader::step`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LogStep {
+    /// The next entry that matches the query.
+    Entry(LogEntry),
+    /// The reader has passed over lines, and has more to read.
+    Skipped,
+    /// No more entries are available yet.
+    End,
+}
+
 #[derive(Deserialize)]
 struct Line<'a> {
     log: String,
@@ -59,7 +73,12 @@ struct Line<'a> {
 pub struct LogReader {
     path: PathBuf,
     query: LogQuery,
+    /// Entries that were read but not returned.
     buffered: VecDeque<LogEntry>,
+    /// The most recent entries, while the reader looks for the tail of the log.
+    tail: Option<VecDeque<LogEntry>>,
+    /// Whether files were deleted unread before the next entry.
+    is_after_gap: bool,
     current: Option<LogFile>,
     /// The file to switch to once the current, already rotated file is exhausted.
     next: Option<Next>,
@@ -68,70 +87,63 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    /// Opens the log at the first entry that matches `query`. A missing log is treated as empty.
+    /// Opens the log without reading it. A missing log is treated as empty.
     ///
     /// # Errors
     ///
-    /// Fails if an existing log file cannot be read.
+    /// Fails if an existing log file cannot be opened.
     pub fn open(path: &Path, query: LogQuery) -> io::Result<Self> {
-        let tail = query.tail;
-        let until_now = query.until_now;
-        let mut reader = Self {
+        let current = LogFile::oldest(path)?;
+        let end = rotated_files::end(path)?;
+        // The tail consists of the lines that exist now, even if the log is followed afterward.
+        let exists = current.is_some() || end.is_some();
+        let has_tail = query.tail.is_some() && exists;
+        Ok(Self {
             path: path.to_owned(),
-            query,
             buffered: VecDeque::new(),
-            current: LogFile::oldest(path)?,
+            tail: has_tail.then(VecDeque::new),
+            is_after_gap: false,
+            current,
             next: None,
-            end: rotated_files::end(path)?,
-        };
-
-        if let Some(tail) = tail {
-            let mut last = VecDeque::new();
-            while let Some(entry) = reader.next_ready()? {
-                last.push_back(entry);
-                if last.len() > tail {
-                    last.pop_front();
-                }
-            }
-            reader.buffered = last;
-        }
-        if !until_now {
-            reader.end = None;
-        }
-        Ok(reader)
+            end: end.filter(|_| has_tail || query.until_now),
+            query,
+        })
     }
 
-    /// Returns the next entry, or `None` if no more are available yet.
+    /// Reads toward the next entry that matches the query. Blocks on the disk, but reads at most
+    /// 256 KiB and the rest of a line.
     ///
     /// # Errors
     ///
     /// Fails if the log cannot be read.
-    pub fn next_ready(&mut self) -> io::Result<Option<LogEntry>> {
-        loop {
+    pub fn step(&mut self) -> io::Result<LogStep> {
+        let mut bytes = 0;
+        while bytes < MAX_STEP_BYTES {
             if let Some(entry) = self.buffered.pop_front() {
-                return Ok(Some(entry));
+                return Ok(LogStep::Entry(entry));
             }
-            if let Some(entry) = self.read_current()? {
-                return Ok(Some(entry));
-            }
-            if self.is_at_end() || !self.advance()? {
-                return Ok(None);
+            if let Some(line) = self.read_line()? {
+                bytes += line.len();
+                self.select(&line);
+            } else if self.is_after_gap {
+                self.mark_gap(SystemTime::now());
+            } else if self.is_at_end() || !self.advance()? {
+                let Some(tail) = self.tail.take() else { return Ok(LogStep::End) };
+                self.buffered = tail;
+                self.end = self.end.filter(|_| self.query.until_now);
             }
         }
+        Ok(LogStep::Skipped)
     }
 
-    /// Returns the next entry, waiting until one is written.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log cannot be read.
-    pub async fn next(&mut self) -> io::Result<LogEntry> {
-        loop {
-            if let Some(entry) = self.next_ready()? {
-                return Ok(entry);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+    /// Returns whether there is certainly nothing to read, at the cost of one stat(2).
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        if !self.buffered.is_empty() || self.tail.is_some() || self.is_after_gap {
+            return false;
         }
+        let end = rotated_files::end(&self.path).ok().flatten();
+        self.current.as_ref().zip(end).is_some_and(|(current, end)| current.is_at(end))
     }
 
     /// Returns whether the log was removed before this reader reached its end.
@@ -155,18 +167,7 @@ impl LogReader {
     fn advance(&mut self) -> io::Result<bool> {
         if let Some(Next { file, missed }) = self.next.take() {
             self.current = Some(file);
-            if missed {
-                let next = self.read_current()?;
-                // Date the placeholder just before the next entry, because clients resume after the
-                // last timestamp they saw.
-                let before =
-                    next.as_ref().and_then(|next| next.time.checked_sub(Duration::from_nanos(1)));
-                let time = before.unwrap_or_else(SystemTime::now);
-                let line = MISSED.to_vec();
-                let note = LogEntry { time, stderr: true, line, unfinished: false, after: None };
-                self.buffered.push_back(note);
-                self.buffered.extend(next);
-            }
+            self.is_after_gap = missed;
             return Ok(true);
         }
 
@@ -179,20 +180,44 @@ impl LogReader {
         Ok(self.next.is_some())
     }
 
-    fn read_current(&mut self) -> io::Result<Option<LogEntry>> {
-        while !self.is_at_end()
-            && let Some(current) = &mut self.current
-            && let Some(line) = current.line()?
-        {
-            // Skip corrupt lines so that the rest of the log stays readable.
-            let Some(entry) = parse(&line) else { continue };
-            let in_range = self.query.since.is_none_or(|since| entry.time >= since)
-                && self.query.until.is_none_or(|until| entry.time <= until);
-            if in_range {
-                return Ok(Some(entry));
-            }
+    fn read_line(&mut self) -> io::Result<Option<Vec<u8>>> {
+        if self.is_at_end() {
+            return Ok(None);
         }
-        Ok(None)
+        self.current.as_mut().map_or(Ok(None), LogFile::line)
+    }
+
+    /// Queues the entry of `line` if it is in the period of the query.
+    fn select(&mut self, line: &[u8]) {
+        // Skip corrupt lines so that the rest of the log stays readable.
+        let Some(entry) = parse(line) else { return };
+        let in_range = self.query.since.is_none_or(|since| entry.time >= since)
+            && self.query.until.is_none_or(|until| entry.time <= until);
+        if !in_range {
+            return;
+        }
+
+        if self.is_after_gap {
+            // Date the placeholder just before the next entry, because clients resume after the
+            // last timestamp they saw.
+            self.mark_gap(entry.time.checked_sub(Duration::from_nanos(1)).unwrap_or(entry.time));
+        }
+        self.queue(entry);
+    }
+
+    /// Queues the placeholder for missed lines.
+    fn mark_gap(&mut self, time: SystemTime) {
+        self.is_after_gap = false;
+        let line = MISSED.to_vec();
+        self.queue(LogEntry { time, stderr: true, line, unfinished: false, after: None });
+    }
+
+    fn queue(&mut self, entry: LogEntry) {
+        let Some(tail) = &mut self.tail else { return self.buffered.push_back(entry) };
+        tail.push_back(entry);
+        if self.query.tail.is_some_and(|lines| tail.len() > lines) {
+            tail.pop_front();
+        }
     }
 }
 

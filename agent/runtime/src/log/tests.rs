@@ -2,7 +2,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use super::is_log_read;
 use super::lines::MAX_LINE;
-use super::reader::{LogEntry, LogQuery, LogReader};
+use super::reader::{LogEntry, LogQuery, LogReader, LogStep};
 use super::sink::Sink;
 use super::time;
 use super::writer::Stream;
@@ -21,10 +21,19 @@ fn times_read_back_as_written() {
     assert_eq!(time::parse("yesterday"), None);
 }
 
+fn entries(reader: &mut LogReader) -> Vec<LogEntry> {
+    let mut entries = Vec::new();
+    loop {
+        match reader.step().unwrap() {
+            LogStep::Entry(entry) => entries.push(entry),
+            LogStep::Skipped => {}
+            LogStep::End => return entries,
+        }
+    }
+}
+
 fn lines(reader: &mut LogReader) -> Vec<String> {
-    std::iter::from_fn(|| reader.next_ready().unwrap())
-        .map(|entry| String::from_utf8_lossy(&entry.line).into_owned())
-        .collect()
+    entries(reader).iter().map(|entry| String::from_utf8_lossy(&entry.line).into_owned()).collect()
 }
 
 #[test]
@@ -138,7 +147,7 @@ fn stalled_reader_gets_gap_marker() {
         writer.try_unblock();
     }
     writer.write(Stream::Stdout, b"last\n");
-    let read: Vec<_> = std::iter::from_fn(|| reader.next_ready().unwrap()).collect();
+    let read = entries(&mut reader);
     let is_gap = |entry: &LogEntry| entry.line.starts_with(b"(lines are missing here");
     let gap = read.iter().position(is_gap).unwrap();
     // A client that resumes after the marker must receive the following entries.
@@ -162,6 +171,27 @@ fn non_following_reader_stops_at_initial_end() {
         writer.write(Stream::Stdout, b"later\n");
         assert_eq!(lines(&mut reader), written);
         written.push("later");
+    }
+}
+
+#[test]
+fn followed_tail_includes_every_line_written_after_opening() {
+    for (before, expected) in [("", &["c", "d"][..]), ("a\nb\n", &["b", "c", "d"])] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let write = |text: &str| {
+            Sink::open(&path, 1 << 20, 2, "").unwrap().write(Stream::Stdout, text.as_bytes());
+        };
+        if !before.is_empty() {
+            write(before);
+        }
+        let query = LogQuery { tail: Some(1), ..LogQuery::default() };
+        let mut reader = LogReader::open(&path, query).unwrap();
+        write("c\nd\n");
+
+        assert!(!reader.is_drained());
+        assert_eq!(lines(&mut reader), expected);
+        assert!(reader.is_drained());
     }
 }
 

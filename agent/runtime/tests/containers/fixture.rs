@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use shoal_runtime::spec::{self, ContainerOptions};
 use shoal_runtime::{
-    CreateRequest, ExitStatus, LogConfig, LogQuery, LogReader, Rootfs, Runtime, RuntimeConfig,
+    CreateRequest, ExitStatus, LogConfig, LogQuery, LogReader, LogStep, Rootfs, Runtime,
+    RuntimeConfig,
 };
 
 use super::BUSYBOX;
@@ -115,8 +116,16 @@ impl Fixture {
 
     pub(super) fn output(&self, id: &str) -> String {
         let mut reader = LogReader::open(&self.log(id), LogQuery::default()).unwrap();
-        let lines = std::iter::from_fn(|| reader.next_ready().unwrap());
-        lines.map(|entry| String::from_utf8_lossy(&entry.line).into_owned() + "\n").collect()
+        let mut output = String::new();
+        loop {
+            match reader.step().unwrap() {
+                LogStep::Entry(entry) => {
+                    output += &format!("{}\n", String::from_utf8_lossy(&entry.line))
+                }
+                LogStep::Skipped => {}
+                LogStep::End => return output,
+            }
+        }
     }
 
     /// Runs a shell command in a container and returns its exit code and output.

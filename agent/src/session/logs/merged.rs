@@ -7,9 +7,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use shoal_engine::AsyncLogReader;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{LogEntry, LogStream};
-use shoal_runtime::{LogQuery, LogReader};
+use shoal_runtime::LogQuery;
 
 /// Approximate memory in bytes for the entries of one round.
 const ROUND_BYTES: usize = 512 << 10;
@@ -28,8 +29,8 @@ pub(super) struct Source {
 }
 
 impl Source {
-    fn open(&self) -> io::Result<LogReader> {
-        LogReader::open(&self.path, self.query.clone())
+    async fn open(&self) -> io::Result<AsyncLogReader> {
+        AsyncLogReader::open(self.path.clone(), self.query.clone()).await
     }
 
     fn entry(&self, time: SystemTime) -> LogEntry {
@@ -44,7 +45,7 @@ impl Source {
 }
 
 /// Narrows `sources` to the last `lines` lines of all of them together.
-pub(super) fn share_tail(sources: &mut Vec<Source>, lines: usize) {
+pub(super) async fn share_tail(sources: &mut Vec<Source>, lines: usize) {
     sources.sort_by_key(|source| Reverse(source.end));
     // The newest `lines` lines so far, as time and source index. The oldest is on top.
     let mut newest = BinaryHeap::new();
@@ -57,12 +58,12 @@ pub(super) fn share_tail(sources: &mut Vec<Source>, lines: usize) {
         {
             break;
         }
-        let Ok(mut reader) = source.open() else {
+        let Ok(mut reader) = source.open().await else {
             // The merge reports the error.
             counts[index] = lines;
             continue;
         };
-        while let Ok(Some(entry)) = reader.next_ready() {
+        while let Ok(Some(entry)) = reader.next_ready().await {
             newest.push(Reverse((entry.time, index)));
             if newest.len() > lines {
                 newest.pop();
@@ -79,7 +80,7 @@ pub(super) fn share_tail(sources: &mut Vec<Source>, lines: usize) {
 pub(super) struct MergedLogs {
     sources: Vec<Source>,
     /// The open logs by index in `sources`.
-    readers: BTreeMap<usize, LogReader>,
+    readers: BTreeMap<usize, AsyncLogReader>,
     /// Each log's next entry by time and index, or `None` if the log is to be read at that time.
     heads: BTreeMap<(SystemTime, usize), Option<LogEntry>>,
     /// Followed logs that have no unread lines.
@@ -106,14 +107,15 @@ impl MergedLogs {
     }
 
     /// Reads the next entries. `is_removed` reports whether a task will write no more lines.
-    pub(super) fn read_round(&mut self, is_removed: impl Fn(&str) -> bool) -> Vec<LogEntry> {
+    pub(super) async fn read_round(&mut self, is_removed: impl Fn(&str) -> bool) -> Vec<LogEntry> {
         for index in std::mem::take(&mut self.idle) {
-            let is_deleted = self.readers.get(&index).is_some_and(LogReader::was_removed_early);
+            let is_deleted =
+                self.readers.get(&index).is_some_and(AsyncLogReader::was_removed_early);
             let source = &mut self.sources[index];
             // Close the log once it is drained, so that deleting it frees its disk space.
             source.query.until_now = is_deleted || is_removed(&source.task);
             let is_behind = false;
-            self.advance(index, is_behind);
+            self.advance(index, is_behind).await;
         }
 
         let mut entries = Vec::new();
@@ -123,7 +125,7 @@ impl MergedLogs {
         {
             // An error is the last entry of its log.
             if entry.as_ref().is_none_or(|entry| entry.error.is_empty()) {
-                self.advance(index, entry.is_some());
+                self.advance(index, entry.is_some()).await;
             }
             bytes += size_of::<LogEntry>() + entry.as_ref().map_or(0, |entry| entry.line.len());
             entries.extend(entry);
@@ -134,23 +136,10 @@ impl MergedLogs {
 
     /// Queues the next entry of a log. An error becomes its last entry. `is_behind` is set unless
     /// the previous read found no line.
-    fn advance(&mut self, index: usize, is_behind: bool) {
+    async fn advance(&mut self, index: usize, is_behind: bool) {
+        let read = self.read_line(index, is_behind).await;
         let source = &self.sources[index];
-        let deleted =
-            || io::Error::other("it was deleted during the read, so lines may be missing");
-        let reader = match self.readers.remove(&index) {
-            Some(reader) => Ok(reader),
-            None if self.has_begun && !source.path.parent().is_some_and(Path::exists) => {
-                Err(deleted())
-            }
-            None => source.open(),
-        };
-        let next = |mut reader: LogReader| match reader.next_ready()? {
-            None if is_behind && reader.was_removed_early() => Err(deleted()),
-            line => Ok((line, reader)),
-        };
-
-        match reader.and_then(next) {
+        match read {
             Ok((Some(line), reader)) => {
                 let stream = if line.stderr { LogStream::Stderr } else { LogStream::Stdout };
                 let entry = LogEntry {
@@ -178,6 +167,29 @@ impl MergedLogs {
             }
         }
     }
+
+    /// Takes the reader of a log, or opens it, and returns it with its next line.
+    async fn read_line(
+        &mut self,
+        index: usize,
+        is_behind: bool,
+    ) -> io::Result<(Option<shoal_runtime::LogEntry>, AsyncLogReader)> {
+        let source = &self.sources[index];
+        let deleted =
+            || io::Error::other("it was deleted during the read, so lines may be missing");
+        let mut reader = match self.readers.remove(&index) {
+            Some(reader) => reader,
+            None if self.has_begun && !source.path.parent().is_some_and(Path::exists) => {
+                return Err(deleted());
+            }
+            None => source.open().await?,
+        };
+
+        match reader.next_ready().await? {
+            None if is_behind && reader.was_removed_early() => Err(deleted()),
+            line => Ok((line, reader)),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -201,55 +213,55 @@ mod tests {
         Source { task, service: "web".to_owned(), slot: 2, path, query, start, end }
     }
 
-    fn read(sources: Vec<Source>) -> Vec<i64> {
-        let entries = MergedLogs::new(sources).read_round(|_| false);
+    async fn read(sources: Vec<Source>) -> Vec<i64> {
+        let entries = MergedLogs::new(sources).read_round(|_| false).await;
         entries.iter().map(|entry| entry.time.unwrap().seconds).collect()
     }
 
-    #[test]
-    fn merges_by_time_and_shares_a_tail() {
+    #[tokio::test]
+    async fn merges_by_time_and_shares_a_tail() {
         let dir = tempfile::tempdir().unwrap();
         let sources = || Vec::from([[4, 6], [1, 2], [3, 5]].map(|log| source(dir.path(), &log)));
-        assert_eq!(read(sources()), [1, 2, 3, 4, 5, 6]);
+        assert_eq!(read(sources()).await, [1, 2, 3, 4, 5, 6]);
         let mut last = sources();
-        share_tail(&mut last, 3);
-        assert_eq!(read(last), [4, 5, 6]);
+        share_tail(&mut last, 3).await;
+        assert_eq!(read(last).await, [4, 5, 6]);
     }
 
-    #[test]
-    fn reports_deleted_log_only_to_a_reader_that_is_behind() {
+    #[tokio::test]
+    async fn reports_deleted_log_only_to_a_reader_that_is_behind() {
         for is_behind in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             let source = Source { query: LogQuery::default(), ..source(dir.path(), &[1, 2]) };
             let mut logs = MergedLogs::new(vec![source]);
             match is_behind {
-                true => logs.advance(0, false),
-                false => assert_eq!(logs.read_round(|_| false).len(), 2),
+                true => logs.advance(0, false).await,
+                false => assert_eq!(logs.read_round(|_| false).await.len(), 2),
             }
             logs.heads.retain(|_, entry| entry.is_some());
             drop(dir);
-            let entries = logs.read_round(|_| false);
+            let entries = logs.read_round(|_| false).await;
             assert_eq!(entries.iter().any(|entry| entry.error.contains("deleted")), is_behind);
             assert!(logs.is_finished());
         }
     }
 
-    #[test]
-    fn reports_log_that_is_deleted_before_its_turn() {
+    #[tokio::test]
+    async fn reports_log_that_is_deleted_before_its_turn() {
         let dir = tempfile::tempdir().unwrap();
         let mut logs = MergedLogs::new(vec![source(dir.path(), &[1])]);
         logs.has_begun = true;
         drop(dir);
-        assert!(logs.read_round(|_| false)[0].error.contains("deleted"));
+        assert!(logs.read_round(|_| false).await[0].error.contains("deleted"));
     }
 
-    #[test]
-    fn reports_unreadable_log_once() {
+    #[tokio::test]
+    async fn reports_unreadable_log_once() {
         // A directory can be opened but not read.
         let dir = tempfile::tempdir().unwrap();
         let source = Source { path: dir.path().to_owned(), ..source(dir.path(), &[1]) };
         let mut logs = MergedLogs::new(vec![source]);
-        let entries = logs.read_round(|_| false);
+        let entries = logs.read_round(|_| false).await;
         assert!(
             entries.len() == 1 && entries[0].error.starts_with("web.2: its log"),
             "{entries:?}"

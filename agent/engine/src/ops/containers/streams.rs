@@ -13,7 +13,7 @@ use shoal_proto::v1::{
 };
 use shoal_runtime::{
     ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecProcess, ExecRequest,
-    LogQuery, LogReader, PauseHolder, RuntimeError,
+    LogQuery, PauseHolder, RuntimeError,
 };
 use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt};
@@ -21,6 +21,7 @@ use tokio_stream::{Stream, StreamExt};
 use super::{ContainerOps, Target};
 use crate::Caller;
 use crate::container::dns_clients;
+use crate::log_reads::AsyncLogReader;
 use crate::node::Node;
 use crate::ops::{OpError, OpStream};
 use crate::standalone::{StandaloneContainer, StandaloneContainers};
@@ -63,9 +64,7 @@ pub(super) async fn logs(
     };
 
     let id = target.id().to_owned();
-    let path = node.log_path(&id);
-    // Finding the last lines may require reading the whole log.
-    let reader = shoal_spawn::blocking(move || LogReader::open(&path, query)).await?;
+    let reader = AsyncLogReader::open(node.log_path(&id), query).await;
     let mut reader = reader.map_err(|error| OpError::LogRead { error })?;
 
     let may_run = {
@@ -83,7 +82,7 @@ pub(super) async fn logs(
             let is_past = until.is_some_and(|until| until < SystemTime::now());
             let finished = !request.follow || is_past || !may_run();
             loop {
-                match reader.next_ready() {
+                match reader.next_ready().await {
                     Ok(Some(entry)) => yield Ok(log_entry(&node, &id, entry)),
                     Ok(None) => break,
                     Err(error) => {
@@ -306,10 +305,13 @@ async fn attach_awaiting_start(
     })
 }
 
-/// Rejects an exec without a command, or in a container that stays paused.
+/// Rejects an exec without a command, with an oversized field, or in a container that stays paused.
 pub(super) fn check_exec(node: &Node, target: &Target, exec: &ExecHeader) -> Result<(), OpError> {
     if exec.command.is_empty() {
         return Err(OpError::Invalid("no command to execute".to_owned()));
+    }
+    if let Some(oversize) = shoal_proto::spec::size::of_exec(exec).first() {
+        return Err(OpError::Invalid(oversize.to_string()));
     }
 
     let holders = node.runtime.paused_by(target.id());

@@ -1,0 +1,213 @@
+//! Reads container logs for async code, without delaying its other tasks.
+//!
+//! Any number of clients may each ask for a scan of a large log. Reads therefore run on blocking
+//! threads in short turns, first come first served, and only as many at once as there are CPUs. A
+//! waiting reader occupies no thread, and a reader that is dropped causes no more work.
+
+use std::collections::VecDeque;
+use std::io;
+use std::num::NonZero;
+use std::path::PathBuf;
+use std::sync::LazyLock;
+
+use shoal_proto::panic_scope::catch_future;
+use shoal_runtime::{LogEntry, LogQuery, LogReader, LogStep};
+use tokio::sync::Semaphore;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Approximate memory in bytes for the entries that a reader fetches in one turn.
+const MAX_BATCH_BYTES: usize = 64 << 10;
+/// Minimum number of concurrent turns, so that one slow read does not stop all others.
+const MIN_TURNS: usize = 2;
+
+static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(concurrent_turns()));
+
+fn concurrent_turns() -> usize {
+    std::thread::available_parallelism().map_or(1, NonZero::get).max(MIN_TURNS)
+}
+
+/// Waits for a turn and runs `read` on a blocking thread. `read` must do a bounded amount of work,
+/// and must not wait for a peer.
+///
+/// # Errors
+///
+/// Fails if the runtime is shutting down.
+pub(crate) async fn in_turn<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    // The semaphore assigns turns to its waiters, polled or not. A stream whose client has stalled
+    // is not polled, so it would keep its turn unless a separate task did the waiting.
+    let task = shoal_spawn::task(catch_future(async {
+        let turn = TURNS.acquire().await.map_err(io::Error::other)?;
+        let output = shoal_spawn::blocking(move || {
+            // The turn lasts until the read ends, even if the caller is canceled.
+            let _turn = turn;
+            read()
+        });
+        Ok(output.await?)
+    }));
+    AbortOnDropHandle::new(task).await?.unwrap_or_else(|_| panic!("a log read has panicked"))
+}
+
+/// A [`LogReader`] for async code.
+pub struct AsyncLogReader {
+    /// `None` during a turn, and after a turn that failed or was canceled.
+    reader: Option<LogReader>,
+    batch: Batch,
+}
+
+/// The result of one turn.
+#[derive(Default)]
+struct Batch {
+    entries: VecDeque<LogEntry>,
+    /// The failure that follows the entries.
+    error: Option<io::Error>,
+    has_reached_end: bool,
+}
+
+impl AsyncLogReader {
+    /// Opens the log at `path`. A missing log is treated as empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an existing log file cannot be opened.
+    pub async fn open(path: PathBuf, query: LogQuery) -> io::Result<Self> {
+        let reader = in_turn(move || LogReader::open(&path, query)).await??;
+        Ok(Self { reader: Some(reader), batch: Batch::default() })
+    }
+
+    /// Returns the next entry, or `None` if the log has no more at the time of this call.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log cannot be read, or if an earlier call was canceled.
+    pub async fn next_ready(&mut self) -> io::Result<Option<LogEntry>> {
+        // The end that an earlier call found may be out of date.
+        self.batch.has_reached_end = false;
+        loop {
+            if let Some(entry) = self.batch.entries.pop_front() {
+                return Ok(Some(entry));
+            }
+            if let Some(error) = self.batch.error.take() {
+                return Err(error);
+            }
+            // Polling an idle log needs no thread.
+            if self.batch.has_reached_end || self.reader.as_ref().is_some_and(LogReader::is_drained)
+            {
+                return Ok(None);
+            }
+
+            let mut reader = self.reader.take().ok_or(io::ErrorKind::Interrupted)?;
+            let (batch, reader) = in_turn(move || (read_batch(&mut reader), reader)).await?;
+            self.batch = batch;
+            self.reader = Some(reader);
+        }
+    }
+
+    /// Returns whether the log was removed before this reader reached its end.
+    #[must_use]
+    pub fn was_removed_early(&self) -> bool {
+        self.reader.as_ref().is_some_and(LogReader::was_removed_early)
+    }
+
+    /// Returns whether the most recent lines were dropped because the disk is full.
+    #[must_use]
+    pub fn has_dropped_tail(&self) -> bool {
+        self.reader.as_ref().is_some_and(LogReader::has_dropped_tail)
+    }
+}
+
+fn read_batch(reader: &mut LogReader) -> Batch {
+    let mut batch = Batch::default();
+    let mut bytes = 0;
+    while bytes < MAX_BATCH_BYTES {
+        match reader.step() {
+            Ok(LogStep::Entry(entry)) => {
+                bytes += size_of::<LogEntry>() + entry.line.len();
+                batch.entries.push_back(entry);
+            }
+            Ok(LogStep::Skipped) => break,
+            Ok(LogStep::End) => return Batch { has_reached_end: true, ..batch },
+            Err(error) => return Batch { error: Some(error), ..batch },
+        }
+    }
+    batch
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+    use std::time::{Duration, SystemTime};
+
+    use tokio::runtime::Builder;
+
+    use super::*;
+
+    /// Writes a log of 4 MiB, in which only the last line is from after the first second.
+    fn large_log(dir: &tempfile::TempDir) -> PathBuf {
+        let line = |text: &str, second: u32| {
+            let time = format!("1970-01-01T00:00:0{second}.000000000Z");
+            format!("{{\"log\":\"{text}\\n\",\"stream\":\"stdout\",\"time\":\"{time}\"}}\n")
+        };
+        let path = dir.path().join("log");
+        std::fs::write(&path, line(&"x".repeat(4096), 0).repeat(1024) + &line("last", 2)).unwrap();
+        path
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_throughout_a_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = large_log(&dir);
+        let second = Some(SystemTime::UNIX_EPOCH + Duration::from_secs(1));
+        for (query, expected_lines) in [
+            (LogQuery { since: second, ..LogQuery::default() }, 1),
+            (LogQuery { until: second, ..LogQuery::default() }, 1024),
+            (LogQuery { tail: Some(3), ..LogQuery::default() }, 3),
+            (LogQuery::default(), 1025),
+        ] {
+            let mut reader = AsyncLogReader::open(path.clone(), query.clone()).await.unwrap();
+            let mut read = pin!(async {
+                let mut lines = 0;
+                while reader.next_ready().await.unwrap().is_some() {
+                    lines += 1;
+                }
+                lines
+            });
+
+            // The runtime has one thread, on which others can run whenever the read returns to it.
+            let mut polls = 0;
+            let lines = std::future::poll_fn(|context| {
+                polls += 1;
+                read.as_mut().poll(context)
+            });
+            assert_eq!(lines.await, expected_lines, "{query:?}");
+            assert!(polls >= 16, "{query:?} read 4 MiB in {polls} polls");
+        }
+    }
+
+    #[test]
+    fn waiting_readers_hold_no_thread_and_stalled_readers_no_turn() {
+        let runtime = Builder::new_current_thread().enable_time().max_blocking_threads(1).build();
+        runtime.unwrap().block_on(async {
+            let turns = concurrent_turns();
+            let taken = TURNS.acquire_many(turns.try_into().unwrap()).await.unwrap();
+            let (sender, reads) = std::sync::mpsc::channel();
+            let mut stalled = Vec::new();
+            for sender in vec![sender; turns] {
+                let mut read = Box::pin(in_turn(move || sender.send(())));
+                assert!(read.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+                stalled.push(read);
+            }
+
+            // Tasks and the only blocking thread both work in order, so a read would precede this.
+            shoal_spawn::task(async { shoal_spawn::blocking(|| ()).await }).await.unwrap().unwrap();
+            assert_eq!(reads.try_iter().count(), 0);
+
+            drop(taken);
+            let later = tokio::time::timeout(Duration::from_secs(60), in_turn(|| ())).await;
+            later.expect("a turn should be free").unwrap();
+            assert_eq!(reads.try_iter().count(), turns);
+        });
+    }
+}
