@@ -23,6 +23,7 @@ use shoal_runtime::{Runtime, RuntimeConfig};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{OnceCell, mpsc, watch};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use self::services::{ServiceSetup, Services};
 use crate::api::{UnlockAttempt, UserApi};
@@ -409,11 +410,19 @@ async fn run_member(
     credentials_tx.send_replace(Some(credentials.clone()));
     tracing::info!(node.id = %node.id, manager = role.raft_id().is_some(), "ready");
 
+    // The session needs a task of its own. The futures below share one, so each is delayed whenever
+    // another waits for the disk or a lock, even in `block_in_place`.
+    let session = AbortOnDropHandle::new(shoal_spawn::task({
+        let (node, managers) = (node.clone(), managers.clone());
+        let (credentials, dir) = (credentials.clone(), dir.clone());
+        async move { session::run(node, tasks, &managers, &credentials, &dir).await }
+    }));
+
     let reconciler =
         MembershipReconciler { dir: dir.clone(), credentials: credentials.clone(), managers, role };
     let has_stuck_log = || role.has_stuck_log();
     tokio::select! {
-        () = session::run(node.clone(), tasks, managers, &credentials, &dir) => {}
+        _ = session => {}
         () = reconciler.run() => {}
         () = node.monitor(&has_stuck_log) => {}
         () = role.wait_for_failure() => {}

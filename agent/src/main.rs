@@ -29,6 +29,10 @@ use host::logging;
 /// How long an unused blocking thread is kept. Periodic jobs use the idle threads in rotation, so a
 /// longer timeout keeps the threads of a burst alive, with their stacks and allocator caches.
 const IDLE_THREAD_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Maximum number of blocking threads, which start on demand. A transfer such as `ctl save` holds
+/// one while it waits for its client, so this exceeds the number of calls that the listeners admit.
+/// With none left, `block_in_place` would stall a worker's other tasks, including the heartbeat.
+const MAX_BLOCKING_THREADS: usize = 16_384;
 
 fn main() -> ExitCode {
     shoal_proto::panic_scope::abort_outside_calls();
@@ -123,6 +127,7 @@ fn run_daemon(config: config::Config, ends_containers: bool) -> anyhow::Result<E
     shoal_runtime::configure_heap();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_keep_alive(IDLE_THREAD_TIMEOUT)
+        .max_blocking_threads(MAX_BLOCKING_THREADS)
         .enable_all()
         .build()?;
     runtime.spawn(host::heap::keep_trimmed());

@@ -74,8 +74,9 @@ pub(crate) async fn restore(
     let root = if snapshot.dump { DUMP_DIR } else { FILES_DIR };
     let restic = earlier_keys::holder(&restic, &snapshot.id).await?;
     download(restic, &snapshot.id, root, &[], dir).await?;
-    let delivered = read_delivered_files(&restic.metadata_dir()?).unwrap_or_default();
-    Ok((snapshot, delivered))
+    let metadata = restic.metadata_dir()?;
+    let delivered = tokio::task::block_in_place(|| read_delivered_files(&metadata));
+    Ok((snapshot, delivered.unwrap_or_default()))
 }
 
 /// Reads a downloaded record, which in a forged snapshot may be a symlink or have any size.

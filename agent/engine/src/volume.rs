@@ -175,18 +175,23 @@ impl Volumes {
         Ok(volumes)
     }
 
-    /// Finishes removals that a previous run left incomplete.
+    /// Finishes the removals that a previous run left incomplete. They run in the background,
+    /// because a large volume would delay the node's first heartbeat.
     fn finish_removals(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.dir)? {
-            let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(TRASH_PREFIX)
-                && let Err(error) =
-                    detach(&entry.path().join(DATA_DIR)).and_then(|()| remove_tree(&entry.path()))
-            {
-                tracing::warn!(path = %entry.path().display(), %error, "cannot delete the removed volume's files");
-            }
+        let names = entries(&self.dir)?.into_iter().filter(|name| name.starts_with(TRASH_PREFIX));
+        let trash: Vec<PathBuf> = names.map(|name| self.dir.join(name)).collect();
+        if trash.is_empty() {
+            return Ok(());
         }
-        Ok(())
+
+        let delete = move || {
+            for path in trash {
+                if let Err(error) = detach(&path.join(DATA_DIR)).and_then(|()| remove_tree(&path)) {
+                    tracing::warn!(path = %path.display(), %error, "cannot delete the removed volume's files");
+                }
+            }
+        };
+        std::thread::Builder::new().name("volume-trash".to_owned()).spawn(delete).map(drop)
     }
 
     /// Takes the lock that serializes the creation and removal of volumes.
@@ -571,6 +576,10 @@ mod tests {
         // A removal interrupted by a crash is finished at startup.
         fs::create_dir_all(dir.path().join("volumes/.gone-0/_data")).unwrap();
         assert!(open().all().unwrap().is_empty());
-        assert_eq!(fs::read_dir(dir.path().join("volumes")).unwrap().count(), 0);
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+        while let Some(left) = fs::read_dir(dir.path().join("volumes")).unwrap().next() {
+            assert!(std::time::Instant::now() < deadline, "{left:?} remains");
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
     }
 }

@@ -61,7 +61,7 @@ pub struct VolumeSteps {
 }
 
 impl VolumeSteps {
-    /// Deletes the previous run's backup leftovers. No step runs before [`Self::spawn`].
+    /// Starts deleting the previous run's leftovers. No step runs before [`Self::spawn`].
     pub fn new(standalone: StandaloneContainers, tls: ClientTls) -> Self {
         crate::helper::scratch::remove_leftovers(&standalone.node().data_dir);
         let reads = Quota::new(MAX_READS, MAX_READS_PER_NODE);

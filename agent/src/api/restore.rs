@@ -19,6 +19,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey};
 use tokio::sync::Semaphore;
+use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
@@ -119,11 +120,13 @@ impl RestoreApi {
             false => vec![base],
         };
 
+        let open =
+            |file: &[u8]| block_in_place(|| Backup::open_saved(file, &secrets)).map_err(failed);
         let mut opened = Vec::new();
         let mut states = Vec::new();
         for &candidate in &candidates {
             let file = repository.read_state(&candidate.snapshot_id).await.map_err(failed)?;
-            let backup = Backup::open_saved(&file, &secrets).map_err(failed)?;
+            let backup = open(&file)?;
             states.push((candidate, backup.store.clone()));
             opened.push(backup);
         }
@@ -179,11 +182,13 @@ impl RestoreApi {
         let state_location = key.repository(location, CLUSTER_REPOSITORY);
         let repository = StateRepository::new(&self.node, &state_location, &secrets);
 
+        let open =
+            |file: &[u8]| block_in_place(|| Backup::open_saved(file, &secrets)).map_err(failed);
         let mut problem = failed("this key has no backup yet; use the key that it has replaced");
         let own_backups = repository.list().await.map_err(failed)?;
         for summary in &own_backups {
             let file = repository.read_state(&summary.snapshot_id).await.map_err(failed);
-            match file.and_then(|file| Backup::open_saved(&file, &secrets).map_err(failed)) {
+            match file.and_then(|file| open(&file)) {
                 Ok(backup) => {
                     let config = policy::config(&backup.store);
                     let current = config.and_then(|config| config.repositories.last());
@@ -223,7 +228,8 @@ async fn read_file(request: &RestoreClusterRequest) -> Result<Backup, Status> {
         |error: &dyn Display| failed(format!("cannot restore {}: {error}", request.location));
     let file = tokio::fs::read(&request.location).await.map_err(|cause| error(&cause))?;
     let key = request.key.parse::<UnlockKey>().ok();
-    let mut backup = Backup::open(&file, key.as_ref()).map_err(|cause| match cause {
+    let opened = block_in_place(|| Backup::open(&file, key.as_ref()));
+    let mut backup = opened.map_err(|cause| match cause {
         BackupError::Sealed => error(&"it is encrypted; set SHOAL_UNLOCK_KEY to its unlock key"),
         cause => error(&cause),
     })?;
@@ -263,7 +269,9 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
         self.check_empty().await?;
 
         let file = self.dir.staged_restore_file();
-        shoal_files::atomic::write(&file, state_file::encode_with(&backup.store, None))
+        let stage =
+            || shoal_files::atomic::write(&file, state_file::encode_with(&backup.store, None));
+        block_in_place(stage)
             .map_err(|error| failed(format!("cannot write {}: {error}", file.display())))?;
         tracing::info!("restarting as the manager of the restored cluster");
         // Keep the permit, so that no other restore begins before the restart.

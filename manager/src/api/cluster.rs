@@ -78,10 +78,12 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
 pub(super) fn backup(
     store: &Store,
 ) -> Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>> {
-    let bytes = state_file::encode(store);
-    Box::pin(async_stream::stream! {
+    let store = store.clone();
+    Box::pin(async_stream::try_stream! {
+        let encoded = shoal_spawn::blocking(move || state_file::encode(&store)).await;
+        let bytes = encoded.map_err(|error| Status::internal(error.to_string()))?;
         for part in bytes.chunks(BACKUP_CHUNK_BYTES) {
-            yield Ok(BackupPart { data: part.to_vec() });
+            yield BackupPart { data: part.to_vec() };
         }
     })
 }

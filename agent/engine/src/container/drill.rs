@@ -114,7 +114,7 @@ fn replacement(node: &Node, mount: &Mount) -> Option<Mount> {
 
     let is_usable = |real: PathBuf| {
         let needs_no_copy = mount.read_only || !real.is_dir();
-        needs_no_copy && super::host_sockets::find(&real).is_none()
+        needs_no_copy && tokio::task::block_in_place(|| super::host_sockets::find(&real)).is_none()
     };
     match !has_sockets && path.canonicalize().is_ok_and(is_usable) {
         true => Some(read_only),

@@ -133,7 +133,7 @@ impl CommitArchive {
             store.unwrap_or_else(|| CachedDir::new(Scratch::new(&self.client.node.data_dir)));
         let dir = store.scratch.subdir("lfs").map_err(io::Error::other)?;
         if command::usage(&dir).await?.bytes.saturating_add(bytes) > self.files.limit {
-            lfs::retain(&dir, &self.used_objects)?;
+            tokio::task::block_in_place(|| lfs::retain(&dir, &self.used_objects))?;
         }
 
         // Only verified objects have their final name, so the next attempt can continue.

@@ -86,7 +86,7 @@ pub(crate) async fn purge_files(node: &Node, task: &str, volumes: bool) {
     node.health_results.remove(task);
     let copies = node.copies_dir(task);
     run_blocking(task, "project files", move || remove_dir(&copies)).await;
-    release_log(node, task.to_owned());
+    release_log(node, task.to_owned()).await;
     let node = node.clone();
     let id = task.to_owned();
     run_blocking(task, "anonymous volumes", move || node.volumes.remove_user(&id, volumes)).await;
@@ -94,20 +94,20 @@ pub(crate) async fn purge_files(node: &Node, task: &str, volumes: bool) {
 
 /// Waits until a log is shipped, and then retains it or deletes it. If the agent stops first, the
 /// next start does so.
-fn release_log(node: &Node, task: String) {
+async fn release_log(node: &Node, task: String) {
     let status = node.statuses.status(&task).unwrap_or_default();
     let Some(shipped) = node.log_shipper.container_removed(&task) else {
-        return retain_or_remove_log(node, task, &status);
+        return retain_or_remove_log(node, task, &status).await;
     };
     let node = node.clone();
     shoal_spawn::task(async move {
         shipped.await;
-        retain_or_remove_log(&node, task, &status);
+        retain_or_remove_log(&node, task, &status).await;
     });
 }
 
 /// Retains the log of a task. Any other log is deleted once active readers have had time to finish.
-fn retain_or_remove_log(node: &Node, task: String, status: &TaskStatus) {
+async fn retain_or_remove_log(node: &Node, task: String, status: &TaskStatus) {
     let dir = node.log_dir(&task);
     let log = node.log_path(&task);
     LogSource::remove(&dir);
@@ -115,16 +115,16 @@ fn retain_or_remove_log(node: &Node, task: String, status: &TaskStatus) {
         return;
     }
 
-    let remove = move || log_failure(&task, "log", discard_dir(&dir));
+    let remove = async move { run_blocking(&task, "log", move || discard_dir(&dir)).await };
     if !is_log_read(&log) {
-        return remove();
+        return remove.await;
     }
     shoal_spawn::task(async move {
         let until = Instant::now() + READERS_TIMEOUT;
         while is_log_read(&log) && Instant::now() < until {
             tokio::time::sleep(READERS_POLL_INTERVAL).await;
         }
-        remove();
+        remove.await;
     });
 }
 

@@ -157,10 +157,10 @@ fn write_project_files(
         return Ok(());
     }
 
-    let mut written = project_files::write(&tree, path, range);
-    if used.writable {
-        written = written.and_then(|()| project_files::write(&tree, &original, None));
-    }
+    let written = tokio::task::block_in_place(|| {
+        project_files::write(&tree, path, range)?;
+        if used.writable { project_files::write(&tree, &original, None) } else { Ok(()) }
+    });
     written.map_err(|error| anyhow!("cannot write {}: {error}", path.display()))
 }
 

@@ -23,6 +23,7 @@ use super::context::OpenContext;
 use super::git_proxy::GitProxy;
 use super::git_workdir::GitWorkdir;
 use crate::build::solve::builtin_args::is_true;
+use crate::concurrency::blocking::run_blocking;
 use crate::layer::has_free_space;
 use crate::registry::SsrfGuard;
 use crate::store::Inner;
@@ -432,7 +433,7 @@ pub(in crate::build) async fn clone(
 
     let Git { workdir, .. } = git;
     if !keep_git && !repository.keeps_git {
-        remove_tree(&workdir.path().join(".git"))?;
+        run_blocking(|| remove_tree(&workdir.path().join(".git")))?;
     }
 
     let checkout = SafeDir::from_path(workdir.path())?;

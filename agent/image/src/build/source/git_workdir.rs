@@ -19,6 +19,8 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use shoal_files::remove_tree;
 use tokio::process::{Child, Command};
 
+use crate::concurrency::blocking::run_blocking;
+
 /// The UID of the `nobody` user (systemd documentation, "Users, Groups, UIDs and GIDs").
 pub(in crate::build) const NOBODY_UID: u32 = 65_534;
 /// Git's GID, which neither Debian (policy 9.2.2) nor systemd assigns. It stops other processes
@@ -96,7 +98,7 @@ impl GitWorkdir {
 
 impl Drop for GitWorkdir {
     fn drop(&mut self) {
-        clear(&self.dir);
+        run_blocking(|| clear(&self.dir));
     }
 }
 
