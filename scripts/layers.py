@@ -23,7 +23,7 @@ LAYERS = {
     " < image secrets_configs network node standalone_container deploy stack view watch"
     " < access consequence dispatch < operation",
     "manager/core/src/rules": "budget name lookup settings version cron_schedule encryption host_features"
-    " raft_membership lockout node_shutdown template_catalog"
+    " full_disk raft_membership lockout node_shutdown template_catalog space_claim"
     " < image_policy revision payload_version network_change cutover placement colocation"
     " < edge host_firewall network_path ingress floating_address",
     "manager/core/src/stack": "history < rollout built_images < commit",

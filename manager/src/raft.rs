@@ -6,14 +6,18 @@
 //! disk write are batched into one fsync.
 
 mod activity;
+mod admission;
+mod applied_mark;
 mod bootstrap;
 mod compaction;
 mod conf_change;
+mod disk;
 mod driver;
 mod log_files;
 mod log_integrity;
 mod member;
 mod pending_requests;
+mod reserve;
 mod shared_state;
 mod snapshot;
 mod storage;
@@ -27,6 +31,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use shoal_core::node::{REJOIN_HINT, RESET_HINT};
 use shoal_core::store::{Change, Conflict, Event, Object, Origin, Store};
 use shoal_core::view::RaftGroup;
 use shoal_core::watch::Subject;
@@ -34,6 +39,7 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::Author;
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
+pub(crate) use member::MAX_ENTRY_SIZE;
 pub use member::{Command, Member, MemberError, Random};
 pub use pending_requests::Reply;
 pub use shared_state::PublishedState;
@@ -41,6 +47,7 @@ pub use shoal_seal::{DataKey, SealError};
 
 use crate::random;
 use activity::LastActivity;
+use disk::Disk;
 use driver::{Driver, DriverMessage};
 use snapshot::SnapshotFiles;
 
@@ -61,10 +68,17 @@ pub struct RaftConfig {
     /// Number of applied entries between snapshots. The last two snapshots are kept, along with the
     /// log since the older one.
     pub snapshot_every: u64,
+    /// Bytes of applied entries between snapshots, unless a snapshot itself is larger.
+    pub snapshot_every_bytes: u64,
+    /// Size of one of the files that are set aside for a full disk. Zero for no reserve.
+    pub spare_bytes: u64,
     /// How to initialize the Raft state.
     pub bootstrap_mode: BootstrapMode,
     /// Key that encrypts the log and snapshots.
     pub key: DataKey,
+    /// The disk whose calls a test makes fail.
+    #[cfg(test)]
+    pub(crate) faults: Arc<tests::Faults>,
 }
 
 /// How a Raft member initializes its state.
@@ -139,8 +153,8 @@ impl Outgoing {
 pub type Outbox = Box<dyn FnMut(Outgoing) + Send>;
 
 impl RaftConfig {
-    /// Returns the defaults: 50 ms ticks, 200 ms heartbeats, a 1 to 1.5 s election timeout and a
-    /// snapshot every 10,000 entries.
+    /// Returns the defaults: 50 ms ticks, 200 ms heartbeats, a 1 to 1.5 s election timeout, a
+    /// snapshot every 10,000 entries or 32 MiB, and a reserve of 20 MiB.
     #[must_use]
     pub fn new(dir: PathBuf, key: DataKey) -> Self {
         Self {
@@ -151,7 +165,18 @@ impl RaftConfig {
             heartbeat_ticks: 4,
             election_ticks: 20,
             snapshot_every: 10_000,
+            snapshot_every_bytes: 32 << 20,
+            spare_bytes: 1 << 20,
             bootstrap_mode: BootstrapMode::New,
+            #[cfg(test)]
+            faults: Arc::default(),
+        }
+    }
+
+    fn disk(&self) -> Disk {
+        Disk {
+            #[cfg(test)]
+            faults: Arc::clone(&self.faults),
         }
     }
 }
@@ -187,7 +212,11 @@ pub enum RaftError {
         source: raft_engine::Error,
     },
     /// The log or a snapshot is corrupt, or they are inconsistent.
-    #[error("raft: {}: {what}; restore it from a backup or start with an empty directory", path.display())]
+    #[error(
+        "raft: {}: {what}. To recover, {RESET_HINT}. If other managers are running, {REJOIN_HINT}. \
+         Otherwise, start it and run \"ctl cluster restore\" with the latest backup",
+        path.display()
+    )]
     Corrupt {
         /// The affected file or directory.
         path: PathBuf,
@@ -251,9 +280,7 @@ impl ProposeError {
         };
         Self::Storage(match error {
             RaftError::Full { path, .. } => disk_full(path),
-            RaftError::Io { path, source } if source.kind() == std::io::ErrorKind::StorageFull => {
-                disk_full(path)
-            }
+            RaftError::Io { path, source } if disk::is_full(source) => disk_full(path),
             _ => format!("manager {manager} cannot write its Raft log: {error}; check its disk"),
         })
     }
@@ -315,6 +342,8 @@ pub struct Status {
     pub log_writes: u64,
     /// Whether log writes are failing and being retried.
     pub is_stuck: bool,
+    /// Number of entries that the only voter had applied, and that its log lacked at the start.
+    pub lost_entries: u64,
 }
 
 /// A handle on the raft thread.
@@ -338,7 +367,7 @@ const MAX_QUEUED_BYTES: usize = (1 << 30) + (64 << 20);
 ///
 /// # Errors
 ///
-/// Returns an error if the directory is inaccessible, full, corrupt or written by an incompatible
+/// Returns an error if the directory is inaccessible, corrupt or written by an incompatible
 /// version.
 pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError> {
     let (to_driver, inbox) = channel();
@@ -595,4 +624,4 @@ impl Raft {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -2,8 +2,10 @@
 
 mod data_directory;
 mod data_disk;
+mod full_disk;
 mod host_shutdown;
 mod interrupted_starts;
+mod manager_disk;
 mod manager_faults;
 mod paused_loops;
 mod power_loss;

@@ -1,4 +1,5 @@
-//! Reports a manager that is paused, stalled or crashing. The leader turns the findings into alerts.
+//! Reports a manager that is paused, stalled or crashing, or has lost the end of its log. The leader
+//! turns the findings into alerts.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -30,16 +31,17 @@ impl Drop for Reporter {
 /// findings are set at once, so that the node's first report does not resolve their alerts.
 pub(super) fn report(
     config: LoopConfig,
+    lost_entries: u64,
     mut stalled: watch::Receiver<Vec<&'static str>>,
 ) -> impl Future<Output = ()> {
     let reporter = Reporter;
-    reporter.set(findings(config, &[]));
+    reporter.set(findings(config, lost_entries, &[]));
 
     async move {
         loop {
             let crash_alert_ends = config.pending_crash_alert().map(tokio::time::Instant::from_std);
             let names = stalled.borrow_and_update().clone();
-            reporter.set(findings(config, &names));
+            reporter.set(findings(config, lost_entries, &names));
 
             let deadline = crash_alert_ends.unwrap_or_else(|| Instant::now().into());
             tokio::select! {
@@ -50,8 +52,18 @@ pub(super) fn report(
     }
 }
 
-fn findings(config: LoopConfig, stalled: &[&'static str]) -> Vec<Finding> {
+fn findings(config: LoopConfig, lost_entries: u64, stalled: &[&'static str]) -> Vec<Finding> {
     let mut findings = Vec::new();
+    if lost_entries > 0 {
+        findings.push(HostCheck::Disk.error(
+            format!(
+                "the only manager's Raft log is shorter than before its restart: the last \
+                 {lost_entries} changes to the cluster are lost"
+            ),
+            "check the disk; then repeat the latest changes and restart the agent to end this alert, \
+             or return to a backup with \"ctl cluster restore\"",
+        ));
+    }
     if config.is_paused {
         findings.push(HostCheck::Agent.warning(
             "control loops are paused on this manager: while it is the leader, no task is started \
@@ -94,7 +106,7 @@ mod tests {
         let crash_alert_until = Some(Instant::now() + Duration::from_millis(100));
         let (stalled, receiver) = watch::channel(vec!["control"]);
         let task =
-            tokio::spawn(report(LoopConfig { is_paused: true, crash_alert_until }, receiver));
+            tokio::spawn(report(LoopConfig { is_paused: true, crash_alert_until }, 0, receiver));
         until_reported("control loop is stalled", true).await;
         until_reported("crashed repeatedly", false).await;
 

@@ -190,7 +190,8 @@ fn bootstrap_mode(
     {
         bail!(
             "{} is missing, but the node is a manager; restore it, or remove the node from the \
-             cluster, {RESET_HINT}; {REJOIN_HINT}",
+             cluster, {RESET_HINT}; {REJOIN_HINT}. If it was the only manager, start it without \
+             them and run \"ctl cluster restore\" with the latest backup",
             dir.raft_dir().display()
         );
     }

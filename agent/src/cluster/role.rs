@@ -306,7 +306,11 @@ impl RoleHandle {
                 unlock,
                 is_forced_by_flag,
             )),
-            findings: shoal_spawn::task(manager_findings::report(loops, manager.stalled_loops())),
+            findings: shoal_spawn::task(manager_findings::report(
+                loops,
+                manager.raft().status().lost_entries,
+                manager.stalled_loops(),
+            )),
             manager,
         };
 

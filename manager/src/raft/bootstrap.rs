@@ -8,7 +8,7 @@ use shoal_core::store::Store;
 
 use super::member::{apply, decode_changes};
 use super::snapshot::{self, SnapshotFiles};
-use super::storage::{LogPosition, LogStorage};
+use super::storage::{LogPosition, LogStorage, REPLAY_BATCH_BYTES};
 use super::{Members, RaftConfig, RaftError};
 
 fn single_member(raft_id: u64) -> Members {
@@ -39,19 +39,17 @@ pub(super) fn force_new_cluster(
 ) -> Result<(LogPosition, Store), RaftError> {
     let last = storage.last_index()?;
     let mut mark = from;
-    let context = GetEntriesContext::empty(false);
-    let entries = match from.index < last {
-        true => storage.entries(from.index + 1, last + 1, None, context)?,
-        false => Vec::new(),
-    };
-    for entry in entries {
-        mark = LogPosition { index: entry.index, term: entry.term };
-        if entry.data.is_empty() || entry.entry_type() == EntryType::EntryConfChange {
-            continue;
+    while mark.index < last {
+        let context = GetEntriesContext::empty(false);
+        for entry in storage.entries(mark.index + 1, last + 1, REPLAY_BATCH_BYTES, context)? {
+            mark = LogPosition { index: entry.index, term: entry.term };
+            if entry.data.is_empty() || entry.entry_type() == EntryType::EntryConfChange {
+                continue;
+            }
+            let (set, changes) = decode_changes(&config.dir, &entry)?;
+            // Changes that were rejected originally are rejected again.
+            let _ = apply(&mut store, entry.index, &set, changes);
         }
-        let (set, changes) = decode_changes(&config.dir, &entry)?;
-        // Changes that were rejected originally are rejected again.
-        let _ = apply(&mut store, entry.index, &set, changes);
     }
     let members = single_member(config.raft_id);
     storage.begin_snapshot_install(mark)?;

@@ -2,32 +2,42 @@
 //! store would delay commits.
 //!
 //! Two snapshots are kept, along with the log since the older one, so a corrupt latest snapshot
-//! loses no data.
+//! loses no data. If that log is too large for the disk or for its bound, only the latest is kept.
 
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use shoal_core::store::Store;
 
+use super::reserve::Reserve;
 use super::snapshot::{self, SnapshotFiles};
 use super::storage::LogPosition;
-use super::{Members, RaftError};
+use super::{Members, RaftConfig, RaftError};
 
 /// Retry delay after a failed snapshot.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// On a full disk, the number of small spares that the log fills between snapshots.
+const SPARES_PER_SNAPSHOT: u64 = 2;
 
 pub(super) struct Snapshots {
     files: SnapshotFiles,
     /// Number of applied entries between snapshots.
     every: u64,
+    /// Bytes of applied entries between snapshots.
+    every_bytes: u64,
+    reserve: Arc<Reserve>,
     newest: LogPosition,
+    /// Bytes of the entries that were applied after the newest snapshot.
+    new_bytes: u64,
     job: Option<Job>,
     not_before: Option<Instant>,
 }
 
 struct Job {
-    mark: LogPosition,
-    members: Members,
+    snapshot: Finished,
+    /// The part of [`Snapshots::new_bytes`] that the snapshot covers.
+    covered_bytes: u64,
     writing: Writing,
 }
 
@@ -65,8 +75,27 @@ impl Writing {
 
 impl Snapshots {
     /// Creates the scheduler. `newest` is the snapshot that the store was loaded from.
-    pub(super) fn new(files: SnapshotFiles, every: u64, newest: LogPosition) -> Self {
-        Self { files, every, newest, job: None, not_before: None }
+    pub(super) fn new(
+        files: SnapshotFiles,
+        config: &RaftConfig,
+        reserve: Arc<Reserve>,
+        newest: LogPosition,
+    ) -> Self {
+        Self {
+            files,
+            every: config.snapshot_every,
+            every_bytes: config.snapshot_every_bytes,
+            reserve,
+            newest,
+            new_bytes: 0,
+            job: None,
+            not_before: None,
+        }
+    }
+
+    /// Counts an applied entry of `bytes` toward the next snapshot.
+    pub(super) fn note_applied(&mut self, bytes: usize) {
+        self.new_bytes += bytes as u64;
     }
 
     /// Returns a handle to the snapshot files.
@@ -83,26 +112,33 @@ impl Snapshots {
         members: &Members,
         wanted: bool,
     ) {
+        // A snapshot that is larger than the entries which it replaces would save nothing.
+        let max_bytes = self.every_bytes.max(self.reserve.snapshot_bytes());
+        let needs_space = self.reserve.is_in_use()
+            && self.new_bytes >= SPARES_PER_SNAPSHOT * self.reserve.spare_bytes();
         let new_entries = applied.index - self.newest.index;
-        let due = new_entries >= self.every || (wanted && new_entries > 0);
+        let is_due = new_entries >= self.every || self.new_bytes >= max_bytes || needs_space;
+        let is_requested = wanted && new_entries > 0;
         let waiting = self.not_before.is_some_and(|until| Instant::now() < until);
-        if !due || waiting || self.job.is_some() {
+        if !(is_due || is_requested) || waiting || self.job.is_some() {
             return;
         }
 
+        let is_log_too_large = needs_space || self.new_bytes >= max_bytes.saturating_mul(2);
+        let cut = if is_log_too_large { applied } else { self.newest };
+        let snapshot = Finished { mark: applied, members: members.clone(), cut };
+
         let files = self.files.clone();
-        let previous = self.newest;
         let store = store.clone();
         let members = members.clone();
-        let snapshot_members = members.clone();
         let write = move || {
-            files.write(applied, &snapshot::encode(&store, &snapshot_members))?;
-            files.keep_only([previous, applied])
+            files.write(applied, &snapshot::encode(&store, &members))?;
+            files.keep_only([cut, applied])
         };
         match std::thread::Builder::new().name("raft-snapshot".to_owned()).spawn(write) {
             Ok(thread) => {
                 let writing = Writing::Thread(thread);
-                self.job = Some(Job { mark: applied, members, writing });
+                self.job = Some(Job { snapshot, covered_bytes: self.new_bytes, writing });
             }
             Err(error) => self.postpone(&RaftError::Thread(error)),
         }
@@ -123,6 +159,7 @@ impl Snapshots {
         self.wait();
         self.files.write(mark, body)?;
         self.newest = mark;
+        self.new_bytes = 0;
         self.files.keep_only([mark, mark])
     }
 
@@ -132,8 +169,9 @@ impl Snapshots {
         match job.writing.end() {
             Ok(()) => {
                 self.not_before = None;
-                let cut = std::mem::replace(&mut self.newest, job.mark);
-                Some(Finished { mark: job.mark, members: job.members, cut })
+                self.newest = job.snapshot.mark;
+                self.new_bytes -= job.covered_bytes;
+                Some(job.snapshot)
             }
             Err(error) => {
                 self.postpone(&error);
@@ -144,8 +182,8 @@ impl Snapshots {
 
     /// Waits for the background snapshot and keeps its result for [`Self::finished`].
     pub(super) fn join_writer(&mut self) {
-        if let Some(Job { mark, members, writing }) = self.job.take() {
-            self.job = Some(Job { mark, members, writing: Writing::Over(writing.end()) });
+        if let Some(job) = self.job.take() {
+            self.job = Some(Job { writing: Writing::Over(job.writing.end()), ..job });
         }
     }
 

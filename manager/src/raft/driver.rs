@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::member::{Command, Member, MemberError};
-use super::pending_requests::respond;
 use super::{LastActivity, ProposeError};
 
 /// Maximum number of commands processed between log writes, so that a flood cannot starve them.
@@ -100,6 +99,7 @@ impl Driver {
     /// Processes the member's pending work, and retries while the disk fails. Returns `false` if
     /// Raft must stop.
     fn process_with_retries(&mut self) -> bool {
+        let mut is_retry = false;
         loop {
             match self.member.process_ready() {
                 Ok(()) => {
@@ -107,8 +107,10 @@ impl Driver {
                     return true;
                 }
                 Err(MemberError::Disk(error)) => {
-                    tracing::error!(%error, "the raft log cannot be written; trying again");
-                    if !self.wait_for_retry(&self.member.storage_error(&error)) {
+                    if !mem::replace(&mut is_retry, true) {
+                        tracing::error!(%error, "the raft log cannot be written; trying again");
+                    }
+                    if !self.wait_for_retry() {
                         return false;
                     }
                 }
@@ -132,36 +134,15 @@ impl Driver {
         }
     }
 
-    /// Rejects incoming commands until the next write attempt. Returns `false` if Raft should stop.
-    fn wait_for_retry(&mut self, refusal: &ProposeError) -> bool {
+    /// Lets the member answer commands until the next write attempt. Returns `false` if Raft should
+    /// stop.
+    fn wait_for_retry(&mut self) -> bool {
         let until = Instant::now() + RETRY_INTERVAL;
-        loop {
-            let left = until.saturating_duration_since(Instant::now());
-            match self.inbox.recv_timeout(left) {
-                Ok(DriverMessage::Do(command)) => refuse(command, refusal),
-                // Dropping messages is safe, because peers retransmit.
-                Ok(DriverMessage::Step { .. }) => {}
-                Ok(DriverMessage::Shutdown { reply }) => {
-                    self.stopping.push(reply);
-                    return false;
-                }
-                Err(RecvTimeoutError::Timeout) => return true,
-                Err(RecvTimeoutError::Disconnected) => return false,
+        while let Some(left) = until.checked_duration_since(Instant::now()) {
+            if !self.handle_messages(left) || !self.stopping.is_empty() {
+                return false;
             }
         }
-    }
-}
-
-fn refuse(command: Command, refusal: &ProposeError) {
-    match command {
-        Command::Propose { reply, .. } => respond(reply, Err(refusal.clone())),
-        Command::Read { reply } => respond(reply, Err(refusal.clone())),
-        Command::ChangeMembers { reply, .. } => respond(reply, Err(refusal.clone())),
-        Command::CaughtUp { reply } => respond(reply, Err(refusal.clone())),
-        // Dropping messages is safe, because peers retransmit.
-        Command::Step { .. }
-        | Command::SentSnapshot { .. }
-        | Command::Unreachable { .. }
-        | Command::Transfer { .. } => {}
+        true
     }
 }

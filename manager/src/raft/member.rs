@@ -4,30 +4,36 @@
 //! It has no thread, clock or network of its own. [`super::driver`] supplies ticks and commands,
 //! and an [`Outbox`] receives outgoing messages.
 
+mod startup;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::path::Path;
+use std::sync::Arc;
 
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
-use raft::prelude::{Config, RawNode};
+use raft::prelude::RawNode;
 use raft::{CAMPAIGN_TRANSFER, Ready, SnapshotStatus, StateRole, Storage as _};
+use shoal_core::rules::space_claim::SpaceClaim;
 use shoal_core::store::{Change, Conflict, ConvertError, Event, Origin, Store};
 use shoal_proto::v1::ChangeSet;
 
-use super::bootstrap::{force_new_cluster, restore};
+use super::admission::Admission;
+use super::applied_mark::{AppliedMark, MarkFile};
 use super::compaction::{Finished, Snapshots};
 use super::pending_requests::{PendingRequests, Reply, respond};
-use super::shared_state::{self, PublishedState, Publisher};
-use super::snapshot::{DecodeError, SnapshotFiles};
+use super::reserve::Reserve;
+use super::shared_state::Publisher;
+use super::snapshot::DecodeError;
 use super::storage::{LogPosition, LogStorage};
 use super::{
-    BootstrapMode, Commit, Leadership, MemberChange, Members, Outbox, Outgoing, ProposeError,
-    RaftConfig, RaftError, Status, snapshot,
+    Commit, Leadership, MemberChange, Members, Outbox, Outgoing, ProposeError, RaftConfig,
+    RaftError, Status, snapshot,
 };
 
 /// Maximum size of a log entry, in bytes.
-const MAX_ENTRY_SIZE: usize = 16 << 20;
+pub(crate) const MAX_ENTRY_SIZE: usize = 16 << 20;
 
 /// A request to a Raft member.
 #[allow(missing_docs)] // Each variant corresponds to a method of `Raft`.
@@ -63,132 +69,66 @@ pub struct Member {
     publisher: Publisher,
     pub(super) store: Store,
     pub(super) applied: LogPosition,
+    applied_mark: MarkFile,
+    /// See [`Status::lost_entries`].
+    lost_entries: u64,
     pub(super) snapshots: Snapshots,
+    pub(super) reserve: Arc<Reserve>,
+    pub(super) admission: Admission,
     pub(super) pending: PendingRequests,
     log_writes: u64,
     outbox: Outbox,
     /// Whether this member was the leader at the last check. Pending requests fail when leadership
     /// is lost.
     was_leader: bool,
-    /// A `Ready` batch that could not be persisted and must be retried.
-    unpersisted: Option<Ready>,
+    /// A `Ready` batch that could not be persisted, and the reason. Raft's state must not change
+    /// until a retry has succeeded.
+    unpersisted: Option<(Ready, ProposeError)>,
     random: Random,
     /// The randomized election timeout that this member last set, in ticks.
     election_timeout: usize,
     /// Number of ticks since startup.
-    ticks_since_start: usize,
+    pub(super) ticks_since_start: usize,
     /// Vote requests deferred until one election timeout after startup, by sender.
     deferred_votes: BTreeMap<u64, Message>,
 }
 
 impl Member {
-    /// Converts a failed log write into an error for clients that names this manager.
-    pub(super) fn storage_error(&self, error: &RaftError) -> ProposeError {
+    /// Returns the name of this manager's node.
+    pub(super) fn name(&self) -> String {
         let id = self.node.raft.id;
         let node =
             self.store.nodes().find(|node| node.raft_id.is_some_and(|raft_id| raft_id.get() == id));
-        ProposeError::storage(
-            &node.map_or_else(|| id.to_string(), |node| node.spec.name.clone()),
-            error,
-        )
+        node.map_or_else(|| id.to_string(), |node| node.spec.name.clone())
     }
 
-    /// Loads the snapshot and log from the Raft directory and starts the member.
-    ///
-    /// # Errors
-    ///
-    /// See [`super::start`].
-    pub fn open(
-        config: RaftConfig,
-        outbox: Outbox,
-        mut random: Random,
-    ) -> Result<(Self, PublishedState), RaftError> {
-        let files = SnapshotFiles::open(config.dir.join("snapshots"), &config.key)?;
-        let snapshot = match &config.bootstrap_mode {
-            BootstrapMode::Restore(store) => match files.newest()? {
-                None => Some(restore(&files, config.raft_id, store)?),
-                existing => existing,
-            },
-            _ => files.newest()?,
-        };
-
-        let log_start = snapshot.as_ref().map(|(mark, _, members)| (*mark, members.clone()));
-        // The only voter of the group that an empty log directory is initialized with.
-        let initial_voter = match &config.bootstrap_mode {
-            BootstrapMode::New if snapshot.is_none() => Some(config.raft_id),
-            BootstrapMode::Restore(_) => Some(config.raft_id),
-            BootstrapMode::New | BootstrapMode::Join | BootstrapMode::ForceNewCluster => None,
-        };
-        let log = config.dir.join("log");
-        let mut storage = LogStorage::open(&log, &config.key, initial_voter, log_start)?;
-        let (mut mark, mut store, _) = snapshot.unwrap_or_default();
-        if matches!(config.bootstrap_mode, BootstrapMode::ForceNewCluster) {
-            (mark, store) = force_new_cluster(&config, &files, &mut storage, mark, store)?;
-        }
-
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let node = RawNode::new(&Self::node_config(&config, mark.index), storage, &logger)?;
-
-        let status = Status { id: config.raft_id, ..Status::default() };
-        let (publisher, published) = shared_state::channel(store.clone(), status);
-        let snapshots = Snapshots::new(files, config.snapshot_every, mark);
-        let pending = PendingRequests::new(random());
-        let mut member = Self {
-            config,
-            node,
-            publisher,
-            store,
-            applied: mark,
-            snapshots,
-            pending,
-            log_writes: 0,
-            outbox,
-            was_leader: false,
-            unpersisted: None,
-            random,
-            election_timeout: 0,
-            ticks_since_start: 0,
-            deferred_votes: BTreeMap::new(),
-        };
-        member.start()?;
-        Ok((member, published))
+    /// Converts a failed log write into an error for clients that names this manager.
+    pub(super) fn storage_error(&self, error: &RaftError) -> ProposeError {
+        ProposeError::storage(&self.name(), error)
     }
 
-    /// Returns the `raft` crate's settings for a member that has applied the log up to `applied`.
-    fn node_config(config: &RaftConfig, applied: u64) -> Config {
-        Config {
-            id: config.raft_id,
-            election_tick: config.election_ticks,
-            // A wide range makes it unlikely that the `raft` crate picks the same timeout as this
-            // member, so a reset can be detected and overridden.
-            max_election_tick: config.election_ticks * 1000,
-            heartbeat_tick: config.heartbeat_ticks,
-            applied,
-            max_size_per_msg: 1 << 20,
-            max_inflight_msgs: 256,
-            pre_vote: true,
-            check_quorum: true,
-            ..Config::default()
-        }
+    fn is_sole_voter(&self) -> bool {
+        self.node.store().voters() == [self.config.raft_id]
     }
 
-    /// Processes the initial state. A sole voter campaigns immediately instead of waiting for the
-    /// election timeout.
-    fn start(&mut self) -> Result<(), RaftError> {
-        let voters = self.node.store().initial_state()?.conf_state.voters;
-        if voters == [self.config.raft_id] {
-            self.node.campaign()?;
-        }
-        self.process_ready().map_err(|failure| match failure {
-            MemberError::Disk(error) | MemberError::Fatal(error) => error,
-        })
+    /// Returns the store if it is current without any write or message: nothing commits without the
+    /// only voter, which applies an entry before anybody learns of it.
+    fn current_store(&self) -> Option<&Store> {
+        self.is_sole_voter().then_some(&self.store)
     }
 
     /// Advances Raft's logical clock by one tick.
     pub fn tick(&mut self) {
+        if self.unpersisted.is_some() {
+            return;
+        }
+
         self.node.tick();
         self.pending.drop_cancelled_reads();
         self.ticks_since_start = self.ticks_since_start.saturating_add(1);
+        if self.ticks_since_start.is_multiple_of(self.config.election_ticks) {
+            self.reserve.refill();
+        }
         if self.ticks_since_start == self.config.election_ticks {
             for message in mem::take(&mut self.deferred_votes).into_values() {
                 // Raft ignores the vote request if it has heard from a leader in the meantime.
@@ -208,18 +148,22 @@ impl Member {
         self.randomize_election_timeout();
         loop {
             let ready = match self.unpersisted.take() {
-                Some(ready) => ready,
+                Some((ready, _)) => ready,
                 None if self.node.has_ready() => self.begin_ready(),
                 None => break,
             };
 
             if let Err(error) = self.persist(&ready) {
-                self.pending.fail_all(&self.storage_error(&error));
+                if let Some(store) = self.current_store().cloned() {
+                    self.pending.complete_all_reads(&store);
+                }
+                let refusal = self.storage_error(&error);
+                self.pending.fail_all(&refusal);
                 // A retry cannot help with a snapshot of a newer protocol version.
                 if matches!(error, RaftError::Newer(_)) {
                     return Err(error.into());
                 }
-                self.unpersisted = Some(ready);
+                self.unpersisted = Some((ready, refusal));
                 self.publish_stuck();
                 return Err(MemberError::Disk(error));
             }
@@ -230,6 +174,10 @@ impl Member {
             self.step_down_when_removed();
             self.begin_reads();
         }
+
+        self.admission.note_written();
+        let is_sole_voter = self.is_sole_voter();
+        self.applied_mark.update(AppliedMark { index: self.applied.index, is_sole_voter });
 
         self.begin_reads();
         self.publish();
@@ -261,12 +209,15 @@ impl Member {
 
     /// Publishes that this member cannot write its log. If there are other voters, it also reports
     /// itself as a follower, because it cannot learn of a new leader until the disk is writable
-    /// again.
+    /// again. A sole voter leads even before it has written an entry of its term, because it has
+    /// applied all others.
     fn publish_stuck(&mut self) {
         let status = Status { is_stuck: true, ..self.status() };
         if self.node.store().members().voters.len() > 1 {
             let status = Status { leader: 0, ..status };
             self.publisher.status(Leadership::Follower { leader: None }, status);
+        } else if self.node.raft.state == StateRole::Leader {
+            self.publisher.status(Leadership::Leader { term: status.term }, status);
         } else {
             self.publisher.status(self.leadership(), status);
         }
@@ -305,6 +256,10 @@ impl Member {
 
     /// Handles a command. Call [`Self::process_ready`] afterwards to process its effects.
     pub fn handle_command(&mut self, command: Command) {
+        if let Some((_, refusal)) = &self.unpersisted {
+            return refuse(command, refusal, self.current_store());
+        }
+
         match command {
             Command::Propose { changes, origin, reply } => self.propose(&changes, origin, reply),
             Command::Read { reply } => self.pending.queue_read(reply),
@@ -434,6 +389,7 @@ impl Member {
             return respond(reply, Err(self.not_leader()));
         }
 
+        let claim = SpaceClaim::of(&self.store, changes, origin.author.is_some());
         let proposal = self.pending.next_id();
         let set = ChangeSet {
             proposal,
@@ -445,6 +401,10 @@ impl Member {
         let data = set.encode_to_vec();
         if data.len() > MAX_ENTRY_SIZE {
             let error = ProposeError::TooLarge { size: data.len(), limit: MAX_ENTRY_SIZE };
+            return respond(reply, Err(error));
+        }
+
+        if let Err(error) = self.admit(claim, data.len()) {
             return respond(reply, Err(error));
         }
 
@@ -536,6 +496,7 @@ impl Member {
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), RaftError> {
         for entry in entries {
             self.applied = LogPosition { index: entry.index, term: entry.term };
+            self.snapshots.note_applied(entry.data.len());
             // A new leader's first entry is empty.
             if entry.data.is_empty() {
                 continue;
@@ -610,7 +571,23 @@ impl Member {
             leader: self.node.raft.leader_id,
             log_writes: self.log_writes,
             is_stuck: false,
+            lost_entries: self.lost_entries,
         }
+    }
+}
+
+/// Answers a command while the log cannot be written. A read gets the `current` store, if there is one.
+fn refuse(command: Command, refusal: &ProposeError, current: Option<&Store>) {
+    match command {
+        Command::Propose { reply, .. } => respond(reply, Err(refusal.clone())),
+        Command::Read { reply } => respond(reply, current.cloned().ok_or_else(|| refusal.clone())),
+        Command::ChangeMembers { reply, .. } => respond(reply, Err(refusal.clone())),
+        Command::CaughtUp { reply } => respond(reply, Err(refusal.clone())),
+        // Dropping messages is safe, because peers retransmit.
+        Command::Step { .. }
+        | Command::SentSnapshot { .. }
+        | Command::Unreachable { .. }
+        | Command::Transfer { .. } => {}
     }
 }
 

@@ -104,6 +104,17 @@ impl PendingRequests {
         }
     }
 
+    /// Answers every read with `store`, which must be current.
+    pub(super) fn complete_all_reads(&mut self, store: &Store) {
+        self.take_reads().for_each(|reply| respond(reply, Ok(store.clone())));
+    }
+
+    fn take_reads(&mut self) -> impl Iterator<Item = Reply<Store>> + use<> {
+        let reads = mem::take(&mut self.reads).into_values();
+        let barriers = mem::take(&mut self.barriers).into_iter().map(|(_, reply)| reply);
+        reads.chain(barriers).chain(mem::take(&mut self.queued_reads))
+    }
+
     pub(super) fn fail_all(&mut self, error: &ProposeError) {
         for (_, reply) in mem::take(&mut self.proposals) {
             respond(reply, Err(error.clone()));
@@ -111,9 +122,7 @@ impl PendingRequests {
         for (_, reply) in mem::take(&mut self.changes) {
             respond(reply, Err(error.clone()));
         }
-        let reads = mem::take(&mut self.reads).into_values();
-        let barriers = mem::take(&mut self.barriers).into_iter().map(|(_, reply)| reply);
-        for reply in reads.chain(barriers).chain(mem::take(&mut self.queued_reads)) {
+        for reply in self.take_reads() {
             respond(reply, Err(error.clone()));
         }
     }

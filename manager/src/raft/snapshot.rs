@@ -1,11 +1,13 @@
 //! Snapshot files of the store.
 //!
 //! Each `INDEX-TERM.snap` file holds a checksum and an encrypted [`StoreSnapshot`]. It is written
-//! to a temporary file, synced and renamed, so it is never partially written.
+//! to a temporary file, synced and renamed, so it is never partially written. A file that comes from
+//! the [`Reserve`] keeps its size: it ends in [`PADDING_START`] and zeros.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use prost::Message as _;
 use raft::eraftpb::{Message, Snapshot};
@@ -13,8 +15,13 @@ use shoal_core::store::{ConvertError, Store};
 use shoal_files::atomic;
 use shoal_proto::v1::StoreSnapshot;
 
+use super::reserve::Reserve;
 use super::storage::LogPosition;
 use super::{DataKey, Members, RaftError};
+
+const CHECKSUM_BYTES: u64 = 4;
+/// The byte that separates a snapshot from the zeros after it.
+const PADDING_START: u8 = 0x80;
 
 /// A snapshot body that cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -59,25 +66,51 @@ pub(super) fn metadata_only(position: LogPosition, members: &Members) -> Snapsho
 pub(super) struct SnapshotFiles {
     dir: PathBuf,
     key: DataKey,
+    reserve: Arc<Reserve>,
 }
 
 impl SnapshotFiles {
     /// Opens the snapshot directory, creating it if needed.
-    pub(super) fn open(dir: PathBuf, key: &DataKey) -> Result<Self, RaftError> {
+    pub(super) fn open(
+        dir: PathBuf,
+        key: &DataKey,
+        reserve: &Arc<Reserve>,
+    ) -> Result<Self, RaftError> {
         match fs::create_dir_all(&dir) {
-            Ok(()) => Ok(Self { dir, key: key.clone() }),
+            Ok(()) => Ok(Self { dir, key: key.clone(), reserve: Arc::clone(reserve) }),
             Err(source) => Err(RaftError::Io { path: dir, source }),
         }
     }
 
     pub(super) fn write(&self, position: LogPosition, body: &[u8]) -> Result<(), RaftError> {
         let path = self.path(position);
+        let partial = path.with_extension(atomic::PARTIAL_EXTENSION);
         let sealed = self.key.seal(&aad(position), body);
-        let written = atomic::replace(&path, |file| {
-            file.write_all(&crc32(&sealed).to_le_bytes())?;
-            file.write_all(&sealed)
-        });
-        written.map_err(|source| RaftError::Io { path, source })
+        self.reserve.expect_snapshot(sealed.len() as u64);
+
+        let disk = self.reserve.disk();
+        let written = self
+            .write_file(&partial, &sealed)
+            .and_then(|()| disk.rename(&partial, &path))
+            .and_then(|()| disk.sync_parent(&path));
+        written.map_err(|source| {
+            // The next snapshot removes a file that remains.
+            let _ = self.reserve.remove(&partial);
+            RaftError::Io { path, source }
+        })
+    }
+
+    fn write_file(&self, path: &Path, sealed: &[u8]) -> io::Result<()> {
+        let disk = self.reserve.disk();
+        let end = CHECKSUM_BYTES + sealed.len() as u64;
+        let file = self.reserve.create(path, end)?;
+
+        disk.write(&file, 0, &crc32(sealed).to_le_bytes())?;
+        disk.write(&file, CHECKSUM_BYTES, sealed)?;
+        if file.metadata()?.len() > end {
+            disk.write(&file, end, &[PADDING_START])?;
+        }
+        disk.sync(&file)
     }
 
     fn path(&self, position: LogPosition) -> PathBuf {
@@ -124,7 +157,7 @@ impl SnapshotFiles {
                 None => path.extension().is_some_and(|extension| extension == "partial"),
             };
             if stale {
-                fs::remove_file(&path).map_err(|source| io_error(&path, source))?;
+                self.reserve.remove(&path).map_err(|source| io_error(&path, source))?;
             }
         }
         Ok(())
@@ -151,24 +184,32 @@ impl SnapshotFiles {
 
     fn read(&self, position: LogPosition, path: &Path) -> Result<(Store, Members), RaftError> {
         let corrupt = |what: String| RaftError::Corrupt { path: path.to_owned(), what };
-        decode(&self.read_body(position, path)?).map_err(|error| corrupt(error.to_string()))
+        let body = self.read_body(position, path)?;
+        self.reserve.expect_snapshot(body.len() as u64);
+        decode(&body).map_err(|error| corrupt(error.to_string()))
     }
 
     /// Reads a snapshot file, verifies its checksum and decrypts it.
     fn read_body(&self, position: LogPosition, path: &Path) -> Result<Vec<u8>, RaftError> {
-        let mut bytes =
+        let bytes =
             fs::read(path).map_err(|source| RaftError::Io { path: path.to_owned(), source })?;
         let corrupt =
             |what: &str| RaftError::Corrupt { path: path.to_owned(), what: what.to_owned() };
-        if bytes.len() < 4 {
-            return Err(corrupt("file is truncated"));
-        }
-        let sealed = bytes.split_off(4);
-        if bytes != crc32(&sealed).to_le_bytes() {
-            return Err(corrupt("checksum mismatch"));
-        }
-        self.key.open(&aad(position), &sealed).map_err(|error| corrupt(&error.to_string()))
+        let (checksum, rest) =
+            bytes.split_first_chunk().ok_or_else(|| corrupt("file is truncated"))?;
+
+        let is_intact = |sealed: &&[u8]| crc32(sealed) == u32::from_le_bytes(*checksum);
+        let sealed = Some(rest)
+            .filter(is_intact)
+            .or_else(|| without_padding(rest).filter(is_intact))
+            .ok_or_else(|| corrupt("checksum mismatch"))?;
+        self.key.open(&aad(position), sealed).map_err(|error| corrupt(&error.to_string()))
     }
+}
+
+fn without_padding(bytes: &[u8]) -> Option<&[u8]> {
+    let last = bytes.iter().rposition(|byte| *byte != 0)?;
+    (bytes[last] == PADDING_START).then(|| &bytes[..last])
 }
 
 /// Returns the associated data that binds a snapshot's ciphertext to its index and term.

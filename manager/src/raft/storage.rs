@@ -1,7 +1,6 @@
 //! Persistent storage for the Raft log and state, backed by `raft-engine`.
 
 use std::cell::Cell;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,9 +10,14 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, StorageError};
 use raft_engine::{Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
+use super::disk::is_full;
 use super::log_files::LogFiles;
+use super::reserve::Reserve;
 use super::term_cache::TermIndex;
 use super::{DataKey, Members, RaftError, log_integrity, snapshot};
+
+/// Bytes of entries that are read and applied at a time when the log is replayed.
+pub(super) const REPLAY_BATCH_BYTES: u64 = 4 << 20;
 
 /// `raft-engine` keeps many groups in one log; Shoal has one.
 const GROUP: u64 = 1;
@@ -117,10 +121,11 @@ impl LogStorage {
     pub(super) fn open(
         dir: &Path,
         key: &DataKey,
+        reserve: &Arc<Reserve>,
         voter: Option<u64>,
         snapshot: Option<(LogPosition, Members)>,
     ) -> Result<Self, RaftError> {
-        let engine = Self::open_engine(dir)?;
+        let engine = Self::open_engine(dir, reserve)?;
         let hard_state = read::<HardState>(&engine, dir, HARD_STATE)?;
         let conf_state = read::<ConfState>(&engine, dir, CONF_STATE)?;
         let stored_mark = engine.get(GROUP, SNAPSHOT_MARK);
@@ -179,19 +184,20 @@ impl LogStorage {
     }
 
     /// Checks the integrity of the log files in `dir`, and opens them.
-    fn open_engine(dir: &Path) -> Result<Engine<LogFiles>, RaftError> {
-        log_integrity::log(dir)?;
+    fn open_engine(dir: &Path, reserve: &Arc<Reserve>) -> Result<Engine<LogFiles>, RaftError> {
+        let lengths = log_integrity::prepare(dir, reserve)?;
         let config = raft_engine::Config {
             dir: dir.to_string_lossy().into_owned(),
             // Safe after the check above.
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             // Use small files so that a new cluster's log takes a few kilobytes instead of 128 MiB.
             target_file_size: ReadableSize::mb(8),
-            purge_threshold: ReadableSize::mb(32),
+            // Purge at each compaction, so that the files return to the reserve.
+            purge_threshold: ReadableSize::mb(8),
             enable_log_recycle: false,
             ..raft_engine::Config::default()
         };
-        Engine::open_with_file_system(config, Arc::new(LogFiles))
+        Engine::open_with_file_system(config, Arc::new(LogFiles::new(Arc::clone(reserve), lengths)))
             .map_err(|source| log_error(dir, source))
     }
 
@@ -333,6 +339,11 @@ impl LogStorage {
         }
     }
 
+    /// Returns the voters as of the last applied entry.
+    pub(super) fn voters(&self) -> &[u64] {
+        &self.conf_state.voters
+    }
+
     /// Returns the position of the last compacted entry.
     pub(super) fn last_compacted(&self) -> LogPosition {
         self.last_compacted
@@ -371,6 +382,11 @@ impl LogStorage {
     pub(super) fn compact(&mut self, mark: LogPosition) -> Result<(), RaftError> {
         let mut batch = LogBatch::default();
         batch.add_command(GROUP, raft_engine::Command::Compact { index: mark.index + 1 });
+        // Values stay in the file that they were last written to, and keep it from being purged.
+        for key in [CONF_STATE, HARD_STATE] {
+            let Some(value) = self.engine.get(GROUP, key) else { continue };
+            batch.put(GROUP, key.to_vec(), value).map_err(|source| log_error(&self.dir, source))?;
+        }
         batch
             .put(GROUP, SNAPSHOT_MARK.to_vec(), mark.encode())
             .and_then(|()| self.write_synced(&mut batch))
@@ -386,9 +402,7 @@ impl LogStorage {
 fn log_error(dir: &Path, source: raft_engine::Error) -> RaftError {
     let path = dir.to_owned();
     let is_disk_full = match &source {
-        raft_engine::Error::Io(error) => {
-            matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
-        }
+        raft_engine::Error::Io(error) => is_full(error),
         // `raft-engine` returns `TryAgain` only when the disk is full.
         raft_engine::Error::TryAgain(_) => true,
         _ => false,

@@ -1,4 +1,5 @@
 mod corruption;
+mod full_disk;
 mod group;
 mod log;
 
@@ -14,6 +15,7 @@ use tokio::sync::broadcast::error::RecvError;
 use super::pending_requests::PendingRequests;
 use super::*;
 use crate::random;
+pub(crate) use full_disk::Faults;
 
 /// A temporary Raft directory, removed on drop.
 struct Scratch(PathBuf);
@@ -41,6 +43,11 @@ impl Scratch {
     fn config(&self) -> RaftConfig {
         let key = DataKey::from_bytes([7; 32]);
         RaftConfig { tick: Duration::from_millis(10), ..RaftConfig::new(self.0.clone(), key) }
+    }
+
+    /// Returns a reserve without spares.
+    fn reserve(&self) -> Arc<reserve::Reserve> {
+        Arc::new(reserve::Reserve::open(self.0.join("reserve"), Disk::default(), 0))
     }
 
     /// Lists the files with the given extension in a subdirectory, sorted by name.

@@ -114,6 +114,7 @@ impl Manager {
         let config = RaftConfig {
             raft_id: self.raft_id.unwrap(),
             snapshot_every: self.snapshot_every,
+            spare_bytes: 0,
             bootstrap_mode,
             ..RaftConfig::new(self.dir.path().to_owned(), key)
         };

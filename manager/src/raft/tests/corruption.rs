@@ -65,10 +65,13 @@ async fn torn_tail_loses_only_last_write() {
 
         let raft = open(scratch.config()).await;
         assert_eq!(stacks(&raft.store()), [0, 1, 2, 3], "{cut} bytes truncated");
+        // No crash tears a write that was applied.
+        assert_eq!(raft.status().lost_entries, 1);
         raft.propose(create(4)).await.unwrap();
         raft.shutdown().await;
         let raft = open(scratch.config()).await;
         assert_eq!(stacks(&raft.store()), [0, 1, 2, 3, 4], "{cut} bytes truncated");
+        assert_eq!(raft.status().lost_entries, 0);
         raft.shutdown().await;
     }
 }
@@ -82,6 +85,78 @@ async fn trailing_garbage_is_discarded() {
         let raft = open(scratch.config()).await;
         assert_eq!(stacks(&raft.store()), [0, 1, 2, 3, 4]);
         raft.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn file_of_a_failed_rotation_is_discarded() {
+    let torn_header = [&b"RAFT-LOG-FILE"[..], &[0; 500]].concat();
+    for contents in [&[][..], &[0; 5000], &torn_header] {
+        // The copy ends in allocated zeros, as after a crash.
+        let running = Scratch::new();
+        let raft = open(running.config()).await;
+        raft.propose(create(0)).await.unwrap();
+        let scratch = running.copy();
+        raft.shutdown().await;
+        for name in ["0000000000000002.raftlog", "0000000000000002.rewrite"] {
+            fs::write(scratch.0.join("log").join(name), contents).unwrap();
+        }
+
+        for number in 1..3 {
+            let raft = open(scratch.config()).await;
+            assert_eq!(stacks(&raft.store()), Vec::from_iter(0..number));
+            raft.propose(create(number)).await.unwrap();
+            raft.shutdown().await;
+        }
+    }
+}
+
+/// Appends a record with `raft-engine` alone, which begins a new file after `file_bytes`.
+fn append_with_plain_engine(scratch: &Scratch, file_bytes: u64) {
+    let engine = raft_engine::Engine::open(raft_engine::Config {
+        dir: scratch.0.join("log").to_str().unwrap().to_owned(),
+        target_file_size: raft_engine::ReadableSize(file_bytes),
+        enable_log_recycle: false,
+        ..Default::default()
+    });
+    let mut batch = raft_engine::LogBatch::default();
+    batch.put(2, b"key".to_vec(), b"value".to_vec()).unwrap();
+    engine.unwrap().write(&mut batch, true).unwrap();
+}
+
+#[tokio::test]
+async fn file_of_format_1_is_read_and_verified() {
+    let scratch = dir_with_stacks(1).await;
+    let old = scratch.0.join("log/0000000000000002.raftlog");
+    // `raft-engine` continues an empty last file in format 1.
+    fs::write(&old, "").unwrap();
+    append_with_plain_engine(&scratch, 1 << 20);
+    assert_eq!(fs::read(&old).unwrap()[log_integrity::HEADER_BYTES - 9], 1);
+
+    let raft = open(scratch.config()).await;
+    for number in 1..4 {
+        raft.propose(create(number)).await.unwrap();
+    }
+    raft.shutdown().await;
+    let damaged = scratch.copy();
+    flip(&last_log(&damaged), 200);
+    assert!(matches!(start_error(&damaged).await, RaftError::Corrupt { .. }));
+
+    append_with_plain_engine(&scratch, 1);
+    assert_ne!(last_log(&scratch), old);
+    let raft = open(scratch.config()).await;
+    assert_eq!(stacks(&raft.store()), [0, 1, 2, 3]);
+    raft.shutdown().await;
+}
+
+#[tokio::test]
+async fn missing_log_of_the_only_voter_names_the_restore() {
+    let scratch = dir_with_stacks(1).await;
+    fs::remove_dir_all(scratch.0.join("log")).unwrap();
+    for _ in 0..2 {
+        let config = RaftConfig { bootstrap_mode: BootstrapMode::Join, ..scratch.config() };
+        let error = start(config, Box::new(drop)).await.err().unwrap().to_string();
+        assert!(error.contains("is missing") && error.contains("ctl cluster restore"), "{error}");
     }
 }
 
@@ -107,10 +182,12 @@ async fn corruption_before_valid_records_is_reported() {
 async fn compacted_log_and_snapshot_restore_store() {
     let (scratch, store) = compacted().await;
     let key = scratch.config().key;
-    let snapshots = SnapshotFiles::open(scratch.0.join("snapshots"), &key).unwrap();
+    let snapshots =
+        SnapshotFiles::open(scratch.0.join("snapshots"), &key, &scratch.reserve()).unwrap();
     let newest = snapshots.newest().unwrap().unwrap().0;
     let found = Some((newest, Members::default()));
-    let log = LogStorage::open(&scratch.0.join("log"), &key, Some(1), found).unwrap();
+    let log =
+        LogStorage::open(&scratch.0.join("log"), &key, &scratch.reserve(), Some(1), found).unwrap();
     assert!(log.last_compacted().index > 0, "the log was not compacted");
     assert!(
         log.last_compacted().index < newest.index,

@@ -11,7 +11,14 @@ fn entry(index: u64, term: u64, size: usize) -> Entry {
 }
 
 fn open_log(scratch: &Scratch) -> LogStorage {
-    LogStorage::open(&scratch.0.join("log"), &scratch.config().key, Some(1), None).unwrap()
+    LogStorage::open(
+        &scratch.0.join("log"),
+        &scratch.config().key,
+        &scratch.reserve(),
+        Some(1),
+        None,
+    )
+    .unwrap()
 }
 
 #[test]
