@@ -107,6 +107,10 @@ impl Loader<'_> {
         }
 
         if !services.contains_key(name) {
+            // Search for a suggestion only if the error will be shown.
+            if self.log.is_full() {
+                return None;
+            }
             let near = nearest(name, services.keys().map(|key| key.name.as_str()));
             let near = near.map(|near| format!("; did you mean {near:?}?")).unwrap_or_default();
             let file = if file.is_empty() { String::new() } else { format!(" in {file}") };

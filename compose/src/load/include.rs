@@ -37,11 +37,14 @@ impl Loader<'_> {
             self.log.error(entry.location, "include.path: is missing");
             return None;
         };
-        if scope.include_chain.iter().any(|file| file == first)
-            || scope.include_chain.len() > MAX_DEPTH
-        {
+        if scope.include_chain.iter().any(|file| file == first) {
             let chain = scope.include_chain.join(" -> ");
             let rule = format!("include cycle detected: {chain} -> {first}");
+            self.log.error(entry.location, format!("include: {rule}"));
+            return None;
+        }
+        if scope.include_chain.len() > MAX_DEPTH {
+            let rule = format!("the includes are nested more than {MAX_DEPTH} levels deep");
             self.log.error(entry.location, format!("include: {rule}"));
             return None;
         }

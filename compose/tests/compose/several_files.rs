@@ -50,6 +50,37 @@ impl Files {
 }
 
 #[test]
+fn deep_includes_are_told_from_a_cycle() {
+    for (levels, last, expected) in [
+        (50, "services: {a: {image: a}}", None),
+        (60, "services: {a: {image: a}}", Some("nested more than 50 levels deep")),
+        (3, "include: [1.yml]", Some("include cycle detected")),
+    ] {
+        let mut files = Files::new(&[("compose.yml", "include: [1.yml]")]);
+        for level in 1..levels {
+            files
+                .0
+                .insert(format!("/srv/shop/{level}.yml"), format!("include: [{}.yml]", level + 1));
+        }
+        files.0.insert(format!("/srv/shop/{levels}.yml"), last.to_owned());
+
+        match (files.stack().err(), expected) {
+            (Some(error), Some(text)) => assert!(error.contains(text), "{error}"),
+            (error, _) => assert_eq!(error.as_deref(), expected),
+        }
+    }
+}
+
+#[test]
+fn shown_errors_of_many_undefined_bases_have_suggestions() {
+    let services = (0..2000).map(|number| format!("  s{number}: {{extends: bsae}}\n"));
+    let text = format!("services:\n  base: {{image: a}}\n{}", services.collect::<String>());
+    let errors = Files::new(&[("compose.yml", &text)]).stack().unwrap_err();
+    assert!(errors.contains("undefined service \"bsae\"; did you mean \"base\"?"), "{errors}");
+    assert_eq!(errors.matches("undefined service").count(), errors.matches("did you mean").count());
+}
+
+#[test]
 fn extended_file_uses_variables_of_each_project() {
     let files = Files::new(&[
         (
