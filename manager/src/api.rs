@@ -6,6 +6,7 @@ mod audit;
 mod backup_checks;
 mod backup_policy;
 mod backup_runs;
+mod change_size;
 mod cluster;
 mod consent;
 mod control;
@@ -56,7 +57,7 @@ use std::time::Duration;
 use shoal_core::access::oidc::required;
 use shoal_core::access::{Policy, StackScope, placement, upgrade};
 use shoal_core::clock_random::Context;
-use shoal_core::consequence::ImageVolumes;
+use shoal_core::consequence::{ImageVolumes, Origin};
 use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_core::operation::admission::Replacement;
 use shoal_core::store::{Changes, Store};
@@ -180,6 +181,22 @@ impl Api {
         }
     }
 
+    /// Checks the user's permissions and the size limits, for a change and for its plan alike.
+    fn check_changes(&self, store: &Store, changes: &mut Changes) -> Result<(), Status> {
+        self.authorize_changes(store, changes)?;
+
+        // Whatever the cluster has stored can be brought back.
+        let is_from_store = matches!(
+            self.intent.call.origin,
+            Origin::Rollback | Origin::AutomaticRollback | Origin::Restore | Origin::Clone
+        );
+        if !is_from_store && !self.intent.is_cancel {
+            shoal_core::deploy::check_sizes(store, changes)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        }
+        change_size::check(changes)
+    }
+
     /// Returns the stacks that the user may see.
     fn scope<'a>(&'a self, store: &'a Store) -> StackScope<'a> {
         StackScope::new(store, self.user.as_ref().map(|user| &user.access))
@@ -275,7 +292,7 @@ impl Api {
                 loop {
                     let store = &replacement.store().clone();
                     let decided = decide(store, context, changes)?;
-                    self.authorize_changes(store, changes)?;
+                    self.check_changes(store, changes)?;
                     self.check_access_settings(store, changes)?;
                     let verdict = self.review(store, changes, images)?;
                     let warnings = verdict.accept().map_err(|required| self.refusal(&required))?;

@@ -19,6 +19,7 @@ pub mod pre_start;
 pub mod route;
 pub mod selinux;
 pub mod signal;
+pub mod size;
 pub mod template;
 pub mod tmpfs;
 pub mod ulimit;

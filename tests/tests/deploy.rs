@@ -11,6 +11,7 @@ mod project_files;
 mod quiet_output;
 mod round_trips;
 mod services;
+mod size_limits;
 mod socket_example;
 mod stack_drift;
 mod stack_history;

@@ -41,6 +41,16 @@ pub enum DeployError {
         /// The limit in MiB.
         max: usize,
     },
+    /// The stack and its source do not fit in one request.
+    #[error("the stack has {size}, and the limit is {max} MiB; shorten {field}")]
+    RequestTooLarge {
+        /// The size of the request.
+        size: shoal_proto::ByteSize,
+        /// The limit in MiB.
+        max: usize,
+        /// The largest field, with its size.
+        field: String,
+    },
     /// The managers rejected a specific part of the compose file.
     #[error("the cluster rejected the compose file\n{shown}")]
     Rejected {

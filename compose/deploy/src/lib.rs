@@ -24,6 +24,7 @@ pub mod pin_images;
 mod project;
 mod project_mounts;
 mod project_source;
+mod request_size;
 mod stored_source;
 mod submit;
 #[cfg(test)]

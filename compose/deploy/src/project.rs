@@ -3,9 +3,10 @@
 use std::io::ErrorKind;
 
 use shoal_compose::{Diagnostic, Errors, PayloadFile, Stack};
+use shoal_rpc::newer_client::MAX_REQUEST;
 
 use crate::stored_source::{payload_key, relative, variables};
-use crate::{DeployError, ProjectSource, project_mounts};
+use crate::{DeployError, ProjectSource, project_mounts, request_size};
 
 /// Parses the project's compose files. `name` overrides the project's name.
 ///
@@ -23,9 +24,11 @@ pub fn load(source: &impl ProjectSource, name: Option<&str>) -> Result<Stack, De
 /// Reads file-based secrets and configs into `stack`, and checks that mounted project files exist.
 ///
 /// # Errors
-/// Returns [`DeployError::InvalidProject`] with a diagnostic for each unusable file.
+/// Returns [`DeployError::InvalidProject`] with a diagnostic for each unusable file. Stops at the
+/// file with which the data no longer fits in a request.
 pub fn read_files(source: &impl ProjectSource, stack: &mut Stack) -> Result<(), DeployError> {
     let mut errors = Errors::default();
+    let mut total_bytes = 0;
     for file in &stack.files {
         if let Some(deployed) = source.inherited(&file.path)
             && let Some(payload) = stack.spec.payloads.get_mut(file.payload)
@@ -37,9 +40,16 @@ pub fn read_files(source: &impl ProjectSource, stack: &mut Stack) -> Result<(), 
         }
 
         match (read_payload(source, stack, file), stack.spec.payloads.get_mut(file.payload)) {
-            (Ok(data), Some(payload)) => payload.data = data,
+            (Ok(data), Some(payload)) => {
+                total_bytes += data.len();
+                payload.data = data;
+            }
             (Ok(_), None) => {}
             (Err(error), _) => errors.push(error),
+        }
+        if total_bytes > MAX_REQUEST {
+            errors.push(file.diagnostic(request_size::describe_excess(&stack.spec.payloads)));
+            break;
         }
     }
 

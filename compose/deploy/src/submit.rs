@@ -328,6 +328,7 @@ async fn prepare(
 
     let mut request = new_request(source, &stack.spec, stored, state, options, events);
     request.abandoned_paths = std::mem::take(&mut mounts.abandoned);
+    crate::request_size::check(&request)?;
     Ok(Prepared { request, mounts, private_tasks })
 }
 

@@ -26,6 +26,7 @@ mod run_state;
 mod semantics;
 mod service;
 mod sharing;
+mod size;
 mod source_location;
 mod stack;
 mod traefik;
@@ -58,6 +59,7 @@ pub use service::{
     ServiceRollbackOptions, create_service, kept_access_rules, remove_service, roll_back_service,
     scale_service, update_service,
 };
+pub use size::check_sizes;
 pub(crate) use stack::is_from_same_source;
 pub use stack::{DeploySummary, deploy_stack, remove_stack};
 pub use validate::SpecError;

@@ -39,7 +39,7 @@ impl Api {
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
             let mut planned =
                 self.decide_restore(&store, &point, &request, context, &mut changes)?;
-            self.authorize_changes(&store, &mut changes)?;
+            self.check_changes(&store, &mut changes)?;
             planned.warnings.extend(self.turn_note(&store, &changes));
             planned
         };

@@ -393,7 +393,11 @@ impl Api {
 
         let mut deploy = Box::new(deploy.unwrap_or_default());
         self.admit_sync(&mut deploy).await?;
-        self.plan_stack_change(StackChange::Deploy(deploy), reveal).await
+
+        let warning = history::limit_source(&mut deploy.source);
+        let mut planned = self.plan_stack_change(StackChange::Deploy(deploy), reveal).await?;
+        planned.plan.get_or_insert_default().warnings.extend(warning);
+        Ok(planned)
     }
 
     /// Reports what committing `change` would do.
@@ -414,7 +418,7 @@ impl Api {
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
             let (mut summary, _) = api.decide_stack(&store, &change, context, &mut changes)?;
             summary.warnings.extend(images.record(&store, &mut changes));
-            api.authorize_changes(&store, &mut changes)?;
+            api.check_changes(&store, &mut changes)?;
             let verdict = api.review(&store, &changes, change.image_volumes(&images))?;
             summary.warnings.splice(..0, verdict.warnings);
             summary.warnings.extend(api.turn_note(&store, &changes));

@@ -4,6 +4,7 @@ use futures_util::{StreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use prost::bytes::{Bytes, BytesMut};
+use shoal_proto::spec::size::in_whole_units;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -34,12 +35,8 @@ pub async fn split_first_message(
 ) -> Result<(Vec<u8>, Body), Status> {
     let mut buffer = BytesMut::new();
     loop {
-        if let Some([compressed, length @ ..]) = buffer.first_chunk::<PREFIX_LEN>()
-            && (*compressed != 0 || u32::from_be_bytes(*length) as usize > max_len)
-        {
-            return Err(Status::invalid_argument(format!(
-                "the request's first message is compressed or too large; the limit is {max_len} bytes"
-            )));
+        if let Some(prefix) = buffer.first_chunk::<PREFIX_LEN>() {
+            check_prefix(*prefix, max_len)?;
         }
         if let Some(message) = first_message(&buffer) {
             let surplus = Bytes::copy_from_slice(&buffer[PREFIX_LEN + message.len()..]);
@@ -50,6 +47,20 @@ pub async fn split_first_message(
             None => return Err(Status::invalid_argument("the request has no message")),
         }
     }
+}
+
+fn check_prefix([compressed, length @ ..]: [u8; PREFIX_LEN], max_len: usize) -> Result<(), Status> {
+    if compressed != 0 {
+        return Err(Status::invalid_argument("compressed requests are not supported"));
+    }
+    let length = u32::from_be_bytes(length) as usize;
+    if length > max_len {
+        return Err(Status::invalid_argument(format!(
+            "the request is too large: it has {length} bytes, and the limit is {}",
+            in_whole_units(max_len)
+        )));
+    }
+    Ok(())
 }
 
 /// Returns a body that consists of `message` and `rest`.

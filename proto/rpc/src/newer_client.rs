@@ -13,7 +13,7 @@ use crate::method::{Method, Permission};
 /// Metadata key with the protocol version of the client.
 pub const PROTOCOL_KEY: &str = "shoal-protocol";
 /// Size in bytes of the largest request that any method accepts.
-pub(crate) const MAX_REQUEST: usize = 17 << 20;
+pub const MAX_REQUEST: usize = 17 << 20;
 
 /// Checks the first message of a user's call if its client has a newer protocol version. Other
 /// requests are returned unread.

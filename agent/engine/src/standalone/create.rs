@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use shoal_image::{Image, Platform, Reference, Snapshot};
 use shoal_proto::TaskId;
+use shoal_proto::spec::size;
 use shoal_proto::v1::{
     self, ContainerConfig, ContainerRecord, ContainerRestart, ContainerSpec, ContainerStateInfo,
     CreateContainerRequest, Payload, RegistryAuth, Removal,
@@ -38,6 +39,10 @@ impl StandaloneContainers {
         // take an inherited hostname for an explicit one.
         if self.inherited_hostname(config.spec()).as_ref() == Some(&config.spec().hostname) {
             config.spec.get_or_insert_default().hostname.clear();
+        }
+
+        if let Some(oversize) = size::of_container(config.spec(), &[]).first() {
+            return Err(StandaloneError::Invalid(oversize.to_string()));
         }
 
         let image = tokio::select! {

@@ -145,7 +145,8 @@ impl Tree {
         let file = file.ok_or_else(|| io::Error::other("not a regular file"))?;
         let mut text = Vec::new();
         if file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text)? as u64 > MAX_FILE_BYTES {
-            return Err(io::ErrorKind::FileTooLarge.into());
+            let message = format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20);
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
         }
         Ok(Some(text))
     }

@@ -287,7 +287,10 @@ impl Content {
             let mut bytes = Vec::new();
             match file.take(MAX_DOCUMENT + 1).read_to_end(&mut bytes)? as u64 {
                 0..=MAX_DOCUMENT => Ok(bytes),
-                _ => Err(io::ErrorKind::FileTooLarge.into()),
+                _ => {
+                    let message = format!("the file is larger than {} MiB", MAX_DOCUMENT >> 20);
+                    Err(io::Error::new(io::ErrorKind::FileTooLarge, message))
+                }
             }
         });
         read.map_err(|error| ImageError::io("read", &path, error))

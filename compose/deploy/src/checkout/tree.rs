@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use shoal_proto::api::git_source::DEFAULT_FETCH_LIMIT;
 use shoal_proto::git_lfs::{LfsFile, LfsObject, MAX_POINTER_BYTES, POINTER_PREFIX};
+use shoal_proto::spec::size::in_whole_units;
 
 pub(super) use self::observer::{Observer, Unfetched};
 use crate::project_mounts::HashWriter;
@@ -287,7 +288,8 @@ impl Tree {
     pub(super) fn load(&self, node: &Node, limit: usize) -> io::Result<Vec<u8>> {
         let size = node.size().ok_or(ErrorKind::IsADirectory)?;
         if size > limit as u64 {
-            return Err(ErrorKind::FileTooLarge.into());
+            let message = format!("the file is larger than {}", in_whole_units(limit));
+            return Err(io::Error::new(ErrorKind::FileTooLarge, message));
         }
         self.reserve(size)?;
         let mut data = vec![0; size as usize];

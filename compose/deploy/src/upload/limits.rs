@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use shoal_compose::Stack;
+use shoal_proto::api::largest_field;
 use shoal_proto::v1::ComposeProject;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
@@ -92,6 +93,9 @@ pub(crate) fn check_stack(stack: &Stack) -> Result<(), Status> {
     check("ports", services().map(|service| service.ports.len()).sum(), MAX_ITEMS)?;
     check("mounts", containers.map(|container| container.mounts.len()).sum(), MAX_ITEMS)?;
     check("mounts of project files", stack.paths.len(), MAX_PROJECT_MOUNTS)?;
-    check("bytes after expansion", spec.encoded_len(), MAX_SPEC_BYTES)?;
+    if spec.encoded_len() > MAX_SPEC_BYTES {
+        let what = format!("bytes after expansion, mostly in {}", largest_field::describe(spec));
+        check(&what, spec.encoded_len(), MAX_SPEC_BYTES)?;
+    }
     stack.paths.iter().try_for_each(|path| check_path(&path.path))
 }

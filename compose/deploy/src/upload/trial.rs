@@ -5,10 +5,11 @@
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Stdio};
 
 use prost::Message;
-use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 use shoal_proto::v1::StackSource;
 use tonic::Status;
 
@@ -38,10 +39,13 @@ pub struct ParserLimit {
 pub fn run() -> io::Result<()> {
     let max_bytes =
         std::env::args().nth(2).unwrap_or_default().parse().map_err(io::Error::other)?;
-    let limits =
-        [(Resource::Data, max_bytes), (Resource::Cpu, MAX_CPU_SECONDS), (Resource::Core, 0)];
-    for (resource, limit) in limits {
-        setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })?;
+    // The soft limit on CPU time sends SIGXCPU, which tells the parent the cause.
+    for (resource, soft, hard) in [
+        (Resource::Data, max_bytes, max_bytes),
+        (Resource::Cpu, MAX_CPU_SECONDS, MAX_CPU_SECONDS + 1),
+        (Resource::Core, 0, 0),
+    ] {
+        setrlimit(resource, Rlimit { current: Some(soft), maximum: Some(hard) })?;
     }
 
     let mut input = Vec::new();
@@ -97,11 +101,15 @@ pub(crate) fn check(
     ]
     .concat();
     let is_sent = child.stdin.take().is_some_and(|mut stdin| stdin.write_all(&input).is_ok());
-    match child.wait().map_err(failed)?.success() && is_sent {
-        true => Ok(()),
-        false => Err(Status::invalid_argument(format!(
-            "the project is too complex: it must load within {MAX_CPU_SECONDS} s of CPU time and {}",
-            limit.description
-        ))),
+    let status = child.wait().map_err(failed)?;
+    if status.success() && is_sent {
+        return Ok(());
     }
+
+    let mut message =
+        format!("the project is too complex: it must load within {MAX_CPU_SECONDS} s of CPU time");
+    if status.signal() != Some(Signal::XCPU.as_raw()) {
+        message = format!("{message} and {}", limit.description);
+    }
+    Err(Status::invalid_argument(message))
 }

@@ -36,7 +36,7 @@ impl Api {
         let reviewed = self.change(|store, context, changes| {
             let mut deploy = Changes::default();
             let (summary, _) = self.decide_stack(store, &change, context, &mut deploy)?;
-            self.authorize_changes(store, &mut deploy)?;
+            self.check_changes(store, &mut deploy)?;
             let waiting =
                 submit::await_approval(store, request, &summary, Some(&images), context, &deploy)
                     .map_err(|error| self.source_status(error))?;

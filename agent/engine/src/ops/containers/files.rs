@@ -266,7 +266,8 @@ async fn first_headers(archive: &mut (impl AsyncRead + Unpin)) -> std::io::Resul
         length += usize::try_from(size(header)).unwrap_or(MAX_HEADER_BYTES).next_multiple_of(BLOCK)
             + BLOCK;
     }
-    Err(std::io::ErrorKind::FileTooLarge.into())
+    let message = format!("the headers of a file are larger than {} MiB", MAX_HEADER_BYTES >> 20);
+    Err(std::io::Error::new(std::io::ErrorKind::FileTooLarge, message))
 }
 
 fn field(header: &[u8], from: usize, length: usize) -> String {
