@@ -70,6 +70,8 @@ pub enum Feature {
     SourceNotes,
     /// Alerts and the statuses of tasks store the actions that they recommend.
     AlertRemedies,
+    /// A node whose disk is nearly full reports its largest users.
+    DiskReports,
 }
 
 impl Feature {
@@ -92,6 +94,7 @@ impl Feature {
             | Self::TemplateCatalog
             | Self::SourceNotes
             | Self::AlertRemedies
+            | Self::DiskReports
             | Self::ExpiringImages
             | Self::FileImages
             | Self::GitProjectSettings

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use rustix::fs::FileType;
+use rustix::fs::{FileType, Stat};
 use shoal_files::{HardLinks, SafeDir, Walk, kind};
 
 /// Returns the total size of the regular files under a directory, counting hard links once. Stops
@@ -12,10 +12,40 @@ use shoal_files::{HardLinks, SafeDir, Walk, kind};
 /// counted twice if there are very many. Files beyond the maximum path length and concurrently
 /// deleted files are skipped.
 pub(crate) fn dir_size(dir: &Path, is_wanted: impl Fn() -> bool) -> u64 {
-    let Ok(dir) = SafeDir::from_path(dir) else { return 0 };
+    let mut bytes = 0;
+    visit(dir, is_wanted, |found| {
+        if kind(found) == FileType::RegularFile {
+            bytes += u64::try_from(found.st_size).unwrap_or(0);
+        }
+    });
+    bytes
+}
+
+/// What a directory tree takes from its filesystem.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Allocation {
+    /// Allocated bytes, which exclude the holes of sparse files.
+    pub(crate) bytes: u64,
+    pub(crate) inodes: u64,
+}
+
+/// Returns the blocks and inodes that are allocated under a directory, within the limits of
+/// [`dir_size`].
+pub(crate) fn dir_allocation(dir: &Path, is_wanted: impl Fn() -> bool) -> Allocation {
+    let mut total = Allocation::default();
+    visit(dir, is_wanted, |found| {
+        // In blocks of 512 bytes (stat(2)).
+        total.bytes += u64::try_from(found.st_blocks).unwrap_or(0) * 512;
+        total.inodes += 1;
+    });
+    total
+}
+
+/// Calls `count` for each entry under a directory, and once for all hard links to a file.
+fn visit(dir: &Path, is_wanted: impl Fn() -> bool, mut count: impl FnMut(&Stat)) {
+    let Ok(dir) = SafeDir::from_path(dir) else { return };
     let mut walk = Walk::new(&dir);
     let mut links = HardLinks::new();
-    let mut bytes = 0;
 
     while is_wanted() {
         let entry = match walk.next() {
@@ -25,18 +55,14 @@ pub(crate) fn dir_size(dir: &Path, is_wanted: impl Fn() -> bool) -> u64 {
             Err(_) => continue,
         };
         let found = &entry.stat;
-        if kind(found) != FileType::RegularFile {
-            continue;
-        }
-        if found.st_nlink > 1 {
+        if kind(found) == FileType::RegularFile && found.st_nlink > 1 {
             if links.find(found).is_some() {
                 continue;
             }
             let _ = links.add(found, &entry.path);
         }
-        bytes += u64::try_from(found.st_size).unwrap_or(0);
+        count(found);
     }
-    bytes
 }
 
 #[cfg(test)]
@@ -59,5 +85,12 @@ mod tests {
         std::os::unix::fs::symlink("a/b", at("d")).unwrap();
         assert_eq!(all(dir.path()), 100);
         assert_eq!(all(&at("nowhere")), 0);
+    }
+
+    #[test]
+    fn allocation_excludes_holes() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::File::create(dir.path().join("sparse")).unwrap().set_len(1 << 30).unwrap();
+        assert_eq!(dir_allocation(dir.path(), || true), Allocation { bytes: 0, inodes: 1 });
     }
 }

@@ -5,6 +5,7 @@
 
 mod builds;
 mod containers;
+mod disk_report;
 mod disk_usage;
 mod error;
 mod images;

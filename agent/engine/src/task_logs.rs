@@ -157,6 +157,19 @@ impl TaskLogs {
         self.changed.notify_one();
     }
 
+    /// Shortens the log of a finished task to at most its last `bytes` bytes. Blocks.
+    pub(crate) fn trim(&self, task: &str, bytes: u64) {
+        if let Err(error) = files::trim(&self.root.join(task), bytes) {
+            tracing::warn!(task.id = task, %error, "cannot shorten the log");
+        }
+    }
+
+    /// Returns the total size of the logs of removed tasks, in bytes.
+    pub(crate) fn retained_bytes(&self) -> u64 {
+        let state = self.state.lock();
+        state.logs.values().filter(|log| log.removed_at.is_some()).map(|log| log.bytes).sum()
+    }
+
     /// Records the log of `task`, unless it has a record. `default` is the node's log driver.
     pub(crate) fn register(&self, task: &Task, default: &LogDriver, started_at: SystemTime) {
         if self.get(&task.id).is_some() {

@@ -46,6 +46,8 @@ use records::{CopyError, Records};
 use references::VolumeRefs;
 
 const LABELS: &str = "labels.json";
+/// A symlink whose target is the volume's stack label. It needs no block on a full disk.
+const STACK_LINK: &str = "stack";
 /// Name prefix of a removed volume's directory while its files are being deleted, and of an
 /// unfinished [`HostCopy`].
 const TRASH_PREFIX: &str = ".gone-";
@@ -261,7 +263,8 @@ impl Volumes {
         if is_anonymous(name) && !self.dir(name).join(TARGET).exists() {
             self.write(name, TARGET, &mount.target)?;
         }
-        if let Some(wanted) = mount.volume.as_ref().filter(|wanted| !wanted.labels.is_empty()) {
+        let labeled = mount.volume.as_ref().filter(|wanted| !wanted.labels.is_empty());
+        if let Some(wanted) = labeled.filter(|wanted| wanted.labels != self.labels(name)) {
             let written = self.write(name, LABELS, &wanted.labels);
             // A mirror has its own disk space, and must be usable while the host's disk is full.
             if self.device(name).is_none() {
@@ -283,7 +286,12 @@ impl Volumes {
 
     fn labels(&self, name: &str) -> BTreeMap<String, String> {
         let text = fs::read(self.dir(name).join(LABELS)).unwrap_or_default();
-        serde_json::from_slice(&text).unwrap_or_default()
+        let mut labels: BTreeMap<_, _> = serde_json::from_slice(&text).unwrap_or_default();
+        if let Ok(stack) = fs::read_link(self.dir(name).join(STACK_LINK)) {
+            let label = shoal_proto::spec::label::STACK_LABEL.to_owned();
+            labels.insert(label, stack.display().to_string());
+        }
+        labels
     }
 
     /// Releases a holder's volumes and unmounts those that are no longer used.
@@ -445,7 +453,8 @@ impl Volumes {
             if let Err(source) = moved {
                 return Err(VolumeError::Files { path, source });
             }
-            let tombstone_written = self.add_tombstone(&identity);
+            let tombstone_written =
+                self.add_tombstone(&identity).or_else(|_| self.move_tombstone(&identity, &trash));
             (identity, tombstone_written)
         };
 

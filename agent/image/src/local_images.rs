@@ -166,6 +166,19 @@ impl ImageStore {
         .await
     }
 
+    /// Returns the IDs of the images that a prune of all unused images would remove.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no manager is reachable.
+    pub async fn prunable(&self) -> Result<Vec<Digest>, ImageError> {
+        let options = PruneOptions { all: true, ..PruneOptions::default() };
+        let mut unused = self.blocking(PRUNE, move |store| store.unused(&options)).await?;
+        let needed = self.inner.needed(unused.clone()).await.ok_or(ImageError::NoManager)?;
+        unused.retain(|id| !needed.contains(id));
+        Ok(unused)
+    }
+
     /// Lists all images with their labels, newest first. An unreadable config has no labels.
     ///
     /// # Errors

@@ -26,6 +26,7 @@ mod repair;
 mod retained_layers;
 pub(crate) mod retention;
 mod snapshot;
+mod spare_index;
 mod staging;
 pub(crate) mod verify;
 
@@ -419,6 +420,16 @@ impl ImageStore {
             Ok(())
         })
         .await
+    }
+
+    /// Waits until the space of the removed snapshots and images is free.
+    pub async fn finish_deletions(&self) {
+        let finish = |inner: &Arc<Inner>| {
+            inner.content.deleter().finish();
+            Ok(())
+        };
+        // The work is interrupted only if the agent stops.
+        let _ = self.blocking("the trash", finish).await;
     }
 
     /// Returns a snapshot's directories for a read-only mount, topmost first, or `None` if it does

@@ -47,9 +47,10 @@ pub(crate) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
             Err(error) if error.kind() == ErrorKind::AddrInUse => continue,
             bound => bound.with_context(|| failed(address))?,
         };
-        shoal_files::atomic::write(&file, format!("{port}\n"))
-            .with_context(|| format!("cannot write {}", file.display()))?;
+        // The next start tries the default port first anyway, so a full disk need not fail this one.
+        let saved = shoal_files::atomic::write(&file, format!("{port}\n"));
         if port != default {
+            saved.with_context(|| format!("cannot write {}", file.display()))?;
             tracing::warn!("port {default} is in use; this node uses port {port} from now on");
         }
         return Ok(listener);

@@ -4,6 +4,7 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::{Context, bail};
@@ -95,8 +96,18 @@ fn apply(data_dir: &Path, from: u32, migrations: &[Migration]) -> anyhow::Result
 
 fn write_version(data_dir: &Path, version: u32) -> anyhow::Result<()> {
     let path = data_dir.join(FILE);
-    shoal_files::atomic::write(&path, format!("{version}\n"))
+    let text = format!("{version}\n");
+    shoal_files::atomic::write(&path, &text)
+        .or_else(|error| overwrite(&path, &text).map_err(|_| error))
         .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Overwrites the version in place, which works on a full disk. The text never gets shorter, and a
+/// write within one sector is atomic.
+fn overwrite(path: &Path, text: &str) -> std::io::Result<()> {
+    let file = fs::File::options().write(true).open(path)?;
+    file.write_all_at(text.as_bytes(), 0)?;
+    file.sync_all()
 }
 
 #[cfg(test)]

@@ -71,9 +71,9 @@ pub(crate) fn acquire(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock>
         std::thread::sleep(Duration::from_millis(10));
     };
 
+    // The PID only serves the message above, and must not keep the agent from starting on a full
+    // disk. Writing before truncating reuses the file's block.
     let pid_line = format!("{}\n", std::process::id());
-    lock.set_len(0)
-        .and_then(|()| lock.write_all(pid_line.as_bytes()))
-        .with_context(|| format!("cannot write {}", path.display()))?;
+    let _ = lock.write_all(pid_line.as_bytes()).and_then(|()| lock.set_len(pid_line.len() as u64));
     Ok(Lock { file: lock })
 }

@@ -27,6 +27,7 @@ use shoal_proto::v1::TaskState;
 use shoal_proto::{NodeId, ServiceId};
 
 use crate::clock_random::{Context, earliest};
+use crate::rules::full_disk::{self, Admission};
 use crate::rules::placement::image_platforms;
 use crate::store::{Changes, ColocatedTask, Event, Node, Object, Store, Task};
 use crate::volume::{claim, placement};
@@ -169,21 +170,40 @@ impl Pass<'_> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) {
-        if let Some(reason) = group.waits_for_storage_node(self.store, task) {
-            return Self::hold(task, reason, context, changes);
-        }
-
+        let storage_wait = group.waits_for_storage_node(self.store, task);
         let written = &mut self.colocations.written;
         group.volumes = match placement::for_task_cached(&self.with_claims, task, written) {
             Ok(requirements) => requirements,
-            Err(reason) => return Self::hold(task, reason.to_string(), context, changes),
+            Err(reason) => {
+                let reason = storage_wait.unwrap_or_else(|| reason.to_string());
+                return Self::hold(task, reason, context, changes);
+            }
         };
 
-        let mut reason =
-            match group.find((self.store, &self.provisional), task, self.loads, context.now) {
-                Ok(index) => return self.assign(group, index, task, context, changes),
-                Err(reason) => reason.to_string(),
-            };
+        let state = (self.store, self.provisional.as_slice());
+        let (frees_space, last_resort) = match full_disk::admission(self.store, task) {
+            Some(Admission::FreesSpace(node)) => (Some(node), None),
+            Some(Admission::LastResort(node)) => (None, Some(node)),
+            None => (None, None),
+        };
+        let check_full = |group: &mut TaskGroup, node: Option<NodeId>| {
+            group.check_full_node(state, task, node?, self.loads)
+        };
+        let found = match (check_full(group, frees_space), &storage_wait) {
+            (Some(index), _) => Ok(index),
+            (None, Some(reason)) => Err(reason.clone()),
+            (None, None) => {
+                group.find(state, task, self.loads, context.now).map_err(|error| error.to_string())
+            }
+        };
+        let mut reason = match found.or_else(|reason| check_full(group, last_resort).ok_or(reason))
+        {
+            Ok(index) => return self.assign(group, index, task, context, changes),
+            Err(reason) if storage_wait.is_some() => {
+                return Self::hold(task, reason, context, changes);
+            }
+            Err(reason) => reason,
+        };
 
         let preemption = self.preemption.plan(self.store, group, task, self.loads);
         if let Some(plan) = preemption {

@@ -200,6 +200,37 @@ pub(crate) fn node(number: u128) -> Node {
     }
 }
 
+/// Returns `node` with a full disk, of which `users` have the most.
+pub(crate) fn with_full_disk(mut node: Node, users: Vec<shoal_proto::v1::DiskUser>) -> Node {
+    use shoal_proto::v1::{DiskReport, NodeCondition};
+    node.status.unschedulable_reason = Some(NodeCondition::DiskFull.with_message("0B free"));
+    node.status.warnings.get_or_insert_default().disk_report =
+        Some(DiskReport { users, lacks_inodes: false });
+    node
+}
+
+/// Builds a user of `mebibytes` of disk space, which `tasks` own or mount at `/data`.
+pub(crate) fn disk_user(
+    kind: shoal_proto::v1::DiskUserKind,
+    name: &str,
+    mebibytes: u64,
+    tasks: &[&Task],
+) -> shoal_proto::v1::DiskUser {
+    let holders = tasks.iter().map(|task| shoal_proto::v1::DiskHolder {
+        name: format!("{}.{}", task.service_name, task.slot),
+        task_id: task.id.to_string(),
+        running: task.state() == TaskState::Running,
+        mount_path: "/data".to_owned(),
+    });
+    shoal_proto::v1::DiskUser {
+        kind: kind.into(),
+        name: name.to_owned(),
+        bytes: mebibytes << 20,
+        holders: holders.collect(),
+        ..Default::default()
+    }
+}
+
 /// Builds an unallocated network. An empty `subnet` requests automatic allocation.
 pub(crate) fn network(number: u128, name: &str, subnet: &str) -> Network {
     let spec =

@@ -1651,8 +1651,8 @@ pub struct VolumeMirror {
     /// The newest epoch that the primary is known to have saved. See MirrorReport.reverted.
     #[prost(uint64, tag = "153")]
     pub primary_saved_epoch: u64,
-    /// The node from whose copy a difference is repaired: the primary, if it has had that role since
-    /// the copies were last equal, or the node that an operator has chosen. Empty if it is unknown.
+    /// While the copies differ, the node whose copy an operator has chosen. Otherwise the primary, if
+    /// it has had that role since the copies were last equal. Empty if there is no such node.
     #[prost(string, tag = "154")]
     pub trusted_node_id: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "155")]
@@ -15141,6 +15141,9 @@ pub struct NodeWarnings {
     /// Problems of the host and the features that it lacks, the most severe first.
     #[prost(message, repeated, tag = "75")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// What fills the disk. Unset if the disk has room, or if it has not been measured yet.
+    #[prost(message, optional, tag = "8")]
+    pub disk_report: ::core::option::Option<DiskReport>,
 }
 impl ::prost::Name for NodeWarnings {
     const NAME: &'static str = "NodeWarnings";
@@ -15150,6 +15153,85 @@ impl ::prost::Name for NodeWarnings {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.NodeWarnings".into()
+    }
+}
+/// The largest users of a full or nearly full filesystem of a data directory.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DiskReport {
+    /// At most 16 users, the largest first.
+    #[prost(message, repeated, tag = "1")]
+    pub users: ::prost::alloc::vec::Vec<DiskUser>,
+    /// Whether inodes are scarcer than bytes. If so, the users are ranked by their number of files.
+    #[prost(bool, tag = "2")]
+    pub lacks_inodes: bool,
+}
+impl ::prost::Name for DiskReport {
+    const NAME: &'static str = "DiskReport";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DiskReport".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DiskReport".into()
+    }
+}
+/// Something that occupies disk space on a node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DiskUser {
+    #[prost(enumeration = "DiskUserKind", tag = "1")]
+    pub kind: i32,
+    /// Name of the volume or container. Empty for the other kinds, and for the logs of removed tasks.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The stack of a volume, if it has one.
+    #[prost(string, tag = "3")]
+    pub stack: ::prost::alloc::string::String,
+    /// Allocated bytes. The node reports a new value only after a large change.
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+    /// Number of files and directories.
+    #[prost(uint64, tag = "5")]
+    pub files: u64,
+    /// The part of the images or the build cache that a prune with `--all` removes, in bytes.
+    #[prost(uint64, tag = "6")]
+    pub reclaimable_bytes: u64,
+    /// The container of a writable layer or log, or up to 8 containers that use a volume.
+    #[prost(message, repeated, tag = "7")]
+    pub holders: ::prost::alloc::vec::Vec<DiskHolder>,
+}
+impl ::prost::Name for DiskUser {
+    const NAME: &'static str = "DiskUser";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DiskUser".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DiskUser".into()
+    }
+}
+/// A container that owns or mounts a DiskUser.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskHolder {
+    /// Name of the container.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// ID of the task. Empty for a standalone container.
+    #[prost(string, tag = "2")]
+    pub task_id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub running: bool,
+    /// Where the container mounts the volume. Empty if it cannot write to it.
+    #[prost(string, tag = "4")]
+    pub mount_path: ::prost::alloc::string::String,
+}
+impl ::prost::Name for DiskHolder {
+    const NAME: &'static str = "DiskHolder";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DiskHolder".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DiskHolder".into()
     }
 }
 /// A route whose requests fail at one node.
@@ -15411,6 +15493,62 @@ impl NodeRole {
         match value {
             "NODE_ROLE_WORKER" => Some(Self::Worker),
             "NODE_ROLE_MANAGER" => Some(Self::Manager),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DiskUserKind {
+    Unspecified = 0,
+    /// The files that a container has written outside its mounts.
+    WritableLayer = 1,
+    /// The log of a container. A task's log includes those of the earlier tasks in its slot.
+    Logs = 2,
+    Volume = 3,
+    /// A copy of a volume that a move or restore has replaced.
+    StaleVolume = 4,
+    /// The backing files of a mirrored volume, which do not shrink when its files are deleted.
+    Mirror = 5,
+    Images = 6,
+    BuildCache = 7,
+    /// A manager's Raft log and snapshots.
+    ClusterState = 8,
+    /// Everything else on the filesystem, such as bind mounts and the host's own files.
+    Other = 9,
+}
+impl DiskUserKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DISK_USER_KIND_UNSPECIFIED",
+            Self::WritableLayer => "DISK_USER_KIND_WRITABLE_LAYER",
+            Self::Logs => "DISK_USER_KIND_LOGS",
+            Self::Volume => "DISK_USER_KIND_VOLUME",
+            Self::StaleVolume => "DISK_USER_KIND_STALE_VOLUME",
+            Self::Mirror => "DISK_USER_KIND_MIRROR",
+            Self::Images => "DISK_USER_KIND_IMAGES",
+            Self::BuildCache => "DISK_USER_KIND_BUILD_CACHE",
+            Self::ClusterState => "DISK_USER_KIND_CLUSTER_STATE",
+            Self::Other => "DISK_USER_KIND_OTHER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DISK_USER_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "DISK_USER_KIND_WRITABLE_LAYER" => Some(Self::WritableLayer),
+            "DISK_USER_KIND_LOGS" => Some(Self::Logs),
+            "DISK_USER_KIND_VOLUME" => Some(Self::Volume),
+            "DISK_USER_KIND_STALE_VOLUME" => Some(Self::StaleVolume),
+            "DISK_USER_KIND_MIRROR" => Some(Self::Mirror),
+            "DISK_USER_KIND_IMAGES" => Some(Self::Images),
+            "DISK_USER_KIND_BUILD_CACHE" => Some(Self::BuildCache),
+            "DISK_USER_KIND_CLUSTER_STATE" => Some(Self::ClusterState),
+            "DISK_USER_KIND_OTHER" => Some(Self::Other),
             _ => None,
         }
     }
@@ -28037,7 +28175,7 @@ pub struct UsageTotal {
     pub active: u64,
     #[prost(uint64, tag = "3")]
     pub size_bytes: u64,
-    /// Space that removing the unused objects would free.
+    /// Space that a prune with `--all` would free.
     #[prost(uint64, tag = "4")]
     pub reclaimable_bytes: u64,
 }

@@ -1,10 +1,12 @@
 //! Monitors the disk that holds images, container files, logs and Raft state. While it is full or
 //! failing, the managers schedule no new tasks on this node.
 
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
+use rustix::fs::{FallocateFlags, fallocate, ftruncate};
 use shoal_image::{ImageExpiry, ImageStore};
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{Finding, HostCheck, NodeCondition, UnschedulableReason};
@@ -20,6 +22,11 @@ const FULL_THRESHOLD: u64 = 8 << 20;
 const RESUME_THRESHOLD: u64 = 2 * FULL_THRESHOLD;
 /// Ratio that converts the byte thresholds to free inodes. A task needs a few dozen.
 const BYTES_PER_FILE: u64 = 64 << 10;
+/// Free bytes below which a failed start is blamed on the disk.
+const EXHAUSTED_THRESHOLD: u64 = 1 << 20;
+/// A file whose deletion lets a stopped task start on a full disk, so that its files can be deleted.
+const RESERVE_FILE: &str = "start-reserve";
+const RESERVE_BYTES: u64 = 2 << 20;
 /// Percentage of used bytes or inodes at which the disk counts as nearly full.
 const WARNING_PERCENT: u64 = 90;
 /// Percentage below which the warning ends.
@@ -42,6 +49,10 @@ pub(crate) async fn watch(node: &Node, has_stuck_log: &(dyn Fn() -> bool + Sync)
             full_reason(&node.data_dir, min_free)
         };
 
+        if reason.is_none() {
+            keep_reserve(&node.data_dir);
+        }
+
         node.unschedulable_reason.modify_if(|before| {
             // Report only transitions, not changes in the amount of free space.
             let changed = before.is_some() != reason.is_some();
@@ -60,6 +71,29 @@ pub(crate) async fn watch(node: &Node, has_stuck_log: &(dyn Fn() -> bool + Sync)
     }
 }
 
+/// Allocates the reserve if it is missing. Without it, a task waits until space has been freed.
+fn keep_reserve(data_dir: &Path) {
+    let path = data_dir.join(RESERVE_FILE);
+    if fs::metadata(&path).is_ok_and(|file| file.len() >= RESERVE_BYTES) {
+        return;
+    }
+    if let Ok(file) = fs::File::create(&path) {
+        // Not every filesystem can allocate in advance.
+        let _ = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES)
+            .or_else(|_| ftruncate(&file, RESERVE_BYTES));
+    }
+}
+
+/// Frees the reserve, if it is still there.
+pub(crate) fn release_reserve(data_dir: &Path) {
+    let _ = fs::remove_file(data_dir.join(RESERVE_FILE));
+}
+
+/// Returns whether the disk has too little room even for the files of a starting container.
+pub(crate) fn is_exhausted(data_dir: &Path) -> bool {
+    full_reason(data_dir, EXHAUSTED_THRESHOLD).is_some()
+}
+
 /// Warns the managers while the disk is nearly full.
 fn update_warning(node: &Node) {
     let was_warning = !node.warnings.borrow().disk.is_empty();
@@ -72,7 +106,8 @@ fn update_warning(node: &Node) {
 
 /// Returns a finding if the filesystem of `dir` is full or nearly full.
 pub(crate) fn check_space(dir: &Path) -> Option<Finding> {
-    let fix = "run \"ctl system df\" and \"ctl system prune\", or enlarge the disk";
+    let fix = "see what fills it in \"ctl status\", run \"ctl system df\" and \"ctl system prune\", \
+               or enlarge the disk";
     let full =
         full_reason(dir, FULL_THRESHOLD).map(|full| HostCheck::Disk.error(full.message, fix));
     full.or_else(|| Some(HostCheck::Disk.warning(usage_warning(dir, WARNING_PERCENT)?, fix)))

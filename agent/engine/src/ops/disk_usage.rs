@@ -1,6 +1,7 @@
 //! Computes the disk space used by images, containers, volumes and the build cache.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use shoal_proto::v1::{
     ContainerSummary, DiskUsageResponse, ImageLayer, ImageUsage, InspectImageRequest,
@@ -10,6 +11,10 @@ use shoal_proto::v1::{
 use super::containers::is_stopped;
 use super::{ContainerOps, ImageOps, OpError, VolumeOps, builds};
 use crate::Caller;
+use crate::standalone::StandaloneContainers;
+
+/// How long to wait for the managers to say which images they need. A prune fails without them.
+const MANAGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Measures the disk usage of the node that `ops` belongs to.
 ///
@@ -26,12 +31,17 @@ pub(crate) async fn disk_usage(
         .list_volumes(ListVolumesRequest { sizes: true, ..Default::default() }, caller)
         .await?
         .volumes;
-    let (images, image_total) =
-        image_usage(&ImageOps::new(ops.standalone.clone()), &containers).await?;
+    let (images, image_total) = image_usage(&ops.standalone, &containers).await?;
     let build_cache = builds::cache_entries(ops.standalone.node()).await?;
 
-    let container_total =
-        total(&containers, |container| (!is_stopped(container), container.size_rw.unwrap_or(0)));
+    let size = |container: &ContainerSummary| container.size_rw.unwrap_or(0);
+    let mut container_total =
+        total(&containers, |container| (!is_stopped(container), size(container)));
+    // A prune leaves the containers of tasks alone.
+    let is_pruned =
+        |container: &&ContainerSummary| is_stopped(container) && container.task_id.is_empty();
+    container_total.reclaimable_bytes = containers.iter().filter(is_pruned).map(size).sum();
+
     let mut volume_total = total(&volumes, |volume| (!volume.used_by.is_empty(), volume.size));
     let copies = ops.standalone.node().local_copies.size().await;
     volume_total.size_bytes += copies;
@@ -66,10 +76,16 @@ fn total<T>(objects: &[T], measure: impl Fn(&T) -> (bool, u64)) -> UsageTotal {
     total
 }
 
-async fn image_usage(
-    ops: &ImageOps,
+/// Returns the usage of each image, with the number of its `containers`, and the total.
+pub(super) async fn image_usage(
+    standalone: &StandaloneContainers,
     containers: &[ContainerSummary],
 ) -> Result<(Vec<ImageUsage>, UsageTotal), OpError> {
+    let prunable = tokio::time::timeout(MANAGER_TIMEOUT, standalone.node().images.prunable()).await;
+    let prunable: BTreeSet<String> =
+        prunable.into_iter().flatten().flatten().map(|id| id.to_string()).collect();
+
+    let ops = ImageOps::new(standalone.clone());
     let images = ops.list_images(ListImagesRequest::default()).await?.images;
     let mut layers = Layers::default();
     for image in &images {
@@ -97,7 +113,7 @@ async fn image_usage(
         count: usage.len() as u64,
         active: (usage.len() - unused.len()) as u64,
         size_bytes: layers.on_disk(|_| true),
-        reclaimable_bytes: layers.on_disk(|ids| ids.is_subset(&unused)),
+        reclaimable_bytes: layers.on_disk(|ids| ids.is_subset(&prunable)),
     };
     Ok((usage, total))
 }

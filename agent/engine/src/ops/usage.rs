@@ -73,7 +73,11 @@ impl UsageMonitor {
 
     async fn run(self) {
         let publish = |sizes| *self.0.volumes.lock() = Arc::new(sizes);
-        tokio::join!(self.record(), volume_sizes::watch(self.0.standalone.node(), publish));
+        tokio::join!(
+            self.record(),
+            volume_sizes::watch(self.0.standalone.node(), publish),
+            super::disk_report::watch(&self.0.standalone),
+        );
     }
 
     async fn record(&self) {

@@ -41,23 +41,10 @@ pub(super) async fn take_over(
     task: &Task,
     image: &Image,
 ) -> anyhow::Result<Inheritance> {
-    let local: Vec<(&Predecessor, TaskStatus)> = task
-        .predecessors
-        .iter()
-        .filter_map(|older| Some((older, node.statuses.status(&older.task_id)?)))
-        .collect();
+    let local = local_predecessors(node, task);
     let lineage = free_lineage(&local);
+    let finished = finished_sources(&local, lineage);
 
-    // A task without a lineage may have been interrupted while taking over the storage.
-    let is_source = |status: &TaskStatus| {
-        let may_have_storage = Some(status.lineage) == lineage || status.lineage == NO_LINEAGE;
-        status.state().is_terminal() && may_have_storage
-    };
-    let finished: Vec<&Predecessor> = local
-        .iter()
-        .filter(|(_, status)| is_source(status))
-        .map(|(predecessor, _)| *predecessor)
-        .collect();
     // If no lineage is free, share the anonymous volumes of a predecessor that still uses them.
     let mut with_lineage = local.iter().filter(|(_, status)| status.lineage != NO_LINEAGE);
     let concurrent = with_lineage.find(|_| lineage.is_none()).map(|(predecessor, _)| *predecessor);
@@ -82,6 +69,38 @@ pub(super) async fn take_over(
         anonymous_volumes,
         were_volumes_used,
     })
+}
+
+/// Deletes the writable layers that [`take_over`] would discard, and waits until their space is
+/// free.
+pub(super) async fn discard_layers(node: &Node, task: &Task) {
+    let local = local_predecessors(node, task);
+    let finished = finished_sources(&local, free_lineage(&local));
+    for older in finished.iter().filter(|older| !older.same_spec) {
+        // `take_over` repeats a failed removal, and reports its error.
+        let _ = container::remove_layer(node, &older.task_id).await;
+    }
+    node.images.finish_deletions().await;
+}
+
+/// Returns the task's predecessors on this node, with their statuses.
+fn local_predecessors<'a>(node: &Node, task: &'a Task) -> Vec<(&'a Predecessor, TaskStatus)> {
+    let all = task.predecessors.iter();
+    all.filter_map(|older| Some((older, node.statuses.status(&older.task_id)?))).collect()
+}
+
+/// Returns the finished tasks among `local` that may have the storage of `lineage`.
+fn finished_sources<'a>(
+    local: &[(&'a Predecessor, TaskStatus)],
+    lineage: Option<u64>,
+) -> Vec<&'a Predecessor> {
+    // A task without a lineage may have been interrupted while taking over the storage.
+    let is_source = |status: &TaskStatus| {
+        let may_have_storage = Some(status.lineage) == lineage || status.lineage == NO_LINEAGE;
+        status.state().is_terminal() && may_have_storage
+    };
+    let sources = local.iter().filter(|(_, status)| is_source(status));
+    sources.map(|(predecessor, _)| *predecessor).collect()
 }
 
 /// Returns the first lineage of the `local` predecessors that no task still uses.

@@ -2,6 +2,7 @@
 //! state. The status is also saved, so that a restarted agent can resume the task.
 
 mod finish;
+mod full_disk;
 mod launch;
 mod manual;
 mod resume;
@@ -26,6 +27,8 @@ pub(super) enum TaskError {
     Rejected(String),
     /// Like [`Self::Rejected`], because a registry needs the login that the remedy names.
     NeedsLogin(String, Box<Remedy>),
+    /// Like [`Self::Rejected`], because an image does not fit on the disk.
+    NoSpace(String),
     /// The task failed while starting: [`TaskState::Failed`], with Docker's exit code.
     Failed(String, i32),
     /// The task was shut down.
@@ -34,7 +37,11 @@ pub(super) enum TaskError {
 
 impl From<anyhow::Error> for TaskError {
     fn from(error: anyhow::Error) -> Self {
-        match error.downcast_ref::<ImageError>().and_then(ImageError::remedy) {
+        let cause = error.downcast_ref::<ImageError>();
+        if matches!(cause, Some(ImageError::DiskFull { .. })) {
+            return Self::NoSpace(error.to_string());
+        }
+        match cause.and_then(ImageError::remedy) {
             Some(login) => Self::NeedsLogin(error.to_string(), Box::new(login)),
             None => Self::Rejected(error.to_string()),
         }
@@ -94,7 +101,8 @@ pub(super) async fn run(
     }
     let was_cut_short = matches!(
         outcome,
-        Err(TaskError::Rejected(_) | TaskError::NeedsLogin(..)) | Ok(StopReason::Exited(None))
+        Err(TaskError::Rejected(_) | TaskError::NeedsLogin(..) | TaskError::NoSpace(_))
+            | Ok(StopReason::Exited(None))
     );
     if node.stopping.is_cancelled() && was_cut_short {
         // The agent's own stop breaks pulls and runtime calls. The next agent repeats them.

@@ -204,7 +204,11 @@ impl Volumes {
         for name in &names {
             let mut labels = self.labels(name);
             labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
-            self.write(name, LABELS, &labels).map_err(io::Error::other)?;
+            if let Err(error) = self.write(name, LABELS, &labels) {
+                // `stack rm --volumes` finds the volume by this label, also on a full disk.
+                let link = self.dir(name).join(super::STACK_LINK);
+                symlink(stack, link).map_err(|_| io::Error::other(error))?;
+            }
         }
         Ok(())
     }
@@ -214,6 +218,11 @@ impl Volumes {
         let is_marked = |mark: &str| self.dir(name).join(mark).exists();
         let is_empty = || fs::read_dir(self.path(name)).is_ok_and(|mut data| data.next().is_none());
         is_marked(KEPT) || (is_marked(KEPT_UNLESS_EMPTY) && !is_empty())
+    }
+
+    /// Returns the mount target for which an anonymous volume was created.
+    pub(crate) fn anonymous_target(&self, name: &str) -> Option<String> {
+        serde_json::from_slice(&fs::read(self.dir(name).join(TARGET)).ok()?).ok()
     }
 
     /// Returns the stack that a volume's labels name.

@@ -195,6 +195,15 @@ impl Volumes {
         written
     }
 
+    /// Makes the identity file in the directory `removed` the tombstone that did not fit on the disk.
+    pub(super) fn move_tombstone(&self, identity: &Identity, removed: &Path) -> io::Result<()> {
+        let tombstone = self.detached_file(&identity.name);
+        fs::create_dir_all(self.dir.join(DETACHED))?;
+        fs::rename(removed.join(IDENTITY), &tombstone)?;
+        self.report(&identity.name);
+        sync_entry(&tombstone)
+    }
+
     pub(super) fn remove_tombstone(&self, name: &str) -> io::Result<()> {
         match fs::remove_file(self.detached_file(name)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}

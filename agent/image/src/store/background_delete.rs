@@ -63,6 +63,10 @@ impl BackgroundDeleter {
                 Ok(())
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            // The trash directory cannot grow on a full disk.
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+                delete(path).map_err(|error| ImageError::io("remove", path, error))
+            }
             Err(error) => Err(ImageError::io("remove", path, error)),
         }
     }

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use super::index::Index;
 use super::layout::Layout;
 use super::retained_layers::boot_id;
+use super::spare_index;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 
@@ -59,6 +60,8 @@ impl Catalog {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Index::default(),
             Err(error) => return Err(ImageError::io("read", &path, error)),
         };
+        spare_index::reserve(&path);
+
         let durable = Arc::new(durable);
         let current =
             load_unsynced(&recent, &durable).map_or_else(|| Arc::clone(&durable), Arc::new);
@@ -140,7 +143,14 @@ impl Catalog {
     /// Writes the durable index. Its content must already be synced.
     fn write(&self, index: &Arc<Index>) -> io::Result<()> {
         let bytes = serde_json::to_vec(&**index)?;
-        atomic::replace(&self.path, |file| file.write_all(&bytes))?;
+        match atomic::replace(&self.path, |file| file.write_all(&bytes)) {
+            Ok(()) => spare_index::reserve(&self.path),
+            // Images can only be deleted after the index has been written.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                spare_index::replace(&self.path, bytes).map_err(|_| error)?;
+            }
+            Err(error) => return Err(error),
+        }
         *self.durable.lock() = Arc::clone(index);
         Ok(())
     }

@@ -31,6 +31,10 @@ pub(crate) struct Df {
     all_nodes: bool,
 }
 
+/// Number of containers and volumes that the summary names, and their minimum size.
+const MAX_NAMED: usize = 3;
+const MIN_NAMED_BYTES: u64 = 8 << 20;
+
 const TABLE: Table<'_> = Table {
     headers: &[
         ("Type", "TYPE"),
@@ -74,7 +78,32 @@ async fn report_node(client: &mut Client, args: &Df) -> anyhow::Result<ExitCode>
         _ if args.verbose => bail!("--verbose takes no template; use --format json"),
         format => format.print(TABLE, &summary_rows(&usage))?,
     }
+
+    // The totals do not show what to look at, and a prune removes none of these.
+    let largest = largest_in_use(&usage);
+    if matches!(args.format, Format::Table) && !args.verbose && !largest.is_empty() {
+        output::note(format!("Largest in use: {}. Use -v to list all.", largest.join(", ")));
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Describes the large containers and volumes that services or containers use, the largest first.
+fn largest_in_use(usage: &DiskUsageResponse) -> Vec<String> {
+    let mut all = Vec::new();
+    for container in &usage.containers {
+        let is_running = container.state.as_ref().is_some_and(|state| state.pid != 0);
+        if is_running || !container.task_id.is_empty() {
+            let name = container.name.trim_end_matches(&format!(".{}", container.task_id));
+            all.push((container.size_rw.unwrap_or(0), format!("container {name}")));
+        }
+    }
+    let volumes = usage.volumes.iter().filter(|volume| !volume.used_by.is_empty());
+    all.extend(volumes.map(|volume| (volume.size, format!("volume {}", volume.name))));
+
+    all.retain(|(bytes, _)| *bytes >= MIN_NAMED_BYTES);
+    all.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+    let named = all.into_iter().take(MAX_NAMED);
+    named.map(|(bytes, name)| format!("{name} ({})", ByteSize(bytes))).collect()
 }
 
 /// Builds the summary row for one kind of object.

@@ -4,6 +4,7 @@
 
 mod backup;
 mod backup_causes;
+mod disk;
 mod edge;
 mod effects;
 mod git_source;
@@ -27,9 +28,7 @@ use shoal_proto::v1::AlertCondition::{
     NetworkPathBroken, NodeDown, QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy,
     ServiceUnschedulable, VolumeOperationSlow,
 };
-use shoal_proto::v1::{
-    AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState, RemedyKind,
-};
+use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeState, RemedyKind};
 use shoal_proto::{Advice, AlertId, Feature, Timestamp, advice};
 
 pub(super) use host::is_urgent;
@@ -337,7 +336,7 @@ impl Scan<'_> {
         }
 
         let warnings = status.warnings.clone().unwrap_or_default();
-        self.disk(node, &warnings.disk);
+        self.disk(node, &warnings);
         self.host(node);
         if !warnings.log_shipping.is_empty() {
             let text = format!("cannot ship logs: {}", warnings.log_shipping);
@@ -416,40 +415,6 @@ impl Scan<'_> {
                         ingress update`. Otherwise, read the agent's log on that node.";
             self.report(IngressFailed, subject(), &text, step);
         }
-    }
-
-    fn disk(&mut self, node: &Node, warning: &str) {
-        let subject = || subject("node", node.id, &node.spec.name);
-        let prune = "Run `ctl system df` and `ctl system prune` on that node. To delete the data \
-                     that moves and restores have replaced, run `ctl volume prune --filter \
-                     stale=true`.";
-        let prune = Advice::from(prune).with_action(RemedyKind::PruneImages, &node.spec.name);
-        let reason = node.status.unschedulable_reason.clone().unwrap_or_default();
-
-        let (text, step) = match reason.condition() {
-            NodeCondition::DiskFull => ("has a full disk", prune),
-            NodeCondition::RaftLogUnwritable => (
-                "cannot store the cluster state",
-                "Free space on that node. If it has space, look for disk errors with `dmesg`."
-                    .into(),
-            ),
-            // A node has only one condition, so an announced stop hides the state of its disk.
-            NodeCondition::Restarting | NodeCondition::HostShutdown => {
-                self.keep(DiskFull, node.id);
-                return self.keep(DiskNearlyFull, node.id);
-            }
-            NodeCondition::Unspecified => {
-                if !warning.is_empty() {
-                    let text = format!("needs disk space: {warning}");
-                    self.report(DiskNearlyFull, subject(), &text, prune);
-                }
-                return;
-            }
-        };
-
-        // Keep the "nearly full" alert: resolving it would tell operators that the disk recovered.
-        self.keep(DiskNearlyFull, node.id);
-        self.report(DiskFull, subject(), &format!("{text}: {}", reason.message), step);
     }
 
     fn network_paths(&mut self) {

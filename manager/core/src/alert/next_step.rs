@@ -1,5 +1,6 @@
 //! Chooses an alert's next step from the state that caused the problem, never from an error's text.
 
+pub(super) mod disk;
 pub(super) mod mirror;
 
 use std::sync::Arc;

@@ -1,4 +1,5 @@
 mod backups;
+mod disk;
 mod effects;
 mod jobs;
 mod managers;

@@ -153,6 +153,7 @@ fn sanitize_warnings(warnings: &NodeWarnings) -> NodeWarnings {
         unreachable_node_ids: unreachable.map(|id| truncate(id, MAX_NAME_LEN)).collect(),
         findings: crate::rules::host_features::sanitize(&warnings.findings),
         overlay_port: warnings.overlay_port,
+        disk_report: warnings.disk_report.as_ref().map(crate::rules::full_disk::sanitize),
         failing_routes: crate::rules::ingress::health::sanitize(&warnings.failing_routes),
     }
 }

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::allocator;
 use crate::clock_random::{Context, earliest};
-use crate::rules::colocation;
+use crate::rules::{colocation, full_disk};
 use crate::store::{Attachment, Changes, Predecessor, Service, ServiceMode, Slot, Store, Task};
 
 pub(super) fn reconcile(
@@ -176,8 +176,12 @@ impl Pass<'_> {
         // Update slots without a healthy task first, since that causes no downtime.
         let has_healthy_task =
             |slot: Slot| tasks_of(slot).iter().any(|task| task.is_live() && task.is_healthy());
+        // Slots that free a full disk go before even those, because the others may wait for space.
+        let frees_space = |slot: Slot| {
+            tasks_of(slot).iter().any(|task| full_disk::update_frees_space(self.store, task))
+        };
         let mut order: Vec<_> = wanted.slots.into_iter().collect();
-        order.sort_by_key(|(slot, _)| (has_healthy_task(*slot), *slot));
+        order.sort_by_cached_key(|(slot, _)| (!frees_space(*slot), has_healthy_task(*slot), *slot));
 
         let mut wake_at = None;
         for (slot, node) in order {
@@ -404,7 +408,12 @@ impl SlotPass<'_> {
         self.pass.start_first
             && other.is_live()
             && !self.pass.store.is_lost(other)
-            && !candidate.is_some_and(|candidate| slots::obstructs(other, candidate))
+            && !candidate.is_some_and(|candidate| self.obstructs(other, candidate))
+    }
+
+    /// Returns whether `old` must stop before `new` starts, even with start-first.
+    fn obstructs(&self, old: &Task, new: &Task) -> bool {
+        slots::obstructs(old, new) || full_disk::needs_space_of(self.pass.store, new, old)
     }
 
     /// Hands the slot over to `current`: stops the other tasks once it is ready, and starts it once
@@ -416,7 +425,7 @@ impl SlotPass<'_> {
         context: &Context<'_>,
         changes: &mut Changes,
     ) -> Option<SystemTime> {
-        let is_obstructed = self.live().any(|other| slots::obstructs(other, current));
+        let is_obstructed = self.live().any(|other| self.obstructs(other, current));
         let is_ready = self.is_ready(current, is_obstructed) || self.waits_for_address(current);
         self.reclaim_address(current, context, changes);
 
@@ -493,7 +502,9 @@ impl SlotPass<'_> {
         match self.eviction(task) {
             Some(eviction) => eviction.stop_reason(),
             None if self.pass.start_first && is_obstructed => {
-                "stopped first to free its host port".to_owned()
+                let frees_space = full_disk::update_frees_space(self.pass.store, task);
+                let held = if frees_space { "disk space" } else { "host port" };
+                format!("stopped first to free its {held}")
             }
             None if self.is_current(task) => "replaced".to_owned(),
             None => "replaced by an updated task".to_owned(),

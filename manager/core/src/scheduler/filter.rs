@@ -154,7 +154,11 @@ pub(super) fn ignoring_data(group: &TaskGroup, task: &Task, load: &NodeLoad) -> 
 
 /// Applies the filters that depend only on the node.
 fn node(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    let is_admitted = |rejection: &Rejection| {
+        matches!(rejection, Rejection::Unschedulable(_)) && group.full_node == Some(load.node.id)
+    };
     schedulable(&load.node, group.last_resorts.contains(&load.node.id))
+        .filter(|rejection| !is_admitted(rejection))
         .or_else(|| rules(group, load))
         .or_else(|| encryption(group, load))
         .or_else(|| agent_version(group, load))

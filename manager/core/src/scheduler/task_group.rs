@@ -47,6 +47,8 @@ pub(super) struct TaskGroup {
     pub(super) rules: PlacementRules,
     /// The nodes that accept the tasks even though they are drained or paused.
     pub(super) last_resorts: Vec<NodeId>,
+    /// The node that accepts the current task although its disk is full.
+    pub(super) full_node: Option<NodeId>,
     pub(super) needs_encryption: bool,
     pub(super) agent_features: Vec<(shoal_proto::Feature, &'static str)>,
     pub(super) host_features: std::collections::BTreeSet<shoal_proto::v1::HostFeature>,
@@ -132,6 +134,7 @@ impl TaskGroup {
                 &Default::default(),
             ),
             last_resorts: last_resorts.collect(),
+            full_node: None,
             needs_encryption: crate::rules::encryption::is_needed_by(store, &task.spec),
             agent_features: crate::rules::version::task_features(&task.spec),
             max_per_node: match placement.max_replicas_per_node {
@@ -167,15 +170,7 @@ impl TaskGroup {
         loads: &Loads,
         now: SystemTime,
     ) -> Result<usize, Unschedulable> {
-        let has_providers = !self.providers.is_empty();
-        if has_providers {
-            self.providers = select_providers(store, task);
-        }
-        self.colocated.iter_mut().for_each(|service| service.locate_task(store, placed, task.slot));
-
-        if let Some(node) =
-            task.pinned_node.or_else(|| colocation::mirror_node(store, &self.colocated, task))
-        {
+        if let Some(node) = self.pinned_node((store, placed), task) {
             return self.check_pinned_node(store, task, loads.index_of(node), loads);
         }
         if let Some(index) = self.storage_node(store, task, loads, now) {
@@ -187,13 +182,40 @@ impl TaskGroup {
         // A held task may inherit resources from its slot, so it cannot use the shared ranking.
         let can_share_ranking = self.volumes.iter().all(Requirement::allows_any_node)
             && !self.wants_mirror()
-            && !has_providers
+            && self.providers.is_empty()
             && self.colocated.is_empty();
         if task.desired < TaskState::Running || !can_share_ranking {
             return self.scan(store, task, loads, now);
         }
 
         self.best_from_shared_ranking(store, task, loads, now)
+    }
+
+    /// Returns the index of `node` if only its full disk keeps `task` off it.
+    pub(super) fn check_full_node(
+        &mut self,
+        (store, placed): (&Store, &[Task]),
+        task: &Task,
+        node: NodeId,
+        loads: &Loads,
+    ) -> Option<usize> {
+        if self.pinned_node((store, placed), task).is_some_and(|pinned| pinned != node) {
+            return None;
+        }
+        self.full_node = Some(node);
+        let checked = self.check_pinned_node(store, task, loads.index_of(node), loads);
+        self.full_node = None;
+        checked.ok()
+    }
+
+    /// Locates the tasks that `task` is co-located with, and returns the only node that it may use,
+    /// if there is such a node.
+    fn pinned_node(&mut self, (store, placed): (&Store, &[Task]), task: &Task) -> Option<NodeId> {
+        if !self.providers.is_empty() {
+            self.providers = select_providers(store, task);
+        }
+        self.colocated.iter_mut().for_each(|service| service.locate_task(store, placed, task.slot));
+        task.pinned_node.or_else(|| colocation::mirror_node(store, &self.colocated, task))
     }
 
     /// Finds the best node in the ranking that the group's tasks share.

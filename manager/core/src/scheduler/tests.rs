@@ -1,5 +1,6 @@
 //! Tests for task placement and scheduling errors.
 
+mod full_disk;
 mod image_platforms;
 mod placement;
 mod preemption;

@@ -147,7 +147,9 @@ impl Worker {
                 self.status.exit_code = Some(code);
                 (TaskState::Failed, "failed", error)
             }
-            Err(TaskError::Rejected(error)) => (TaskState::Rejected, "rejected", error),
+            Err(TaskError::Rejected(error) | TaskError::NoSpace(error)) => {
+                (TaskState::Rejected, "rejected", error)
+            }
             Err(TaskError::NeedsLogin(error, login)) => {
                 self.status.remedy = Some(*login);
                 (TaskState::Rejected, "rejected", error)

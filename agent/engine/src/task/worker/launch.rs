@@ -23,13 +23,30 @@ impl Worker {
     /// Prepares, starts and supervises the container of a task whose command has never run.
     pub(super) async fn launch(&mut self) -> Result<StopReason, TaskError> {
         let mut were_volumes_used = true;
+        let mut failures_on_full_disk = 0;
         let end = loop {
             let began = Instant::now();
+            let was_disk_full = self.is_disk_full();
             match self.try_launch(&mut were_volumes_used).await {
                 Err(TaskError::Rejected(error))
                     if self.was_mirror_unavailable(began) && !self.may_have_run().await =>
                 {
                     tracing::info!(task.id = self.task.id, error, "repeating the start");
+                }
+                Err(TaskError::Rejected(error))
+                    if self.has_started_without_space() && !self.may_have_run().await =>
+                {
+                    tracing::info!(task.id = self.task.id, error, "the disk is full; waiting");
+                    if let Err(end) = self.until_worth_retrying(failures_on_full_disk).await {
+                        break Err(end);
+                    }
+                    failures_on_full_disk += 1;
+                }
+                // The filesystem may also need a moment to free the layer that was just deleted.
+                Err(TaskError::NoSpace(_)) if was_disk_full && !self.may_have_run().await => {
+                    if let Err(end) = self.until_disk_recovers().await {
+                        break Err(end);
+                    }
                 }
                 end => break end,
             }
@@ -61,11 +78,21 @@ impl Worker {
         self.until_synced().await?;
         self.report(TaskState::Accepted, "accepted");
 
-        let image = self.prepare().await?;
+        let image = match self.prepare().await {
+            Err(TaskError::NoSpace(_)) if self.frees_space() => {
+                // The image exists, and can only be stored in the space of the old task.
+                self.report(TaskState::Ready, "ready");
+                self.until_told_to_run().await?;
+                Box::pin(self.make_room()).await?;
+                Box::pin(self.prepare()).await?
+            }
+            prepared => prepared?,
+        };
         self.report(TaskState::Ready, "ready");
 
         self.until_told_to_run().await?;
         self.until_earlier_tasks_settle().await?;
+        Box::pin(self.make_room()).await?;
         self.until_on_disk().await?;
 
         // Save the ports before starting, so that the task keeps them across an agent restart.
@@ -208,25 +235,6 @@ impl Worker {
             }
         }
         Ok(())
-    }
-
-    /// Waits until the task's state is on disk. Its files would otherwise be garbage collected
-    /// after a reboot.
-    async fn until_on_disk(&mut self) -> Result<(), TaskError> {
-        if self.node.statuses.is_on_disk() {
-            return Ok(());
-        }
-
-        self.report_activity(
-            self.status.state(),
-            TaskActivity::AwaitingDiskSpace,
-            "waiting for free space on the node's disk",
-        );
-        let mut desired = self.desired.clone();
-        tokio::select! {
-            () = self.node.statuses.until_on_disk() => Ok(()),
-            () = Self::until_shutdown(&mut desired) => Err(TaskError::Shutdown),
-        }
     }
 
     /// Runs the post-start hooks before the task counts as running. Returns the stop reason if it

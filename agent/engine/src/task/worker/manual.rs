@@ -310,7 +310,10 @@ impl Worker {
             }
         };
 
-        let (TaskError::Rejected(message) | TaskError::Failed(message, _)) = &error else {
+        let (TaskError::Rejected(message)
+        | TaskError::NoSpace(message)
+        | TaskError::Failed(message, _)) = &error
+        else {
             return Err(error);
         };
         self.status.error.clone_from(message);

@@ -1,6 +1,7 @@
 //! Rolling update tests. Expectations list the non-terminal tasks of service web as `SLOT:VERSION`,
 //! with the state unless it is running, followed by the update status.
 
+mod full_disk;
 mod health;
 mod ports;
 mod properties;

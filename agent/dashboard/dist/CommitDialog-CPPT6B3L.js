@@ -1,0 +1,1 @@
+import{e as o}from"/assets/chunk-QOL4V3GG.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-K2RWC7AO.js";import"/assets/chunk-4ZTAJBWX.js";import"/assets/chunk-RG3ZBPAI.js";import"/assets/chunk-Q7NXZIYE.js";export{o as CommitDialog};

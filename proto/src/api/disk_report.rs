@@ -1,0 +1,34 @@
+//! The rules for a [`DiskReport`] on which a node and the managers must agree.
+
+use crate::v1::{DiskReport, DiskUser, DiskUserKind};
+
+/// Bytes that the replacement of a task must free to be worth stopping the task for.
+const MIN_FREED_BYTES: u64 = 8 << 20;
+/// The same limit in files, for a disk that lacks inodes.
+const MIN_FREED_FILES: u64 = 256;
+
+impl DiskReport {
+    /// Maximum number of users in a report.
+    pub const MAX_USERS: usize = 16;
+    /// Maximum number of holders of one user.
+    pub const MAX_HOLDERS: usize = 8;
+
+    /// Returns how much `user` has of what the disk lacks: bytes or files.
+    #[must_use]
+    pub fn size_of(&self, user: &DiskUser) -> u64 {
+        if self.lacks_inodes { user.files } else { user.bytes }
+    }
+
+    /// Returns what an update of the task would delete to make room for the new task: its writable
+    /// layer or its logs, whichever is larger. Returns `None` if both are too small.
+    #[must_use]
+    pub fn freed_by_update(&self, task_id: &str) -> Option<DiskUserKind> {
+        let min_size = if self.lacks_inodes { MIN_FREED_FILES } else { MIN_FREED_BYTES };
+        let is_freed = |user: &&DiskUser| {
+            matches!(user.kind(), DiskUserKind::WritableLayer | DiskUserKind::Logs)
+                && user.holders.iter().any(|holder| holder.task_id == task_id)
+                && self.size_of(user) >= min_size
+        };
+        self.users.iter().find(is_freed).map(DiskUser::kind)
+    }
+}
