@@ -2,24 +2,38 @@
 //!
 //! An entry cannot be withdrawn once Raft has it, and one that cannot be written holds up all later
 //! entries. So the leader decides first, and keeps the end of its [`Reserve`] for the requests that
-//! free space.
+//! free space. If the quorum depends on another manager with a full disk, that manager's reserve is
+//! spared as well.
 
-use shoal_core::rules::space_claim::SpaceClaim;
+use std::collections::BTreeSet;
+
+use shoal_core::rules::space_claim::{self, SpaceClaim};
 
 use super::ProposeError;
 use super::member::Member;
-use super::reserve::{Reserve, SMALL_SPARES};
+use super::reserve::{LARGE_FACTOR, Reserve, SMALL_SPARES};
 
 /// Small spares that a user's ordinary change leaves for the cluster's own changes.
 const KEPT_FROM_ADDITIONS: usize = SMALL_SPARES / 2;
 /// Small spares that the cluster's own changes leave for the requests that free space.
 const KEPT_FROM_UPKEEP: usize = SMALL_SPARES / 4;
+/// Small spares that a restart leaves for a stop or a removal.
+const KEPT_FROM_RESTARTS: usize = 1;
+/// Small spares that users' ordinary changes may fill on another manager, until it has room again.
+const LENT_BY_FOLLOWERS: u64 = 2;
 /// Bytes that the log adds to an entry, at most.
 const ENTRY_OVERHEAD: u64 = 128;
 /// Bytes of a log file that hold no entries, at most.
 const FILE_OVERHEAD: u64 = 1024;
 /// Election timeouts between two attempts to leave the leadership to a manager with free space.
 const HANDOVER_TIMEOUTS: usize = 30;
+
+/// Whose disk has no room for an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FullDisk {
+    Leader,
+    Followers,
+}
 
 /// What the leader has admitted so far.
 pub(super) struct Admission {
@@ -30,12 +44,30 @@ pub(super) struct Admission {
     allowance_bytes: u64,
     /// The tick of the last attempt to hand the leadership over.
     handed_over_at: Option<usize>,
+    /// The other voters whose nodes report no full disk.
+    peers_with_room: BTreeSet<u64>,
+    /// Bytes of ordinary changes since the quorum has depended on a follower with a full disk. `None`
+    /// while it does not.
+    lent_bytes: Option<u64>,
 }
 
 impl Admission {
     pub(super) fn new(reserve: &Reserve) -> Self {
-        // After a start, the nodes must be able to connect.
-        Self { queued_bytes: 0, allowance_bytes: reserve.spare_bytes() / 8, handed_over_at: None }
+        Self {
+            queued_bytes: 0,
+            // After a start, the nodes must be able to connect.
+            allowance_bytes: reserve.spare_bytes() / 8,
+            handed_over_at: None,
+            peers_with_room: BTreeSet::new(),
+            lent_bytes: None,
+        }
+    }
+
+    /// Records which of the other voters have room. `voters` counts this member too.
+    pub(super) fn note_peers(&mut self, voters: usize, peers_with_room: BTreeSet<u64>) {
+        let needs_full_peer = peers_with_room.len() < voters / 2;
+        self.lent_bytes = needs_full_peer.then(|| self.lent_bytes.unwrap_or(0));
+        self.peers_with_room = peers_with_room;
     }
 
     /// Records that all admitted entries are on the disk.
@@ -43,24 +75,54 @@ impl Admission {
         self.queued_bytes = 0;
     }
 
-    /// Returns whether an entry of `bytes` may be proposed, and then counts it.
-    fn admit(&mut self, reserve: &Reserve, claim: SpaceClaim, bytes: u64) -> bool {
+    /// Checks that an entry of `bytes` may be proposed, and then counts it.
+    pub(super) fn admit(
+        &mut self,
+        reserve: &Reserve,
+        claim: SpaceClaim,
+        bytes: u64,
+    ) -> Result<(), FullDisk> {
+        if reserve.spare_bytes() == 0 {
+            return Ok(());
+        }
+
         let bytes = bytes + ENTRY_OVERHEAD;
         let record_bytes = self.queued_bytes + bytes + FILE_OVERHEAD;
-        let is_admitted = reserve.spare_bytes() == 0
-            || fits_in_reserve(reserve, claim, bytes, record_bytes)
+        if !self.fits_on_followers(reserve, claim, bytes, record_bytes) {
+            return Err(FullDisk::Followers);
+        }
+        let fits = fits_in_reserve(reserve, claim, bytes, record_bytes)
             || fits_in_free_space(reserve, record_bytes)
             || self.may_use_rest(reserve, claim, bytes, record_bytes);
-        if !is_admitted {
-            return false;
+        if !fits {
+            return Err(FullDisk::Leader);
         }
 
         self.queued_bytes += bytes;
-        if claim == SpaceClaim::Relief {
+        if let (Some(lent_bytes), SpaceClaim::Addition) = (&mut self.lent_bytes, claim) {
+            *lent_bytes += bytes;
+        }
+        if matches!(claim, SpaceClaim::Restart | SpaceClaim::Relief) {
             // The tasks of the affected services change several times until they are gone.
             self.allowance_bytes = self.allowance_bytes.max(reserve.spare_bytes() / 2 + 8 * bytes);
         }
-        true
+        Ok(())
+    }
+
+    /// Returns whether the reserves of full followers would hold the entry, if they are as large as
+    /// this member's.
+    fn fits_on_followers(
+        &self,
+        reserve: &Reserve,
+        claim: SpaceClaim,
+        bytes: u64,
+        record_bytes: u64,
+    ) -> bool {
+        let Some(lent_bytes) = self.lent_bytes else { return true };
+        let spare_bytes = reserve.spare_bytes();
+        let is_modest =
+            bytes <= spare_bytes / 4 && lent_bytes + bytes <= LENT_BY_FOLLOWERS * spare_bytes;
+        record_bytes <= LARGE_FACTOR * spare_bytes && (claim != SpaceClaim::Addition || is_modest)
     }
 
     /// Returns whether an entry may use the end of the reserve, and charges the allowance for it.
@@ -75,6 +137,7 @@ impl Admission {
         let may_fit = record_bytes <= reserve.spare_bytes() || reserve.can_hold(record_bytes);
         match claim {
             SpaceClaim::Relief => may_fit,
+            SpaceClaim::Restart => may_fit && reserve.small_spares() > KEPT_FROM_RESTARTS,
             SpaceClaim::Upkeep if may_fit && bytes <= self.allowance_bytes => {
                 self.allowance_bytes -= bytes;
                 true
@@ -88,7 +151,9 @@ impl Admission {
 fn fits_in_reserve(reserve: &Reserve, claim: SpaceClaim, bytes: u64, record_bytes: u64) -> bool {
     let (kept, max_bytes) = match claim {
         SpaceClaim::Addition => (KEPT_FROM_ADDITIONS, reserve.spare_bytes() / 4),
-        SpaceClaim::Upkeep | SpaceClaim::Relief => (KEPT_FROM_UPKEEP, u64::MAX),
+        SpaceClaim::Upkeep | SpaceClaim::Restart | SpaceClaim::Relief => {
+            (KEPT_FROM_UPKEEP, u64::MAX)
+        }
     };
     bytes <= max_bytes && reserve.small_spares() > kept && reserve.can_hold(record_bytes)
 }
@@ -106,19 +171,34 @@ impl Member {
     ///
     /// Returns [`ProposeError::Storage`] if it has not.
     pub(super) fn admit(&mut self, claim: SpaceClaim, bytes: usize) -> Result<(), ProposeError> {
-        if self.admission.admit(&self.reserve, claim, bytes as u64) {
-            return Ok(());
-        }
-
-        self.hand_over_for_space();
-        let manager = self.name();
+        let disk = match self.admission.admit(&self.reserve, claim, bytes as u64) {
+            Ok(()) => return Ok(()),
+            Err(FullDisk::Followers) => "the disk of a manager that the quorum needs".to_owned(),
+            Err(FullDisk::Leader) => {
+                self.hand_over_for_space();
+                format!("the disk of manager {}", self.name())
+            }
+        };
         Err(ProposeError::Storage(format!(
-            "the disk of manager {manager} is full, and its reserve is kept for stopping, \
-             restarting, scaling down and removing; free space as \"ctl status\" advises"
+            "{disk} is full, and its reserve is kept for stopping, restarting, scaling down and \
+             removing; free space as \"ctl status\" advises"
         )))
     }
 
-    /// Asks the voter with the longest log to take over, because its disk may have room.
+    /// Completes the reserve, and notes which of the other voters have a full disk.
+    pub(super) fn check_disks(&mut self) {
+        self.reserve.refill();
+
+        let voters = self.node.store().voters();
+        let mut peers: BTreeSet<u64> = voters.iter().copied().collect();
+        peers.remove(&self.config.raft_id);
+        if !peers.is_empty() {
+            peers = &peers - &space_claim::managers_without_room(&self.store);
+        }
+        self.admission.note_peers(voters.len(), peers);
+    }
+
+    /// Asks a voter whose disk has room to take over.
     fn hand_over_for_space(&mut self) {
         let interval = HANDOVER_TIMEOUTS * self.config.election_ticks;
         let now = self.ticks_since_start;
@@ -126,9 +206,9 @@ impl Member {
             return;
         }
 
-        let raft = &self.node.raft;
-        let others = self.node.store().members().voters.into_iter().filter(|id| *id != raft.id);
-        if let Some(id) = others.max_by_key(|id| raft.prs().get(*id).map(|peer| peer.matched)) {
+        // A manager that is down has the shorter log.
+        let matched = |id: &u64| self.node.raft.prs().get(*id).map(|peer| peer.matched);
+        if let Some(id) = self.admission.peers_with_room.iter().copied().max_by_key(matched) {
             self.admission.handed_over_at = Some(now);
             self.node.transfer_leader(id);
         }

@@ -116,8 +116,14 @@ impl Snapshots {
         let max_bytes = self.every_bytes.max(self.reserve.snapshot_bytes());
         let needs_space = self.reserve.is_in_use()
             && self.new_bytes >= SPARES_PER_SNAPSHOT * self.reserve.spare_bytes();
+        // Only a snapshot shows how large the store is, and so how large the reserve must be.
+        let may_outgrow_reserve =
+            self.reserve.snapshot_headroom().is_some_and(|headroom| self.new_bytes >= headroom);
         let new_entries = applied.index - self.newest.index;
-        let is_due = new_entries >= self.every || self.new_bytes >= max_bytes || needs_space;
+        let is_due = new_entries >= self.every
+            || self.new_bytes >= max_bytes
+            || needs_space
+            || may_outgrow_reserve;
         let is_requested = wanted && new_entries > 0;
         let waiting = self.not_before.is_some_and(|until| Instant::now() < until);
         if !(is_due || is_requested) || waiting || self.job.is_some() {

@@ -100,7 +100,8 @@ impl Handle for LogFile {
     /// Discards everything after `size`. On a full disk, the file keeps its blocks.
     fn truncate(&self, size: usize) -> io::Result<()> {
         let (disk, length) = (self.reserve.disk(), size as u64);
-        let keeps_blocks = self.may_end_in_zeros && self.reserve.is_in_use();
+        let is_full = self.reserve.is_in_use() || self.refused_bytes.load(Ordering::Relaxed) > 0;
+        let keeps_blocks = self.may_end_in_zeros && is_full;
         let is_erased = keeps_blocks && disk.zero_from(&self.file, length).is_ok();
         if !is_erased {
             disk.truncate(&self.file, length)?;

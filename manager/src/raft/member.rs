@@ -127,7 +127,7 @@ impl Member {
         self.pending.drop_cancelled_reads();
         self.ticks_since_start = self.ticks_since_start.saturating_add(1);
         if self.ticks_since_start.is_multiple_of(self.config.election_ticks) {
-            self.reserve.refill();
+            self.check_disks();
         }
         if self.ticks_since_start == self.config.election_ticks {
             for message in mem::take(&mut self.deferred_votes).into_values() {

@@ -17,7 +17,7 @@ pub(super) const SMALL_SPARES: usize = 12;
 /// Number of large spares. A snapshot is written before the previous one is deleted.
 const LARGE_SPARES: usize = 2;
 /// Least size of a large spare, in small spares.
-const LARGE_FACTOR: u64 = 4;
+pub(super) const LARGE_FACTOR: u64 = 4;
 /// A small spare takes at most this fraction of its filesystem.
 const DISK_DIVISOR: u64 = 256;
 
@@ -96,9 +96,7 @@ impl Reserve {
     /// Opens the reserve in `dir`. A small spare has `spare_bytes`, or less on a small filesystem.
     /// A reserve that cannot be read is empty: it must never keep a manager from starting.
     pub(super) fn open(dir: PathBuf, disk: Disk, spare_bytes: u64) -> Self {
-        let total = dir.parent().and_then(|parent| disk.space(parent).ok()).map(|(total, _)| total);
-        // Some filesystems report a size of zero.
-        let limit = total.filter(|total| *total > 0).map_or(u64::MAX, |total| total / DISK_DIVISOR);
+        let limit = space(&disk, &dir).map_or(u64::MAX, |(total, _)| total / DISK_DIVISOR);
         let mut pool = Pool { small_bytes: spare_bytes.min(limit), ..Pool::default() };
 
         for file in fs::read_dir(&dir).into_iter().flatten().flatten() {
@@ -138,7 +136,7 @@ impl Reserve {
 
     /// Returns whether `bytes` can be written without the reserve.
     pub(super) fn has_free_space(&self, bytes: u64) -> bool {
-        if self.disk.space(&self.dir).is_ok_and(|(_, available)| available >= bytes) {
+        if space(&self.disk, &self.dir).is_some_and(|(_, available)| available >= bytes) {
             return true;
         }
 
@@ -154,6 +152,14 @@ impl Reserve {
         self.pool.lock().snapshot_bytes
     }
 
+    /// Returns by how much the store may grow until its snapshot no longer fits in a large spare, or
+    /// `None` if there is no such spare.
+    pub(super) fn snapshot_headroom(&self) -> Option<u64> {
+        let pool = self.pool.lock();
+        let sizes = pool.spares.iter().map(|spare| spare.bytes).filter(|_| pool.small_bytes > 0);
+        Some(sizes.filter(|bytes| *bytes >= pool.large_bytes()).min()? - pool.snapshot_bytes)
+    }
+
     /// Sizes the large spares for a store whose snapshot has `bytes`.
     pub(super) fn expect_snapshot(&self, bytes: u64) {
         self.pool.lock().snapshot_bytes = bytes;
@@ -163,6 +169,11 @@ impl Reserve {
     pub(super) fn refill(&self) {
         let mut pool = self.pool.lock();
         while let Some(bytes) = pool.missing() {
+            // An allocation that fails takes all free space from other writers for a moment.
+            if space(&self.disk, &self.dir).is_some_and(|(_, available)| available < bytes) {
+                return;
+            }
+
             let path = self.next_path(&mut pool);
             let allocated =
                 fs::create_dir_all(&self.dir).and_then(|()| self.allocate(&path, bytes));
@@ -250,4 +261,10 @@ impl Reserve {
         self.disk.rename(&spare.path, path)?;
         Ok(file)
     }
+}
+
+/// Returns the total and the available bytes of the filesystem in which `dir` is created. Some
+/// filesystems report no size.
+fn space(disk: &Disk, dir: &Path) -> Option<(u64, u64)> {
+    disk.space(dir.parent()?).ok().filter(|(total, _)| *total > 0)
 }

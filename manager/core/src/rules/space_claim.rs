@@ -1,8 +1,10 @@
 //! Ranks changes by how much of a manager's reserve they may use while its disk is full.
 
-use shoal_proto::v1::{RunState, VolumeState, service_mode::Mode};
+use std::collections::BTreeSet;
 
-use crate::store::{Change, Key, Object, Service, Store};
+use shoal_proto::v1::{NodeCondition, NodeState, RunState, VolumeState, service_mode::Mode};
+
+use crate::store::{Change, Key, Node, Object, Service, Store};
 
 /// The reason for which a set of changes needs space in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,7 +13,9 @@ pub enum SpaceClaim {
     Addition,
     /// The work of the control loops, and the reports of nodes.
     Upkeep,
-    /// A request that stops, restarts, scales down or removes something, and so may free space.
+    /// A request that restarts a service, which discards the writable layers of its tasks.
+    Restart,
+    /// A request that stops, scales down or removes something, and so may free space.
     Relief,
 }
 
@@ -21,14 +25,32 @@ impl SpaceClaim {
     pub fn of(store: &Store, changes: &[Change], is_requested: bool) -> Self {
         if !is_requested {
             Self::Upkeep
-        } else if changes.iter().any(|change| frees_space(store, change))
-            && !changes.iter().any(adds_data)
-        {
+        } else if changes.iter().any(adds_data) {
+            Self::Addition
+        } else if changes.iter().any(|change| frees_space(store, change)) {
             Self::Relief
+        } else if changes.iter().any(|change| restarts(store, change)) {
+            Self::Restart
         } else {
             Self::Addition
         }
     }
+}
+
+/// Returns the Raft IDs of the managers whose nodes report a full disk. If there is one, the managers
+/// that are down are included, because they cannot take its place in a quorum.
+#[must_use]
+pub fn managers_without_room(store: &Store) -> BTreeSet<u64> {
+    let managers = || store.nodes().filter_map(|node| Some((node.raft_id?.get(), node)));
+    let is_full = |node: &Node| {
+        matches!(node.condition(), Some(NodeCondition::DiskFull | NodeCondition::RaftLogUnwritable))
+    };
+    if !managers().any(|(_, node)| is_full(node)) {
+        return BTreeSet::new();
+    }
+
+    let has_no_room = |node: &Node| is_full(node) || node.status.state() == NodeState::Down;
+    managers().filter(|(_, node)| has_no_room(node)).map(|(id, _)| id).collect()
 }
 
 fn frees_space(store: &Store, change: &Change) -> bool {
@@ -50,10 +72,20 @@ fn adds_data(change: &Change) -> bool {
 }
 
 fn ends_tasks(old: &Service, new: &Service) -> bool {
-    let is_stopping = new.run.state() != RunState::Started && new.run.state() != old.run.state();
     let is_scaled_down = replicas(new).zip(replicas(old)).is_some_and(|(new, old)| new < old);
-    let restarts = |service: &Service| service.spec.task.as_ref().map(|task| task.force_update);
-    new.removing || is_stopping || is_scaled_down || restarts(new) != restarts(old)
+    new.removing || enters(old, new, RunState::Stopped) || is_scaled_down
+}
+
+fn restarts(store: &Store, change: &Change) -> bool {
+    let Change::Put { object: Object::Service(new), .. } = change else { return false };
+    let forced = |service: &Service| service.spec.task.as_ref().map(|task| task.force_update);
+    store
+        .service(new.id)
+        .is_some_and(|old| enters(old, new, RunState::Restarting) || forced(new) != forced(old))
+}
+
+fn enters(old: &Service, new: &Service, state: RunState) -> bool {
+    new.run.state() == state && old.run.state() != state
 }
 
 fn replicas(service: &Service) -> Option<u64> {
@@ -65,7 +97,7 @@ fn replicas(service: &Service) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::SpaceClaim::{Addition, Relief, Upkeep};
+    use super::SpaceClaim::{Addition, Relief, Restart, Upkeep};
     use super::*;
     use crate::testing::{Cluster, service, service_spec, spec_of, task_spec_of};
 
@@ -75,8 +107,8 @@ mod tests {
         let cases: [(&str, Edit, SpaceClaim); 7] = [
             ("removal", |web| web.removing = true, Relief),
             ("stop", |web| web.run.set_state(RunState::Stopped), Relief),
-            ("restart", |web| web.run.set_state(RunState::Restarting), Relief),
-            ("forced update", |web| task_spec_of(web).force_update += 1, Relief),
+            ("restart", |web| web.run.set_state(RunState::Restarting), Restart),
+            ("forced update", |web| task_spec_of(web).force_update += 1, Restart),
             ("scale down", |web| spec_of(web).mode = service_spec("", 1).mode, Relief),
             ("scale up", |web| spec_of(web).mode = service_spec("", 3).mode, Addition),
             ("other update", |web| web.spec_version += 1, Addition),

@@ -3,8 +3,10 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use shoal_core::rules::space_claim::SpaceClaim;
 use shoal_core::store::Key;
 
+use super::super::admission::Admission;
 use super::*;
 
 const SPARE_BYTES: u64 = 16 << 10;
@@ -167,6 +169,46 @@ fn manager_lives_on_its_reserve_through_restarts() {
 }
 
 #[test]
+fn reserve_grows_with_the_store() {
+    let scratch = in_memory();
+    let config = config(&scratch);
+    let mut manager = Manager::open(&config).unwrap();
+    for number in 10..30 {
+        manager.put(number, SPARE_BYTES, true).unwrap();
+        manager.member.check_disks();
+    }
+
+    config.faults.is_full.store(true, Relaxed);
+    for number in 0..300 {
+        manager.put(1, 3500, false).unwrap_or_else(|error| panic!("change {number}: {error}"));
+    }
+}
+
+#[test]
+fn leader_spares_the_reserves_of_followers_that_the_quorum_needs() {
+    let scratch = in_memory();
+    let manager = Manager::open(&config(&scratch)).unwrap();
+    let reserve = &manager.member.reserve;
+    for (voters, with_room, is_spared) in
+        [(1, 0, false), (2, 1, false), (2, 0, true), (3, 1, false), (3, 0, true), (5, 1, true)]
+    {
+        let mut admission = Admission::new(reserve);
+        admission.note_peers(voters, (0..with_room).collect());
+        let mut admits = |claim, bytes| {
+            admission.note_written();
+            admission.admit(reserve, claim, bytes).is_ok()
+        };
+
+        let name = format!("{with_room} of {voters}");
+        assert_eq!(admits(SpaceClaim::Addition, SPARE_BYTES), !is_spared, "{name}");
+        assert_eq!(admits(SpaceClaim::Upkeep, 5 * SPARE_BYTES), !is_spared, "{name}");
+        let small = (0..100).filter(|_| admits(SpaceClaim::Addition, 1000)).count();
+        assert_eq!(small, if is_spared { 29 } else { 100 }, "{name}");
+        assert!(admits(SpaceClaim::Relief, SPARE_BYTES) && admits(SpaceClaim::Upkeep, 1000));
+    }
+}
+
+#[test]
 fn end_of_the_reserve_is_kept_for_a_removal() {
     let scratch = in_memory();
     let config = RaftConfig { snapshot_every_bytes: u64::MAX, ..config(&scratch) };
@@ -215,7 +257,8 @@ async fn manager_without_any_space_starts_and_answers_reads() {
 #[test]
 fn log_is_bounded_by_bytes() {
     let scratch = in_memory();
-    let unbounded = RaftConfig { snapshot_every_bytes: u64::MAX, ..config(&scratch) };
+    let unbounded =
+        RaftConfig { snapshot_every_bytes: u64::MAX, spare_bytes: 0, ..scratch.config() };
     let mut manager = Manager::open(&unbounded).unwrap();
     for _ in 0..40 {
         manager.put(0, 900_000, true).unwrap();
@@ -224,7 +267,7 @@ fn log_is_bounded_by_bytes() {
     assert!(log_bytes(&scratch) > 34 << 20);
 
     // A start compacts a log that is too long, and later writes keep it short.
-    let bounded = RaftConfig { snapshot_every_bytes: 4 << 20, ..config(&scratch) };
+    let bounded = RaftConfig { snapshot_every_bytes: 4 << 20, ..unbounded };
     let mut manager = Manager::open(&bounded).unwrap();
     for number in 0..30 {
         manager.put(0, 900_000, true).unwrap();
