@@ -11,6 +11,7 @@ use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
 use prost::Message;
 use shoal_image::Snapshot;
+use shoal_proto::spec::size::MAX_STRING_BYTES;
 use shoal_proto::spec::template::expand;
 use shoal_proto::v1::{ContainerSpec, FileTree, Payload, PayloadKind, PayloadReference, Task};
 use shoal_runtime::{IdRange, spec};
@@ -28,8 +29,6 @@ const READ_ONLY: [&str; 5] = ["bind", "rprivate", "ro", "nosuid", "nodev"];
 const READ_WRITE: [&str; 5] = ["bind", "rprivate", "rw", "nosuid", "nodev"];
 /// Default file mode, as in Docker.
 const DEFAULT_MODE: u32 = 0o444;
-/// Maximum length of `NAME=value` and its terminator (execve(2), `MAX_ARG_STRLEN`).
-const MAX_VARIABLE_LEN: usize = 128 << 10;
 
 /// Callback that returns a referenced secret or config.
 pub(crate) type PayloadSource<'a> = &'a dyn Fn(&PayloadReference) -> anyhow::Result<Payload>;
@@ -168,7 +167,7 @@ fn write_project_files(
 fn text_of(used: &PayloadReference, data: Vec<u8>) -> anyhow::Result<String> {
     let reason = match String::from_utf8(data) {
         // Two more bytes for `=` and the terminator.
-        Ok(text) if used.env.len() + text.len() + 2 > MAX_VARIABLE_LEN => "it exceeds 128 KiB",
+        Ok(text) if used.env.len() + text.len() + 2 > MAX_STRING_BYTES => "it exceeds 128 KiB",
         Ok(text) if !text.contains('\0') => return Ok(text),
         _ => "it is not valid text",
     };
@@ -301,7 +300,7 @@ mod tests {
         let used =
             PayloadReference { env: "LEVEL".to_owned(), ..reference(PayloadKind::Config, "") };
         assert_eq!(text_of(&used, b"debug\n".to_vec()).unwrap(), "debug\n");
-        for data in [b"a\0b".to_vec(), vec![0xff, 0xfe], vec![b'a'; MAX_VARIABLE_LEN]] {
+        for data in [b"a\0b".to_vec(), vec![0xff, 0xfe], vec![b'a'; MAX_STRING_BYTES]] {
             let error = text_of(&used, data).unwrap_err().to_string();
             assert!(error.contains("config key") && error.contains("LEVEL"), "{error}");
         }
