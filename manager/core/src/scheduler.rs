@@ -27,7 +27,7 @@ use shoal_proto::v1::TaskState;
 use shoal_proto::{NodeId, ServiceId};
 
 use crate::clock_random::{Context, earliest};
-use crate::rules::full_disk::{self, Admission};
+use crate::rules::full_disk;
 use crate::rules::placement::image_platforms;
 use crate::store::{Changes, ColocatedTask, Event, Node, Object, Store, Task};
 use crate::volume::{claim, placement};
@@ -181,23 +181,17 @@ impl Pass<'_> {
         };
 
         let state = (self.store, self.provisional.as_slice());
-        let (frees_space, last_resort) = match full_disk::admission(self.store, task) {
-            Some(Admission::FreesSpace(node)) => (Some(node), None),
-            Some(Admission::LastResort(node)) => (None, Some(node)),
-            None => (None, None),
-        };
-        let check_full = |group: &mut TaskGroup, node: Option<NodeId>| {
-            group.check_full_node(state, task, node?, self.loads)
-        };
-        let found = match (check_full(group, frees_space), &storage_wait) {
-            (Some(index), _) => Ok(index),
-            (None, Some(reason)) => Err(reason.clone()),
-            (None, None) => {
+        let found = match &storage_wait {
+            Some(reason) => Err(reason.clone()),
+            None => {
                 group.find(state, task, self.loads, context.now).map_err(|error| error.to_string())
             }
         };
-        let mut reason = match found.or_else(|reason| check_full(group, last_resort).ok_or(reason))
-        {
+        let on_full_node = |reason| {
+            let node = full_disk::last_resort(self.store, task);
+            node.and_then(|node| group.check_full_node(state, task, node, self.loads)).ok_or(reason)
+        };
+        let mut reason = match found.or_else(on_full_node) {
             Ok(index) => return self.assign(group, index, task, context, changes),
             Err(reason) if storage_wait.is_some() => {
                 return Self::hold(task, reason, context, changes);

@@ -51,7 +51,7 @@ pub(super) fn trim(dir: &Path, mut bytes: u64) -> io::Result<()> {
     }
     for (path, size) in list(dir) {
         if size > bytes {
-            // Delete a file that cannot be shortened: a full disk has no space for the copy.
+            // Delete a file that cannot be shortened.
             let is_shortened = bytes > 0 && drop_start(&path, size - bytes).is_ok();
             if !is_shortened {
                 fs::remove_file(&path)?;
@@ -67,5 +67,15 @@ fn drop_start(path: &Path, bytes: u64) -> io::Result<()> {
     let mut old = BufReader::new(File::open(path)?);
     old.seek(SeekFrom::Start(bytes))?;
     old.skip_until(b'\n')?;
-    atomic::replace(path, |new| io::copy(&mut old, new).map(drop))
+    let start = old.stream_position()?;
+    match atomic::replace(path, |new| io::copy(&mut old, new).map(drop)) {
+        // A full disk has no space for a copy, so move the lines within the file.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            old.seek(SeekFrom::Start(start))?;
+            let mut same = File::options().write(true).open(path)?;
+            let length = io::copy(&mut old, &mut same)?;
+            same.set_len(length)
+        }
+        replaced => replaced,
+    }
 }

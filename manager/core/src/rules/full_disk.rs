@@ -8,16 +8,6 @@ use shoal_proto::v1::{DiskHolder, DiskReport, DiskUser, NodeCondition, TaskState
 use crate::store::text::MAX_NAME_LEN;
 use crate::store::{Node, Store, Task};
 
-/// The reason why a full node accepts a task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Admission {
-    /// The task discards a large writable layer or log on the node.
-    FreesSpace(NodeId),
-    /// An operator starts or updates a slot that is down and has its storage on the node. The task
-    /// starts from the node's reserve, so any other node is a better place.
-    LastResort(NodeId),
-}
-
 /// Returns the node's report if its disk is full.
 fn report(node: &Node) -> Option<&DiskReport> {
     let is_full = matches!(
@@ -39,8 +29,9 @@ pub(crate) fn needs_space_of(store: &Store, new: &Task, old: &Task) -> bool {
     is_update && new.node == old.node && update_frees_space(store, old)
 }
 
-/// Returns the full node that accepts the pending `task`, if there is one.
-pub(crate) fn admission(store: &Store, task: &Task) -> Option<Admission> {
+/// Returns the full node that accepts the pending `task` if no other node does. The task must either
+/// free space there, or start a slot that is down from the node's reserve.
+pub(crate) fn last_resort(store: &Store, task: &Task) -> Option<NodeId> {
     let earlier = || {
         let all = task.predecessors.iter().filter_map(|older| store.task(older.task));
         all.filter(|old| old.had_container())
@@ -58,12 +49,12 @@ pub(crate) fn admission(store: &Store, task: &Task) -> Option<Admission> {
         return None;
     }
     if earlier().any(|old| frees_space(old)) {
-        return Some(Admission::FreesSpace(node));
+        return Some(node);
     }
 
     // A task that has crashed waits, because it would use up the reserve and its restart attempts.
     let is_start = store.service(task.service).is_some_and(|service| service.has_retired(last));
-    (is_start || is_update(last)).then_some(Admission::LastResort(node))
+    (is_start || is_update(last)).then_some(node)
 }
 
 /// Bounds a node's report. Alerts quote its names in commands, so a name that a shell would

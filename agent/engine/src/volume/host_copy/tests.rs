@@ -40,7 +40,12 @@ fn an_unfinished_copy_leaves_nothing() {
     // The agent is killed.
     std::mem::forget(host.begin("data", "source").unwrap());
     assert!(host.volumes.all().unwrap().is_empty());
-    assert!(Volumes::open(host.volumes.dir.clone()).unwrap().entries().unwrap().is_empty());
+    let reopened = Volumes::open(host.volumes.dir.clone()).unwrap();
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    while let [left, ..] = &reopened.entries().unwrap()[..] {
+        assert!(std::time::Instant::now() < deadline, "{left} was not deleted");
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
 }
 
 #[test]

@@ -22,6 +22,7 @@ const MIN_RECLAIMABLE_BYTES: u64 = 8 << 20;
 pub(in crate::alert) struct DiskUsers<'a> {
     store: &'a Store,
     node: &'a Node,
+    report: Option<&'a DiskReport>,
     users: &'a [DiskUser],
     lacks_inodes: bool,
 }
@@ -34,7 +35,7 @@ impl<'a> DiskUsers<'a> {
     ) -> Self {
         let users = report.map(|report| report.users.as_slice()).unwrap_or_default();
         let lacks_inodes = report.is_some_and(|report| report.lacks_inodes);
-        Self { store, node, users, lacks_inodes }
+        Self { store, node, report, users, lacks_inodes }
     }
 
     /// Lists the largest users with their sizes, or returns `None` if none is known.
@@ -126,6 +127,12 @@ impl<'a> DiskUsers<'a> {
 
     /// Returns the command that replaces or removes a container, and says that it deletes `what`.
     fn discard(&self, holder: &DiskHolder, what: &str) -> Option<Advice> {
+        // A restart that frees too little would wait for space.
+        let frees_space = |report: &DiskReport| report.freed_by_update(&holder.task_id).is_some();
+        if self.service(holder).is_some() && !self.report.is_some_and(frees_space) {
+            return None;
+        }
+
         let command = match self.service(holder) {
             Some(job) if job.is_job() => format!("`ctl service rm {}`", job.spec.name).into(),
             // A restart only starts a stopped service, which keeps its files.

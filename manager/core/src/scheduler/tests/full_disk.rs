@@ -6,15 +6,18 @@ use shoal_proto::v1::DiskUserKind::{Logs, Volume, WritableLayer};
 use super::*;
 use crate::testing::{disk_user, with_full_disk};
 
+const MINOR_MIB: u64 = 11;
+
 #[test]
 fn full_node_accepts_what_frees_space_or_stops_nothing() {
     // The old task on the full node 1, what it has there in MiB, and whether the new task is an
     // update. Then the new task's node without and with a second node, or 0 if it waits.
     let cases = [
-        ("update discards a layer", Running, Some((WritableLayer, 100)), true, [1, 1]),
-        ("update discards a log", Running, Some((Logs, 100)), true, [1, 1]),
-        ("update of a stopped service", Shutdown, Some((WritableLayer, 100)), true, [1, 1]),
+        ("update discards a layer", Running, Some((WritableLayer, 100)), true, [1, 2]),
+        ("update discards a log", Running, Some((Logs, 100)), true, [1, 2]),
+        ("update of a stopped service", Shutdown, Some((WritableLayer, 100)), true, [1, 2]),
         ("update frees too little", Running, Some((WritableLayer, 1)), true, [0, 2]),
+        ("update of a minor user", Running, Some((Logs, MINOR_MIB)), true, [0, 2]),
         ("update keeps a volume", Running, Some((Volume, 100)), true, [0, 2]),
         ("node has not reported", Running, None, true, [0, 2]),
         ("update of a crashed task", Failed, Some((Volume, 100)), true, [1, 2]),
@@ -32,7 +35,8 @@ fn full_node_accepts_what_frees_space_or_stops_nothing() {
             old.desired = if state == Running { Running } else { Shutdown };
 
             let user = usage.map(|(kind, size)| disk_user(kind, "", size, &[&old]));
-            let mut full = with_full_disk(node(1), user.into_iter().collect());
+            let other = disk_user(Volume, "other", 20 * MINOR_MIB, &[]);
+            let mut full = with_full_disk(node(1), [other].into_iter().chain(user).collect());
             full.status.warnings.take_if(|_| usage.is_none());
             cluster.put(full);
             (2..=nodes).for_each(|number| drop(cluster.put(node(number))));
