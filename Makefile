@@ -9,7 +9,7 @@ help:
 	@echo "  make demo-down      stop and remove the demo"
 	@echo "  make check          run the unit, golden and simulation tests; needs no root and installs nothing"
 	@echo "  make test           also run the tests with real agents, clients and the browser (ONLY=backup:: selects a feature)"
-	@echo "  make lint           check formatting, layering, clippy lints, licenses and the documentation"
+	@echo "  make lint           check formatting, layering, clippy lints, scripts, licenses and the documentation"
 	@echo
 	@echo "More tests:"
 	@echo "  make test-all       also run the network tests with iptables, the virtual machine and the package test"
@@ -51,8 +51,11 @@ demo-down:
 check:
 	@scripts/test.sh --runs=check
 
+# The runs of scripts/test.sh. One call lets them share the build, overlap and end in one report.
+RUNS = tests
+
 test:
-	@scripts/test.sh $(ONLY)
+	@scripts/test.sh --runs="$(RUNS)" $(ONLY)
 
 test-all:
 	@scripts/test.sh --runs=tests,iptables,vm,package

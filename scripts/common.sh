@@ -186,6 +186,14 @@ pip_install() {
     cp "$2" "$dir/requirements.txt"
 }
 
+# Installs ruff, mypy and shellcheck, and puts them on PATH and PYTHONPATH.
+need_linters() {
+    local home=$PWD/target/test-images/linters
+    pip_install linters .config/linters.txt
+    PATH=$home/bin:$PATH
+    export PYTHONPATH=$home
+}
+
 # Checks the Rust toolchain.
 need_rust() {
     command -v cargo >/dev/null || fail "cargo not found: install Rust first, see https://rustup.rs"

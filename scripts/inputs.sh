@@ -34,6 +34,7 @@ fi
 if wants tests; then need_browser; fi
 if wants vm; then need_vm; fi
 if wants lint; then
+    background need_linters
     npm_install agent/dashboard/web
     cargo_tool deny "$deny_version" || true
 fi

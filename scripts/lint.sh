@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Checks formatting, layering, clippy lints, dependency licenses and sources, and the documentation.
+# Checks formatting, layering, clippy lints, scripts, dependency licenses and sources, and the
+# documentation.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -9,6 +10,8 @@ scripts/escapes.sh --check
 say "module layers"
 need python3 python3
 scripts/layers.py
+say "ruff, mypy and shellcheck"
+scripts/lint-scripts.sh
 say "documentation links"
 scripts/docs-links.py
 say "benchmark figures"
