@@ -26,9 +26,6 @@ lint:
       - proto/shoal/v1/port.proto
       - proto/shoal/v1/service.proto
       - proto/shoal/v1/task.proto
-    # This file only re-exports what it defined in release 0.1.
-    IMPORT_NO_PUBLIC:
-      - proto/shoal/v1/types.proto
     # These services deliberately share messages, such as ContainerRequest and LogEntry.
     RPC_REQUEST_RESPONSE_UNIQUE: &shared_messages
       - proto/shoal/v1/build.proto

@@ -92,7 +92,6 @@ impl GitRunner for LocalGitRunner {
             reference: self.reference_name(&job.remote, &spec.reference).await?,
             domains: job.domains,
             override_file: job.override_file,
-            has_earlier_rules: job.has_earlier_rules,
         };
         let secret_file = |(path, content)| ProjectFile { path, content, executable: false };
         let results = log.clone();

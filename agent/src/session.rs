@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use self::assignment_queue::{AppliedSequence, AssignmentQueue};
 use self::connection::Connection;
@@ -212,8 +212,6 @@ async fn run_session(
             managers.redirect(Some(leader.address));
             return Ok(SessionEnd::Redirected);
         }
-        // A manager of release 0.1 lacks the call. Its response to `Hello` names the versions.
-        Err(status) if status.code() == Code::Unimplemented => None,
         Err(status) => return Err(handle_rejection(&status, inbox, managers)),
     };
 

@@ -54,7 +54,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_core::access::oidc::required;
-use shoal_core::access::{Policy, StackScope, placement, upgrade};
+use shoal_core::access::{Policy, StackScope, placement};
 use shoal_core::clock_random::Context;
 use shoal_core::consequence::ImageVolumes;
 use shoal_core::dispatch::rate_limit::Limiter;
@@ -189,9 +189,7 @@ impl Api {
     fn check_access_settings(&self, store: &Store, changes: &Changes) -> Result<(), Status> {
         let is_local = self.author().is_some_and(|author| author.address == LOCAL_ADDRESS);
         required::check_changes(store, is_local, changes)
-            .map_err(|error| Status::permission_denied(error.to_string()))?;
-        upgrade::check_changes(store, changes)
-            .map_err(|error| Status::failed_precondition(error.to_string()))
+            .map_err(|error| Status::permission_denied(error.to_string()))
     }
 
     /// Returns a linearizable snapshot that includes everything committed before the call.
@@ -359,4 +357,9 @@ fn allows_stale<T>(request: &Request<T>) -> Result<bool, Status> {
             "invalid {READ_CONSISTENCY_KEY} value {value:?}: use {STALE:?} or omit it"
         ))),
     }
+}
+
+/// Refuses a request whose client must be upgraded first.
+fn too_old(error: shoal_core::rules::version::ClientTooOld) -> Status {
+    Status::failed_precondition(error.to_string())
 }

@@ -87,9 +87,9 @@ impl CheckLoop {
             self.audited.insert(audit.name.clone(), audit);
         }
 
-        let next = pending.iter().find(|audit| {
-            check::is_reachable(store, &audit.name) && record::can_audit(store, &audit.name)
-        });
+        let next = pending
+            .iter()
+            .find(|audit| check::is_reachable(store, &audit.name) && record::can_audit(store));
         if let Some(audit) = next.filter(|_| !self.audits.is_running()) {
             self.audited.insert(audit.name.clone(), audit.clone());
             let env = Arc::clone(&self.env);

@@ -13,6 +13,7 @@ use shoal_core::operation::image_update::CheckOutcome;
 use shoal_core::rules::floating_address::WebhookCall;
 use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::rules::raft_membership;
+use shoal_core::rules::version::migration;
 use shoal_core::store::{Change, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
@@ -32,9 +33,9 @@ use crate::git::GitHandle;
 use crate::loops::{self, Environment, NotifyError};
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState, Raft};
 use crate::watchdog::Watchdog;
-use crate::{alerts, random};
+use crate::{alerts, random, transaction};
 
-/// Retry delay after a failed bootstrap.
+/// Retry delay after a failed bootstrap or migration.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Extra heartbeat grace period after a forced recovery, because nodes first try the old managers'
 /// addresses.
@@ -145,9 +146,28 @@ async fn lead(leader: &Leader, bootstrap: &mut Option<(Bootstrap, watch::Sender<
         leader.announce_crashes(&env).await;
     }
 
+    if let Err(error) = migrate(&leader.raft).await {
+        tracing::error!(%error, "cannot migrate the cluster state; retrying");
+        return tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+
     // Each loop has its own task, so that a long step delays no other loop.
     let mut tasks = JoinSet::from_iter(loops);
     tasks.join_next().await;
+}
+
+/// Converts the state that earlier releases have written, which the loops must not act on.
+async fn migrate(raft: &Raft) -> Result<(), ProposeError> {
+    loop {
+        let step = transaction::commit(raft, raft.store(), |store, context, changes| {
+            migration::step(store, context, changes);
+            Ok::<_, ProposeError>(changes.is_empty())
+        });
+        let (is_done, _) = step.await?;
+        if is_done {
+            return Ok(());
+        }
+    }
 }
 
 /// Transfers leadership to an up-to-date manager, if there is one, and waits briefly for the

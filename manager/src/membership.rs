@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use shoal_core::node;
 use shoal_core::rules::raft_membership::{self, Group};
-use shoal_core::rules::version;
+use shoal_core::rules::version::migration;
 use shoal_core::store::{Changes, Object, Store};
 
 use crate::loops::{Environment, Jobs, Loop, Now, Step};
@@ -50,7 +50,7 @@ impl Loop for MembershipLoop {
         let all = members.voters.union(&members.learners).copied().collect();
         let mut changes = Changes::default();
         node::finish_demotions(store, &all, &now.context, &mut changes);
-        version::activate(store, &now.context, &mut changes);
+        migration::step(store, &now.context, &mut changes);
         // A commit can update each node only once.
         if changes.is_empty() {
             node::allocate_overlay_addresses(store, &now.context, &mut changes);

@@ -30,7 +30,7 @@ pub(crate) async fn audit(
     store: &Store,
     source: &BackupSource,
 ) -> Result<(), Status> {
-    if !record::can_audit(store, &source.volume) {
+    if !record::can_audit(store) {
         return Ok(());
     }
 

@@ -49,8 +49,5 @@ pub use api::id::{
 };
 pub use api::remedy::Advice;
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
-pub use protocol::{
-    Feature, OLDEST_DATA_VERSION, OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION, RELEASE_0_1_PROTOCOL,
-    stable_hash,
-};
+pub use protocol::{OLDEST_DATA_VERSION, OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION, stable_hash};
 pub use units::bytesize::ByteSize;

@@ -35,7 +35,7 @@ pub(crate) fn no_randomness() -> Status {
     Status::internal("cannot generate random numbers")
 }
 
-/// Parses the token of a session. Rejects the API token that a cookie of Shoal 0.1 contains.
+/// Parses the token of a session. Rejects an API token, which must not be kept in a cookie.
 fn session_token(credential: &str) -> Option<BearerToken> {
     credential.parse().ok().filter(BearerToken::is_session)
 }

@@ -198,6 +198,14 @@ impl Mirrors {
         }
     }
 
+    /// Converts the files of the mirrors in `data_dir` from the format of an earlier release.
+    pub fn migrate(data_dir: &Path) {
+        let dirs = fs::read_dir(data_dir.join("volumes").join(DEVICES_DIR)).into_iter().flatten();
+        for dir in dirs.flatten() {
+            shoal_mirror::drbd::create_position_file(&dir.path());
+        }
+    }
+
     /// Stops the devices that an agent has left running in `data_dir`, and keeps their data.
     ///
     /// # Errors

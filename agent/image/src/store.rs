@@ -114,6 +114,18 @@ pub(crate) struct Inner {
 }
 
 impl ImageStore {
+    /// Converts the store in `root`, which must not be open, from the format of an earlier release.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the index is corrupt or cannot be written.
+    pub fn migrate(root: &Path) -> Result<(), ImageError> {
+        Catalog::load(&Layout::new(root))?.update(|index| {
+            index.infer_owners();
+            Ok(())
+        })
+    }
+
     /// Opens or creates the store in `root` and removes the leftovers of interrupted operations.
     ///
     /// # Errors
@@ -136,7 +148,6 @@ impl ImageStore {
                     }
                     has_all
                 });
-                index.infer_owners();
                 Ok(())
             })?;
 

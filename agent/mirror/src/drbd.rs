@@ -39,6 +39,7 @@ use filesystem::Filesystem;
 pub use filesystem::{DRBD_MAJOR, data_dir, is_mounted, mount_point};
 pub use host::missing_capability;
 pub use next_kernel::NextKernel;
+pub use position::create_position_file;
 use position::{Position, PositionFile};
 use recheck::Recheck;
 use resource::Resource;
@@ -232,7 +233,6 @@ impl Driver for Drbd {
 
     fn attach(&mut self) -> Result<(), Error> {
         self.prepare_attachment()?;
-        self.position.create_if_missing();
         self.attach_as(&resource::new_attachment_id()?)
     }
 

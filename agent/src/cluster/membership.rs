@@ -174,7 +174,7 @@ fn bootstrap_mode(
             (BootstrapMode::Join, None)
         }
         None if dir.was_forced() => {
-            // A restore by release 0.2.0 has left the same marker, so this must say how to clear it.
+            // A stored marker may come from a restore, so this must say how to clear it.
             tracing::warn!(
                 fix = "start the agent without the flag; to force a new cluster again, then \
                        restart it with the flag",

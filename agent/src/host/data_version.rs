@@ -7,6 +7,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use shoal_engine::Mirrors;
+use shoal_image::ImageStore;
 use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
 
 const FILE: &str = "format";
@@ -23,7 +25,16 @@ const MIGRATIONS: [Migration; (PROTOCOL_VERSION - OLDEST_DATA_VERSION) as usize]
     |_| Ok(()),
     // So does version 11.
     |_| Ok(()),
+    complete_images_and_mirrors,
 ];
+
+/// Adds the owners of images from release 0.1, and the position files of mirrors from release 0.2.
+/// The releases in between added them on first use, so a directory of any version may lack them.
+fn complete_images_and_mirrors(data_dir: &Path) -> anyhow::Result<()> {
+    ImageStore::migrate(&data_dir.join("images"))?;
+    Mirrors::migrate(data_dir);
+    Ok(())
+}
 
 /// Returns the version of the data directory, or `None` if it is unused. Writes nothing.
 ///

@@ -133,17 +133,12 @@ pub(crate) struct Cluster<'a> {
     relocates: bool,
     /// The ready nodes that have tasks of the stack.
     nodes: &'a [StackNode],
-    /// Whether images can hold project files. Otherwise, the limits of release 0.2 apply.
-    uses_images: bool,
 }
 
 impl<'a> Cluster<'a> {
     pub(crate) fn new(state: &'a DeployState, is_local: bool, relocates: bool) -> Self {
         let id = state.info.node_id.clone();
         let name = state.info.node_name.clone();
-        // An old worker that joins later does not take the images away from a stack.
-        let has_images =
-            |service: &ServiceSpec| service.task().container().file_images().next().is_some();
         Self {
             project_node: is_local.then_some(LocalNode { id, name }),
             is_single_node: state.info.nodes == 1,
@@ -152,8 +147,6 @@ impl<'a> Cluster<'a> {
             previous: state.stack.source.as_ref().map_or(&[], |source| &source.mounts),
             relocates,
             nodes: &state.stack.nodes,
-            uses_images: state.stack.supports_file_images
-                || state.services.values().any(has_images),
         }
     }
 

@@ -88,17 +88,6 @@ pub trait ProjectSource: Sync {
         None
     }
 
-    /// Returns whether the project comes from a Git source of release 0.2, whose stack must keep its
-    /// environment and files until a user approves each [difference](Self::hold_difference).
-    fn has_earlier_rules(&self) -> bool {
-        false
-    }
-
-    /// Records an effect on the deployed stack that a sync of release 0.2 would not have had, such as
-    /// "delivers conf/app.conf to service web". With [`Self::has_earlier_rules`], the leader then
-    /// refuses every later plan and deploy until a user approves it. Otherwise, this does nothing.
-    fn hold_difference(&self, _description: String) {}
-
     /// Returns what a Git source tells the leader about the project.
     fn git_findings(&self) -> Option<GitSyncFindings> {
         None

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_compose::Stack;
-use shoal_proto::Feature;
 use shoal_proto::api::consequence::ConsentRequired;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
@@ -16,7 +15,7 @@ use shoal_proto::v1::{
     ServiceSpec, StackPlan, StackSource, StackSpec, TaskSpec, VolumeReplicas, VolumeRequest,
 };
 use shoal_rpc::client::Client;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::known_notices::KnownNotices;
 use crate::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pull_private, resolve_digests};
@@ -134,8 +133,7 @@ pub async fn deploy(
     Ok(deployed)
 }
 
-/// Fails as the leader would fail the deploy, if a consequence in `plan` lacks consent. The plans of
-/// release 0.2 list no consequences.
+/// Fails as the leader would fail the deploy, if a consequence in `plan` lacks consent.
 fn check_consent(plan: Option<StackPlan>) -> Result<(), Status> {
     let unaccepted = plan.unwrap_or_default().consequences;
     if unaccepted.is_empty() {
@@ -158,8 +156,7 @@ async fn seed_volumes(
     for seed in &mounts.seeds {
         let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
         seed.import(client, source, stack, node, events).await?;
-        let is_new = state.stack.supports_file_images;
-        mounts.merges.record_seed(client, &seed.volume, node, is_new).await?;
+        mounts.merges.record_seed(client, &seed.volume, node).await?;
     }
     Ok(())
 }
@@ -171,11 +168,7 @@ async fn submit(
     state: &DeployState,
     request: DeployStackRequest,
 ) -> Result<DeployStackResponse, DeployError> {
-    let fallback = for_older_agent(&request);
-    let mut response = client.control.deploy_stack(request).await;
-    if let Some(request) = fallback.filter(|_| is_unsupported(&response)) {
-        response = client.control.deploy_stack(request).await;
-    }
+    let response = client.control.deploy_stack(request).await;
     let mut deployed = response.map_err(|status| deploy_error(stack, status))?.into_inner();
 
     // A request that was repeated after a failover finds its own changes already made.
@@ -184,17 +177,6 @@ async fn submit(
         deployed.previous_revision = revision - 1;
     }
     Ok(deployed)
-}
-
-/// Returns `request` without the client's findings, if it has any. An agent of release 0.2 rejects
-/// that field, although no option of the user has set it.
-fn for_older_agent(request: &DeployStackRequest) -> Option<DeployStackRequest> {
-    let has_findings = !request.abandoned_paths.is_empty();
-    has_findings.then(|| DeployStackRequest { abandoned_paths: Vec::new(), ..request.clone() })
-}
-
-fn is_unsupported<T>(response: &Result<T, Status>) -> bool {
-    response.as_ref().is_err_and(|status| status.code() == Code::Unimplemented)
 }
 
 /// Emits the notices about mounts that apply to the deployed stack.
@@ -259,12 +241,8 @@ async fn simulate(
     request: DeployStackRequest,
     reveal: bool,
 ) -> Result<PlanStackResponse, DeployError> {
-    let plan = |deploy| PlanStackRequest { deploy: Some(deploy), reveal, preview: None };
-    let fallback = for_older_agent(&request);
-    let mut planned = client.stacks.plan_stack(plan(request)).await;
-    if let Some(request) = fallback.filter(|_| is_unsupported(&planned)) {
-        planned = client.stacks.plan_stack(plan(request)).await;
-    }
+    let request = PlanStackRequest { deploy: Some(request), reveal, preview: None };
+    let planned = client.stacks.plan_stack(request).await;
     Ok(planned.map_err(|status| deploy_error(stack, status))?.into_inner())
 }
 
@@ -321,10 +299,8 @@ async fn prepare(
     let mut known = KnownNotices::new(&state.stack);
     known.retain_new(&mut mounts.notices);
     known.new_warnings(&stack.warnings);
-    if Feature::SourceNotes.is_in(state.stack.cluster_protocol) {
-        stored.known_notices = known.into_hashes();
-        stored.unless_stopped = stored_source::unless_stopped(stack);
-    }
+    stored.known_notices = known.into_hashes();
+    stored.unless_stopped = stored_source::unless_stopped(stack);
 
     let mut request = new_request(source, &stack.spec, stored, state, options, events);
     request.abandoned_paths = std::mem::take(&mut mounts.abandoned);
@@ -427,16 +403,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_for_an_older_agent_lacks_only_the_findings() {
-        let plain = DeployStackRequest { prune: true, ..DeployStackRequest::default() };
-        assert_eq!(for_older_agent(&plain), None);
-
-        let abandoned_paths = vec!["/srv/shop/data".to_owned()];
-        let with_findings = DeployStackRequest { abandoned_paths, ..plain.clone() };
-        assert_eq!(for_older_agent(&with_findings), Some(plain));
-    }
-
-    #[test]
     fn plan_without_consequences_admits_the_deploy() {
         for plan in [None, Some(StackPlan::default())] {
             check_consent(plan).unwrap();
@@ -457,7 +423,7 @@ mod tests {
             let plan = StackPlan { consequences: consequences.clone(), ..StackPlan::default() };
 
             let refusal = check_consent(Some(plan)).unwrap_err();
-            assert_eq!(refusal.code(), Code::FailedPrecondition);
+            assert_eq!(refusal.code(), tonic::Code::FailedPrecondition);
             assert!(refusal.message().contains(remedy), "{refusal}");
             assert_eq!(refused(&refusal), consequences);
         }

@@ -21,7 +21,7 @@ impl AcceptFlag {
     }
 
     /// Returns the kinds that the flag names, and also `forced` if `force` is set. `--force`
-    /// accepts only what it accepted in release 0.2.
+    /// never accepts the other kinds.
     pub(crate) fn with_force(&self, force: bool, forced: &[ConsequenceKind]) -> Consent {
         let forced = if force { forced } else { &[] };
         self.accept.iter().chain(forced).copied().collect()

@@ -2,23 +2,7 @@
 
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
-use shoal_proto::Feature;
-use shoal_proto::v1::alerts_client::AlertsClient;
-use shoal_proto::v1::{Access, GetClusterStatusRequest, UserRole};
-use shoal_rpc::client::Transport;
-
-/// Checks that all managers enforce the limits of [`Feature::NarrowAccess`]. An older leader would
-/// call them invalid, or drop them.
-pub(super) async fn require_narrow_access(transport: Transport) -> anyhow::Result<()> {
-    let status =
-        AlertsClient::new(transport).get_cluster_status(GetClusterStatusRequest {}).await?;
-    let protocol = status.into_inner().versions.map_or(0, |versions| versions.protocol);
-    ensure!(
-        Feature::NarrowAccess.is_in(protocol),
-        "not all managers support that limit or grant yet; run \"ctl cluster upgrade\""
-    );
-    Ok(())
-}
+use shoal_proto::v1::{Access, UserRole};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(super) enum Role {

@@ -205,8 +205,7 @@ impl Add {
             kind: kind.into(),
             url: url.trim().to_owned(),
             include_output: self.include_output,
-            // Agents of Shoal 0.1 refuse a request that has the field.
-            options: (options != NotifierOptions::default()).then_some(options),
+            options: Some(options),
         })
     }
 }

@@ -12,7 +12,7 @@ use shoal_proto::v1::users_client::UsersClient;
 use shoal_proto::v1::{self, OidcProvider, OidcRule, SetOidcProviderRequest};
 use shoal_rpc::client::Transport;
 
-use super::access_flags::{NewAccess, require_narrow_access};
+use super::access_flags::NewAccess;
 use super::token::GRANTS_HELP;
 use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
@@ -161,11 +161,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let provider = request.provider.insert(connected()?);
             provider.required = required.unwrap_or(provider.required);
             request.client_secret = settings.apply(provider)?;
-            if required == Some(true) {
-                require_narrow_access(client.transport()).await?;
-                if print_affected_users(&mut users, &request).await? {
-                    confirm::accept("require single sign-on", force)?;
-                }
+            if required == Some(true) && print_affected_users(&mut users, &request).await? {
+                confirm::accept("require single sign-on", force)?;
             }
         }
         Command::AddRule(rule) => request.provider.insert(connected()?).rules.push(rule.into()),

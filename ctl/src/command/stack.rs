@@ -346,7 +346,6 @@ fn service_state(summary: &StackSummary) -> String {
     }
 
     let tasks = summary.tasks.unwrap_or_default();
-    // Release 0.1 does not count unhealthy services.
     if tasks.running < tasks.desired {
         return "pending".to_owned();
     }

@@ -14,7 +14,7 @@ use shoal_proto::v1;
 use shoal_proto::v1::tokens_client::TokensClient;
 use shoal_rpc::client::Transport;
 
-use super::access_flags::{AccessChange, NewAccess, require_narrow_access};
+use super::access_flags::{AccessChange, NewAccess};
 use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::command::ListArgs;
@@ -142,9 +142,6 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 async fn create(transport: Transport, args: Create) -> anyhow::Result<()> {
     let Create { name, access, expires, quiet } = args;
     let access = v1::Access::from(access);
-    if access.needs_upgraded_managers() {
-        require_narrow_access(transport.clone()).await?;
-    }
 
     let role = access.role();
     let request = v1::CreateTokenRequest {

@@ -7,7 +7,7 @@ use std::io::IsTerminal;
 
 use shoal_proto::api::consequence::{Consent, refused};
 use shoal_proto::v1::{Consequence, ConsequenceKind, PlanShutdownRequest};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::client::Client;
 use crate::ui::confirm;
@@ -97,7 +97,7 @@ pub(crate) struct ShutdownPlan {
 }
 
 impl ShutdownPlan {
-    /// Has the leader plan `request`. Release 0.2 cannot, so its plan has no consequences.
+    /// Has the leader plan `request`.
     ///
     /// # Errors
     ///
@@ -109,12 +109,7 @@ impl ShutdownPlan {
     ) -> Result<Self, Status> {
         let has_several_targets = request.stacks.len() + request.services.len() > 1;
         let mut accepting = client.accepting(consent);
-        let consequences = match accepting.stacks.plan_shutdown(request).await {
-            Err(status) if status.code() == Code::Unimplemented => {
-                return Ok(Self { consequences: Vec::new(), consent });
-            }
-            planned => planned?.into_inner().consequences,
-        };
+        let consequences = accepting.stacks.plan_shutdown(request).await?.into_inner().consequences;
 
         // One request may stop an auth service whose last user a later request stops. The plan judges
         // only the final state, so it does not list that outage.

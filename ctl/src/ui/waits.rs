@@ -82,7 +82,7 @@ fn is_new(line: &str) -> bool {
 ///
 /// # Errors
 ///
-/// Fails without a leader, and with `UNIMPLEMENTED` on release 0.2.
+/// Fails without a leader.
 pub(crate) async fn operations(client: &Client, stack: &str) -> Result<Vec<Operation>, Status> {
     let request = ListOperationsRequest { stack: stack.to_owned() };
     let mut stacks = client.stacks.clone();

@@ -34,7 +34,6 @@ mod spec;
 pub mod target;
 pub mod token;
 mod ulimit;
-pub mod upgrade;
 pub mod user;
 mod volume;
 

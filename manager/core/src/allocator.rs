@@ -118,10 +118,6 @@ impl Allocator {
             if !was_complete {
                 self.pending.insert(id);
             }
-            for task in port::corrected_tasks(store, service) {
-                holder_changes.update(context, task);
-                self.pending.insert(id);
-            }
         }
 
         for task in store.new_tasks() {

@@ -54,7 +54,7 @@ pub fn is_protected(store: &Store, volume: &Volume) -> bool {
 #[must_use]
 pub fn may_have_better_standby(store: &Store, volume: &Volume, now: SystemTime) -> bool {
     let Some(pair) = Pair::new(store, volume) else { return false };
-    let can_compare = pair.is_protected() && pair.can_check_copies();
+    let can_compare = pair.is_protected();
     if !pair.trusts(pair.primary) {
         return can_compare || pair.differs() || pair.is_standby_unproven();
     }

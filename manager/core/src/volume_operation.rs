@@ -37,7 +37,6 @@ pub use request::{start_import, start_move};
 pub(crate) use turn::recheck_at;
 
 use crate::clock_random::Context;
-use crate::rules::version::records_operations;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Object, Store, Volume};
 use crate::volume::ready_node;
@@ -110,7 +109,7 @@ fn start_group(
     for volume in volumes {
         let mut volume = (**volume).clone();
         let previous = volume.operation.replace(operation.clone());
-        if let Some(previous) = previous.filter(|_| records_operations(store)) {
+        if let Some(previous) = previous {
             volume.keep_result(ended_by(previous, operation.kind()));
         }
         changes.put(context, volume);
@@ -151,10 +150,6 @@ fn ended_by(mut previous: VolumeOperation, successor: VolumeOperationKind) -> Vo
 
 /// Names the user `author` in the volume operations and backup runs that `changes` start.
 pub fn record_author(store: &Store, author: &str, changes: &mut Changes) {
-    if !records_operations(store) {
-        return;
-    }
-
     for object in changes.objects_mut() {
         match object {
             Object::Volume(volume) if starts_operation(store, volume) => {
@@ -198,8 +193,6 @@ pub fn report(
             }
             continue;
         }
-
-        backup::record::distrust_old_node(store, node, volume, context, changes);
 
         let mut new = old.clone();
         let results = report.results.iter().filter(|(name, _)| old.jobs.contains_key(*name));

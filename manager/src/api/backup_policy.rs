@@ -253,7 +253,7 @@ fn refused(error: impl ToString) -> Status {
 
 fn to_status(error: PolicyError) -> Status {
     let status = match &error {
-        PolicyError::NoClusterPolicy | PolicyError::Upgrade(_) => refused(&error),
+        PolicyError::NoClusterPolicy => refused(&error),
         _ => Status::invalid_argument(error.to_string()),
     };
     status.with_optional_remedy(error.remedy())

@@ -8,7 +8,7 @@ use shoal_core::node::longest_validity;
 use shoal_core::rules::edge::{self, EdgeError};
 use shoal_core::rules::encryption::{self, EncryptionError};
 use shoal_core::rules::settings::Settings;
-use shoal_core::rules::template_catalog::{self, CatalogError};
+use shoal_core::rules::template_catalog;
 use shoal_core::store::{Cluster, Store};
 use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::v1::{
@@ -42,15 +42,6 @@ fn edge_status(error: EdgeError) -> Status {
         }
         EdgeError::Unserved(_) | EdgeError::NoMatch(_) | EdgeError::LastNode { .. } => {
             Status::failed_precondition(error.to_string())
-        }
-    }
-}
-
-fn catalog_status(error: CatalogError) -> Status {
-    match error {
-        CatalogError::Upgrade(_) => Status::failed_precondition(error.to_string()),
-        CatalogError::Url(_) | CatalogError::Ssh | CatalogError::Reference => {
-            Status::invalid_argument(error.to_string())
         }
     }
 }
@@ -128,8 +119,8 @@ impl Api {
                     state.edge_constraints.clone_from(&selector.constraints);
                 }
                 if let Some(catalog) = &request.template_catalog {
-                    state.template_catalog =
-                        template_catalog::choose(store, catalog).map_err(catalog_status)?;
+                    state.template_catalog = template_catalog::choose(catalog)
+                        .map_err(|error| Status::invalid_argument(error.to_string()))?;
                 }
                 if let Some(on) = request.encryption {
                     state.encryption = Some(encryption::switch(store, on).map_err(refused)?);

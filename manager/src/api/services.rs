@@ -7,13 +7,14 @@ use shoal_core::deploy;
 use shoal_core::deploy::WriterOptions;
 use shoal_core::image::registry_auth;
 use shoal_core::rules::lookup;
+use shoal_core::rules::version::check_update;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{
     ConsequenceKind, CreateServiceRequest, CreateServiceResponse, RemoveServiceRequest,
     RemoveServiceResponse, RollbackServiceRequest, RollbackServiceResponse, ScaleServiceRequest,
     ScaleServiceResponse, SecretChoice, UpdateServiceRequest, UpdateServiceResponse,
 };
-use shoal_rpc::newer_client::PROTOCOL_KEY;
+use shoal_rpc::newer_client::client_protocol;
 use tonic::{Request, Status};
 
 use super::error::{deploy_status, missing_field, not_found};
@@ -74,8 +75,7 @@ impl Api {
         &self,
         request: Request<UpdateServiceRequest>,
     ) -> Result<UpdateServiceResponse, Status> {
-        let protocol = request.metadata().get(PROTOCOL_KEY);
-        let protocol = protocol.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+        let protocol = client_protocol(&request);
         let UpdateServiceRequest { service: name, version, spec: requested, registry_auth } =
             request.into_inner();
         let requested = spec(requested)?;
@@ -83,11 +83,9 @@ impl Api {
         let (((id, mut warnings), reviewed), store) = self
             .change_with_warnings(Some(&images.volumes), |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
+                check_update(&service.spec, protocol).map_err(super::too_old)?;
                 let mut spec = requested.clone();
                 spec.mode = spec.mode.filter(|mode| mode.mode.is_some()).or(service.spec.mode);
-                if let Some(protocol) = protocol {
-                    deploy::restore_unknown_fields(protocol, &service.spec, &mut spec);
-                }
                 let basis = Basis::Service(Arc::clone(&service.spec));
                 let is_current = self.is_current(version, service.meta.version, basis);
                 let version = if is_current { service.meta.version } else { version };

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_core::deploy;
+use shoal_core::rules::version::Feature;
 use shoal_core::rules::{cutover, lookup};
 use shoal_core::stack::history;
 use shoal_core::store::{Stack, StackRevision, Store};
@@ -24,6 +25,7 @@ use shoal_proto::v1::{
     RestoreStackResponse, RollbackStackRequest, RollbackStackResponse, StackNode,
     StackRevisionSummary, StackSource,
 };
+use shoal_rpc::newer_client::client_protocol;
 use tonic::{Request, Response, Status};
 
 use super::Api;
@@ -130,6 +132,10 @@ impl Stacks for Api {
         &self,
         request: Request<GetDeployStateRequest>,
     ) -> Reply<GetDeployStateResponse> {
+        // An older client would deploy the stack without some of its files.
+        let file_delivery = Feature { name: "deploying a stack's project files", since: 11 };
+        file_delivery.require_of_client(client_protocol(&request)).map_err(super::too_old)?;
+
         let store = self.store().await?;
         Ok(Response::new(deploy_state(&store, &request.get_ref().stack, self.shared.node)))
     }
@@ -258,14 +264,12 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
         .collect();
 
     let cluster_protocol = shoal_core::rules::version::cluster_protocol(store);
-    // Clients of release 0.2 send project files only if this is set.
-    let delivers_files = true;
-    let supports_file_images = shoal_core::rules::version::supports_file_images(store);
+    // The agents of the previous release read this during a rolling upgrade.
+    let supports_file_images = true;
     let Some(stack) = store.stack_by_name(name) else {
         return GetDeployStateResponse {
             volumes,
             cluster_protocol,
-            delivers_files,
             supports_file_images,
             ..GetDeployStateResponse::default()
         };
@@ -275,7 +279,6 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
     GetDeployStateResponse {
         revision: stack.revision,
         cluster_protocol,
-        delivers_files,
         supports_file_images,
         source_id: stack.spec.source.clone(),
         source: source.map(StackSource::without_contents),

@@ -9,12 +9,14 @@ use shoal_core::access::user::{self, Caller, UserError, link, sessions};
 use shoal_core::clock_random::Context;
 use shoal_core::operation::git_source::left_by_admin;
 use shoal_core::rules::ingress::dashboard::public_url;
+use shoal_core::rules::version::Feature;
 use shoal_core::store::{Changes, Object, Store, Token, USER_PREFIX, api_event};
 use shoal_proto::StatusExt as _;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::users_server::Users;
 use shoal_proto::v1::{self, ErrorReason, UserRole};
 use shoal_rpc::auth::{BearerToken, User};
+use shoal_rpc::newer_client::client_protocol;
 use tonic::{Request, Response, Status};
 
 use super::Api;
@@ -272,8 +274,13 @@ impl Users for Api {
         &self,
         request: Request<v1::SetOidcProviderRequest>,
     ) -> Result<Response<v1::SetOidcProviderResponse>, Status> {
+        let protocol = client_protocol(&request);
         let mut request = request.into_inner();
         let store = self.store().await?;
+        if oidc::provider(&store).is_some_and(|provider| provider.required) {
+            let required = Feature { name: "required single sign-on", since: 11 };
+            required.require_of_client(protocol).map_err(super::too_old)?;
+        }
         oidc::validate(&mut request).map_err(oidc_status)?;
 
         // An admin must be able to change the rules while the provider is down.

@@ -85,8 +85,6 @@ pub struct SyncJob {
     pub domains: Vec<GitDomain>,
     /// A compose file that is merged over those of the commit. Empty if there is none.
     pub override_file: String,
-    /// Whether the source is from release 0.2, so that the sync must report what it does differently.
-    pub has_earlier_rules: bool,
     /// Decisions about mounted files that a task has changed.
     pub files: FileChoices,
     /// The hash of the stack's inputs. The job ends without a deploy if the commit has the same.
@@ -114,7 +112,6 @@ impl SyncJob {
             secret_files: source.secrets.files.clone(),
             domains: source.status.domains.clone(),
             override_file: source.secrets.override_file.clone(),
-            has_earlier_rules: !source.status.has_current_rules,
             files: source.choices.files.clone().unwrap_or_default(),
             deployed_inputs: inputs::deployed(source).map(str::to_owned),
             can_retry: source.attempt().1 < MAX_SYNC_ATTEMPTS,

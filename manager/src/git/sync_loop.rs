@@ -6,7 +6,6 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use shoal_core::operation::git_source::build_node;
-use shoal_core::operation::git_source::findings::needs_rules_check;
 use shoal_core::operation::git_source::machine::{self, GitError, Job, JobResult};
 use shoal_core::store::{Changes, GitSource, Object, Store};
 use shoal_proto::GitSourceId;
@@ -110,9 +109,7 @@ impl SyncLoop {
                 None => Job::Unavailable,
             };
             let head = self.heads.get(&old.id);
-            let is_idle = !is_active(old)
-                && machine::retry_at(old).is_none()
-                && !needs_rules_check(store, old);
+            let is_idle = !is_active(old) && machine::retry_at(old).is_none();
             if is_idle && head.is_none() && !matches!(job, Job::Ended(_)) {
                 continue;
             }

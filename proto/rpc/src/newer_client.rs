@@ -15,6 +15,12 @@ pub const PROTOCOL_KEY: &str = "shoal-protocol";
 /// Size in bytes of the largest request that any method accepts.
 pub(crate) const MAX_REQUEST: usize = 17 << 20;
 
+/// Returns the protocol version that the client of `request` has named, if any.
+#[must_use]
+pub fn client_protocol<T>(request: &tonic::Request<T>) -> Option<u32> {
+    request.metadata().get(PROTOCOL_KEY)?.to_str().ok()?.parse().ok()
+}
+
 /// Checks the first message of a user's call if its client has a newer protocol version. Other
 /// requests are returned unread.
 ///

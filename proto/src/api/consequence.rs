@@ -110,7 +110,7 @@ impl ConsentRequired {
     }
 
     /// Returns the refusal of a call. Its message names the `ctl` command that can consent, such as
-    /// "stack deploy", because older clients and Docker's clients cannot.
+    /// "stack deploy", because Docker's clients cannot.
     #[must_use]
     pub fn to_status(&self, command: Option<&str>) -> Status {
         let kinds = self.kinds();
@@ -121,15 +121,13 @@ impl ConsentRequired {
                 Some(command) => format!("\"ctl {command}\""),
                 None => "the ctl command".to_owned(),
             };
-            let message = format!(
-                "{self}; to continue, run {command} with --accept {kinds} (ctl 0.3 or later)"
-            );
+            let message = format!("{self}; to continue, run {command} with --accept {kinds}");
             Status::failed_precondition(message).with_reason(ErrorReason::ConsentRequired)
         };
         attach(status, &self.0[..self.0.len().min(MAX_DETAILS)])
     }
 
-    /// Returns the refusal of release 0.2, whose clients depend on its reason and its flag.
+    /// Returns the refusal for a lost mirror, which has its own documented reason and flag.
     fn mirror_refusal(&self) -> Status {
         let names: Vec<&str> = self.0.iter().map(|found| found.object.as_str()).collect();
         let names = names.join(", ");

@@ -28,16 +28,6 @@ impl Access {
     pub fn is_limited_viewer(&self) -> bool {
         self.role() == UserRole::Viewer && !self.stacks.is_empty()
     }
-
-    /// Returns whether these permissions need [`crate::Feature::NarrowAccess`]. An older manager would
-    /// ignore their limits, or not know a grant.
-    #[must_use]
-    pub fn needs_upgraded_managers(&self) -> bool {
-        let is_new = |grant: &String| {
-            grant.starts_with(CONSTRAINT_PREFIX) || grant.starts_with(SUBMODULE_PREFIX)
-        };
-        self.is_limited_viewer() || self.grants.iter().any(is_new)
-    }
 }
 
 /// Explains that `subject` needs `grant`, and names the command that adds it. `user` is the

@@ -32,26 +32,14 @@ impl VolumeOperation {
     /// Returns the parameters of a backup or restore for one of its volumes.
     #[must_use]
     pub fn job(&self, volume: &str) -> Option<&BackupJob> {
-        self.jobs.get(volume).or(self.backup.as_ref())
+        self.jobs.get(volume)
     }
 
     /// Returns the result of a backup or restore for one of its volumes. A backup that has failed
     /// for some volumes still has results for the others.
     #[must_use]
     pub fn result(&self, volume: &str) -> Option<BackupResult> {
-        if !self.results.is_empty() || self.phase() != VolumePhase::Succeeded {
-            return self.results.get(volume).cloned();
-        }
-        // Protocol version 9 has only the outcome.
-        let mut lines = self.outcome.lines().map(str::to_owned);
-        let snapshot_id = lines.next()?;
-        let inconsistency = self.backup.iter().map(|job| job.inconsistency.as_str()).collect();
-        Some(BackupResult {
-            snapshot_id,
-            inconsistency,
-            warnings: lines.collect(),
-            ..BackupResult::default()
-        })
+        self.results.get(volume).cloned()
     }
 
     /// Returns the ID of the node whose step the operation is waiting for, if any.
@@ -78,7 +66,7 @@ impl VolumeStep {
     /// Returns the secrets of a volume's repository.
     #[must_use]
     pub fn secrets(&self, volume: &str) -> Option<&BackupSecrets> {
-        self.job_secrets.get(volume).or(self.backup_secrets.as_ref())
+        self.job_secrets.get(volume)
     }
 }
 

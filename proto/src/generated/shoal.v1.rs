@@ -1644,7 +1644,7 @@ pub struct VolumeMirror {
     /// users run there until they can switch back.
     #[prost(bool, tag = "151")]
     pub last_resort: bool,
-    /// Whether both nodes have protocol version 11. Their connection then has checksums, and a copy
+    /// Whether the nodes check their copies. Their connection then has checksums, and a copy
     /// that was attached again does not connect before the managers have admitted it to a resync.
     #[prost(bool, tag = "152")]
     pub checks_copies: bool,
@@ -1753,7 +1753,7 @@ pub struct MirrorStandby {
     #[prost(bool, tag = "136")]
     pub comparing: bool,
     /// Whether the standby returned without a seal before the mirror's first verification. Either copy
-    /// may have holes from release 0.2, so a verification takes the place of the comparison, and the
+    /// may have holes from a time without checks, so a verification takes the place of the comparison, and the
     /// standby is not promoted until then.
     #[prost(bool, tag = "137")]
     pub unproven: bool,
@@ -4832,7 +4832,7 @@ pub struct Alert {
     /// What the operator should do. Commands are in backticks.
     #[prost(string, tag = "7")]
     pub next_step: ::prost::alloc::string::String,
-    /// The actions that `next_step` recommends. Empty until all managers are newer than release 0.2.
+    /// The actions that `next_step` recommends.
     #[prost(message, repeated, tag = "32")]
     pub remedies: ::prost::alloc::vec::Vec<Remedy>,
     /// The underlying error, if it may quote the output of a health check, hook or dump command.
@@ -6987,11 +6987,11 @@ pub struct VolumeOperation {
     /// Operations with the same batch ID pass their phases together, and all or none of them commit.
     #[prost(string, tag = "45")]
     pub batch: ::prost::alloc::string::String,
-    /// Set for a backup or restore. The outcome of both is a snapshot ID and one warning per line.
+    /// Never set. Stored data of release 0.1 has it instead of `jobs`, and is converted before it is used.
     #[prost(message, optional, tag = "11")]
     pub backup: ::core::option::Option<BackupJob>,
-    /// The parameters for each volume of a backup or restore, by name. Takes precedence over `backup`,
-    /// which is all that protocol version 9 has.
+    /// The parameters for each volume of a backup or restore, by name. The outcome of both is a
+    /// snapshot ID and one warning per line.
     #[prost(btree_map = "string, message", tag = "12")]
     pub jobs: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -7088,19 +7088,16 @@ pub struct VolumeStep {
         ::prost::alloc::string::String,
         ::prost::alloc::vec::Vec<u8>,
     >,
-    /// Set for the target of a backup or restore.
-    #[prost(message, optional, tag = "5")]
-    pub backup_secrets: ::core::option::Option<BackupSecrets>,
     /// The secrets for each of the operation's `jobs`. Set for its target.
     #[prost(btree_map = "string, message", tag = "6")]
     pub job_secrets: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         BackupSecrets,
     >,
-    /// Whether the leader accepts ReportVolumeStepRequest.captured.
+    /// Whether the leader accepts ReportVolumeStepRequest.captured. Always set.
     #[prost(bool, tag = "200")]
     pub report_capture: bool,
-    /// Whether the leader accepts ReportVolumeStepRequest.saved. Otherwise, no snapshot expires.
+    /// Whether the leader accepts ReportVolumeStepRequest.saved. Always set.
     #[prost(bool, tag = "40")]
     pub report_snapshots: bool,
 }
@@ -10193,9 +10190,6 @@ pub struct ReadBlobResponse {
     /// The image's owners, if the blob is an image config.
     #[prost(message, repeated, tag = "3")]
     pub owners: ::prost::alloc::vec::Vec<ImageOwner>,
-    /// Whether the node records owners. False before protocol version 10.
-    #[prost(bool, tag = "4")]
-    pub knows_owners: bool,
 }
 impl ::prost::Name for ReadBlobResponse {
     const NAME: &'static str = "ReadBlobResponse";
@@ -13660,7 +13654,7 @@ pub struct BuildSpec {
     #[prost(bool, tag = "78")]
     pub on_demand: bool,
     /// The build is part of a deploy, so its tags do not keep the image after its revisions have
-    /// expired. Release 0.2 rejects this field.
+    /// expired.
     #[prost(bool, tag = "79")]
     pub for_deploy: bool,
     /// Builds share cached steps, cache mounts and synced contexts only within one scope. The server
@@ -15211,7 +15205,7 @@ pub struct PortConflict {
     /// Whether the conflict is only on loopback, so that external clients still reach the service.
     #[prost(bool, tag = "4")]
     pub loopback: bool,
-    /// The service that does not get the port. Empty from nodes before protocol version 10.
+    /// The service that does not get the port.
     #[prost(string, tag = "5")]
     pub service_id: ::prost::alloc::string::String,
 }
@@ -15254,8 +15248,8 @@ pub struct Node {
     pub free: ::core::option::Option<Resources>,
     #[prost(message, repeated, tag = "11")]
     pub free_generic_resources: ::prost::alloc::vec::Vec<GenericResource>,
-    /// The node's IPv4 address inside the overlay network. It never changes. Empty until the node and
-    /// all managers have protocol version 10.
+    /// The node's IPv4 address inside the overlay network. It never changes. Empty until the leader
+    /// has allocated it.
     #[prost(string, tag = "12")]
     pub overlay_address: ::prost::alloc::string::String,
     /// Whether the node is an edge node. Unset if the cluster does not limit them. Filled in by the
@@ -17072,7 +17066,7 @@ pub struct VolumeFile {
     /// Permission bits.
     #[prost(uint32, tag = "3")]
     pub mode: u32,
-    /// The contents, unless an image has them. Release 0.2 omits contents that exceed its size limit;
+    /// The contents, unless an image has them. A stored payload of release 0.2 may lack large contents;
     /// the file can then only be compared.
     #[prost(bytes = "vec", optional, tag = "4")]
     pub content: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
@@ -17302,14 +17296,9 @@ pub struct GitSource {
     /// such edits.
     #[prost(string, repeated, tag = "21")]
     pub edited_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Unset for a source from release 0.2, until a sync finds no `rule_differences` or a user approves
-    /// them.
+    /// Always set. Only stored data of release 0.2 lacks it, and is converted before it is used.
     #[prost(bool, tag = "60")]
     pub has_current_rules: bool,
-    /// What a sync would change because release 0.2 delivered fewer variables and files, such as "sets
-    /// APP_KEY of service web to the stored value". Each commit waits until they are approved.
-    #[prost(string, repeated, tag = "61")]
-    pub rule_differences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The settings that had no effect, or not everywhere, when a sync last deployed or asked for approval.
     #[prost(message, repeated, tag = "62")]
     pub ineffective_settings: ::prost::alloc::vec::Vec<IneffectiveSetting>,
@@ -17475,10 +17464,6 @@ pub struct GitSync {
     /// StackRollout.already_failing of the finished rollout.
     #[prost(string, repeated, tag = "210")]
     pub already_failing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether the sync repeats the deployed commit after an upgrade, to find GitSource.rule_differences.
-    /// It then changes nothing without approval.
-    #[prost(bool, tag = "60")]
-    pub checks_rules: bool,
     /// What the commit needs from a user. Set only in the state AWAITING_APPROVAL.
     #[prost(message, optional, tag = "40")]
     pub missing: ::core::option::Option<GitMissingInputs>,
@@ -17570,9 +17555,6 @@ impl ::prost::Name for IneffectiveSetting {
 /// What a sync has found out about its project.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GitSyncFindings {
-    /// See GitSource.rule_differences. The leader ignores them for a source with the current rules.
-    #[prost(string, repeated, tag = "1")]
-    pub rule_differences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// See GitSource.ineffective_settings.
     #[prost(message, repeated, tag = "2")]
     pub ineffective_settings: ::prost::alloc::vec::Vec<IneffectiveSetting>,
@@ -18930,7 +18912,7 @@ pub struct Stack {
     /// What the stack's services no longer use, but no other stack may take.
     #[prost(message, optional, tag = "6")]
     pub reserved: ::core::option::Option<StackReservations>,
-    /// The latest deploy or rollback. Unset until all managers have protocol version 10.
+    /// The latest deploy or rollback.
     #[prost(message, optional, tag = "15")]
     pub rollout: ::core::option::Option<StackRollout>,
     /// Set while the stack's published ports and routes are closed.
@@ -29980,7 +29962,7 @@ pub struct Endpoint {
     /// The address at which the ingress reaches a task in another task's network namespace.
     #[prost(message, optional, tag = "104")]
     pub shared_network: ::core::option::Option<NetworkAttachment>,
-    /// The service's spec_version that the task runs. 0 from managers before protocol version 11.
+    /// The service's spec_version that the task runs.
     #[prost(uint64, tag = "105")]
     pub spec_version: u64,
 }
@@ -30023,12 +30005,9 @@ pub struct ServiceFrontend {
     /// Whether published ports fall back to unready tasks while no task is ready.
     #[prost(bool, tag = "10")]
     pub publishes_unready: bool,
-    /// Replaces `routes` from protocol version 10 on, unless it is empty. The URLs of auth services
-    /// have the service's full name as their host, and are empty if there is no such service.
-    #[prost(message, repeated, tag = "107")]
-    pub current_routes: ::prost::alloc::vec::Vec<HttpRoute>,
     /// Routes of the HTTP(S) ingress. A route without a host stands for a port that other routes use
-    /// for forward authentication. Routes that protocol version 9 cannot serve admit no client here.
+    /// for forward authentication. The URLs of auth services have the service's full name as their
+    /// host, and are empty if there is no such service.
     #[prost(message, repeated, tag = "11")]
     pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
     /// Contents of the routes' password and CA files, by payload ID. Nodes keep them in memory only.
@@ -30038,7 +30017,7 @@ pub struct ServiceFrontend {
         ::prost::alloc::string::String,
     >,
     /// The host-mode ports in `ports` apply only to tasks of this spec version. Other tasks keep their
-    /// own. 0 from managers before protocol version 10, where the ports apply to all tasks.
+    /// own. If 0, the ports apply to all tasks.
     #[prost(uint64, tag = "13")]
     pub spec_version: u64,
     /// Whether the published ports and routes forward no traffic; see Stack.cutover.
@@ -31324,10 +31303,7 @@ pub struct GetDeployStateResponse {
     /// The source of that revision, without its files and variables.
     #[prost(message, optional, tag = "3")]
     pub source: ::core::option::Option<StackSource>,
-    /// Whether every node can deliver changed project files to volumes.
-    #[prost(bool, tag = "10")]
-    pub delivers_files: bool,
-    /// Whether every node can read project files from images.
+    /// Whether every node can read project files from images. Always set.
     #[prost(bool, tag = "50")]
     pub supports_file_images: bool,
     /// The current specs of the stack's services.
@@ -31339,7 +31315,7 @@ pub struct GetDeployStateResponse {
     /// The ready nodes that have tasks of the stack.
     #[prost(message, repeated, tag = "6")]
     pub nodes: ::prost::alloc::vec::Vec<StackNode>,
-    /// The protocol version that all managers support. Release 0.1 reports 0.
+    /// The protocol version that all managers support.
     #[prost(uint32, tag = "20")]
     pub cluster_protocol: u32,
     /// Names of the `volumes` that hold a version of a read-only project path which no revision mounts.
@@ -36819,7 +36795,7 @@ pub mod assignment_change {
         /// Replaces the previous list.
         #[prost(message, tag = "140")]
         StandbyTasks(super::StandbyTasks),
-        /// Replaces the previous list. Nodes before protocol 11 ignore it.
+        /// Replaces the previous list.
         #[prost(message, tag = "141")]
         UpcomingTasks(super::UpcomingTasks),
     }
@@ -37141,7 +37117,6 @@ impl ::prost::Name for BuiltImageUse {
 pub struct CheckImagesRequest {
     #[prost(message, repeated, tag = "1")]
     pub images: ::prost::alloc::vec::Vec<KnownImage>,
-    /// Release 0.2 rejects this field.
     #[prost(message, repeated, tag = "2")]
     pub built: ::prost::alloc::vec::Vec<BuiltImage>,
 }

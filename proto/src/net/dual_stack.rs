@@ -172,7 +172,7 @@ fn subnet_for(spec: &NetworkSpec, text: &str) -> Result<Ipv6Net, DualStackError>
 }
 
 /// Sets the IPv6 gateway of a spec that already has its subnets and its IPv4 gateway. Uses the form
-/// that release 0.1 understands wherever there is one.
+/// of an address pair wherever there is one, so that the spec equals those that are stored.
 ///
 /// # Errors
 ///

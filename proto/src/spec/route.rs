@@ -2,7 +2,7 @@
 
 mod backend_tls;
 mod cluster_addresses;
-mod compatibility;
+mod former;
 mod forward_auth;
 mod maintenance;
 mod rate_limit;

@@ -31,7 +31,7 @@ pub struct LabelOptions<'a> {
     pub file_type: Option<&'a str>,
     /// Level of the processes and files, such as `s0:c1,c2`.
     pub level: Option<&'a str>,
-    /// A whole context for the processes, which is the form of release 0.1.
+    /// A whole context for the processes.
     pub context: Option<&'a str>,
 }
 
@@ -109,7 +109,7 @@ pub fn is_confined(spec: &ContainerSpec) -> bool {
 }
 
 /// Removes `z` and `Z` from a container that is not confined. They have no effect there, and would
-/// make the spec differ from the one that release 0.1 accepts and has stored.
+/// make the spec differ from a stored spec without them, which would replace the tasks.
 pub fn drop_unused_relabeling(spec: &mut ContainerSpec) {
     if !is_confined(spec) {
         spec.mounts.iter_mut().for_each(|mount| mount.relabel.clear());

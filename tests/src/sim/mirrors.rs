@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use shoal_core::mirror;
 use shoal_core::store::{Store, Volume};
+use shoal_proto::NodeId;
 use shoal_proto::v1::{Inventory, MirrorVerificationResult, VolumeMirror, VolumeProtection};
-use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
 use super::{Rng, Time};
 use agent::Agent;
@@ -34,8 +34,6 @@ pub use world::Check;
 use world::{Fault, World};
 
 const HOSTS: usize = 4;
-/// The last protocol version in which no copies are compared.
-const UNCHECKED_PROTOCOL: u32 = 10;
 const TICK: Duration = Duration::from_millis(250);
 /// Time within which a cluster without faults must converge.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -47,8 +45,6 @@ struct Simulation {
     store: Store,
     leader: Leader,
     has_leader: bool,
-    /// The protocol version of the managers.
-    protocol: u32,
     agents: [Agent; HOSTS],
     resources: Vec<Resource>,
     /// Every inventory that a host has sent.
@@ -85,15 +81,14 @@ fn has_known_difference(volume: &Volume) -> bool {
 
 impl Simulation {
     /// Returns a cluster whose stack has just been deployed. With an odd seed, it has two volumes.
-    fn deployed(seed: u64, protocol: u32, defeated: Option<Check>) -> Self {
+    fn deployed(seed: u64, defeated: Option<Check>) -> Self {
         let (names, store) = (&["data", "wal"][..=(seed % 2) as usize], Store::default());
         let mut sim = Self {
             world: World::new(seed),
             leader: Leader::new(&store),
             store,
             has_leader: true,
-            protocol,
-            agents: std::array::from_fn(|host| Agent::new(host, protocol)),
+            agents: std::array::from_fn(Agent::new),
             resources: names.iter().copied().map(Resource::new).collect(),
             old_reports: Vec::new(),
             last_transition: Time::ZERO,
@@ -106,7 +101,7 @@ impl Simulation {
     }
 
     fn protected(seed: u64) -> Self {
-        let mut sim = Self::deployed(seed, PROTOCOL_VERSION, None);
+        let mut sim = Self::deployed(seed, None);
         sim.heal();
         sim
     }

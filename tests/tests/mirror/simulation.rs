@@ -1,6 +1,6 @@
 //! The simulation of mirrored volumes. Odd seeds have a group of two volumes.
 
-use shoal_tests::sim::mirrors::returns::{self, Loss};
+use shoal_tests::sim::mirrors::returns;
 use shoal_tests::sim::mirrors::{Check, availability, disks, hazards, random, recovery};
 
 use crate::cluster::simulation::run_seeds;
@@ -95,11 +95,6 @@ fn standby_that_may_have_lost_its_resync_does_not_succeed_a_failed_disk() {
 }
 
 #[test]
-fn mixed_pair_fails_over_and_is_verified_once_after_the_upgrade() {
-    run_seeds(returns::upgrade, &GROUP_SEED, 0);
-}
-
-#[test]
 fn stalled_primary_fails_over_within_60_seconds() {
     run_seeds(disks::stalled_primary, &GROUP_SEED, 0);
 }
@@ -146,24 +141,6 @@ fn difference_is_repaired_from_a_trusted_primary() {
 #[test]
 fn difference_after_a_switch_awaits_the_operators_choice() {
     run_seeds(disks::difference_after_switch, &GROUP_SEED, 0);
-}
-
-#[test]
-#[should_panic(expected = "lacks acknowledged writes")]
-fn cut_in_a_resync_loses_writes_without_the_comparison() {
-    returns::unchecked_loss(Loss::CutInResync);
-}
-
-#[test]
-#[should_panic(expected = "lacks acknowledged writes")]
-fn reverted_standby_loses_writes_without_the_comparison() {
-    returns::unchecked_loss(Loss::StandbyDisk);
-}
-
-#[test]
-#[should_panic(expected = "lacks acknowledged writes")]
-fn reverted_primary_loses_writes_without_the_positions() {
-    returns::unchecked_loss(Loss::PrimaryDiskInBlackout);
 }
 
 #[test]

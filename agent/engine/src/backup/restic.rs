@@ -143,7 +143,7 @@ impl<'a> Restic<'a> {
 
     /// Creates `dir`, and the directories of a key and of all volumes above it. Does not create the
     /// operator's location, which may be on a disk that is not mounted.
-    pub(super) async fn create_dir(dir: &Path) -> Result<(), BackupError> {
+    async fn create_dir(dir: &Path) -> Result<(), BackupError> {
         let parents: Vec<&Path> =
             dir.ancestors().skip(1).take_while(|parent| groups_repositories(parent)).collect();
         for parent in parents.into_iter().rev() {

@@ -7,7 +7,6 @@ mod images;
 mod labels;
 
 use std::io;
-use std::path::Path;
 
 use futures_util::future::BoxFuture;
 use shoal_image::ImageError;
@@ -15,7 +14,6 @@ use shoal_proto::v1::{
     BackupJob, BackupPolicy, BackupRepository, BackupSecrets, BackupSummary,
     ProbeRepositoryResponse, SaveStateJob, SavedState,
 };
-use shoal_proto::volume::recovery_key::VOLUME_REPOSITORIES;
 
 use super::restic::Restic;
 use super::{Backup, BackupError, Source};
@@ -151,12 +149,6 @@ impl StateRepository {
             }
         }
 
-        if missing && is_host_dir {
-            // A node of release 0.1 that shares the mount does not create this directory. If it
-            // cannot be created, the first backup reports why.
-            let volumes = Path::new(&self.location).with_file_name(VOLUME_REPOSITORIES);
-            let _ = Restic::create_dir(&volumes).await;
-        }
         Ok(ProbeRepositoryResponse { missing, wrong_password })
     }
 

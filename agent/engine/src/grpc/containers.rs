@@ -1,10 +1,9 @@
 //! gRPC handlers of the `Containers` service.
 
+use shoal_proto::v1;
 use shoal_proto::v1::containers_server::Containers;
 use shoal_proto::v1::exec_stream_request::Part as ExecPart;
-use shoal_proto::{Feature, v1};
 use shoal_rpc::auth::Principal;
-use shoal_rpc::newer_client::PROTOCOL_KEY;
 use tokio_stream::StreamExt;
 use tonic::{Request, Streaming};
 
@@ -31,22 +30,11 @@ enum DebugImageAccess {
     All,
     /// The credentials of the header's reader, which the gate has set.
     OfReader,
-    /// The call may have passed a manager of 0.2.0, which forwards the image and even a forged
-    /// reader unchecked. That manager refuses these fields only if the call names a newer protocol.
-    Denied,
 }
 
 impl DebugImageAccess {
     fn of<T>(request: &Request<T>) -> Self {
-        let protocol = request.metadata().get(PROTOCOL_KEY);
-        let protocol = protocol.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-        // Debug images came with the same protocol as this feature.
-        let was_checked = protocol.is_some_and(|protocol| Feature::RunWithoutTask.is_in(protocol));
-
         match request.extensions().get::<Principal>() {
-            Some(Principal::ForwardedUser(user)) if !user.is_admin() && !was_checked => {
-                Self::Denied
-            }
             Some(Principal::User(user) | Principal::ForwardedUser(user)) if !user.is_admin() => {
                 Self::OfReader
             }
@@ -60,13 +48,12 @@ impl DebugImageAccess {
         let is_authorized = match self {
             Self::All => true,
             Self::OfReader => header.reader.is_some(),
-            Self::Denied => false,
         };
         if header.image.is_empty() || is_authorized {
             return Ok(request);
         }
 
-        let message = "no manager has authorized the debug image; upgrade all managers first";
+        let message = "no manager has authorized the debug image";
         Err(OpError::Conflict(message.to_owned()))
     }
 }
@@ -399,19 +386,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deployer_needs_a_reader_from_a_manager_that_knows_debug_images() {
-        for (role, protocol, image, has_reader, expected) in [
-            (Admin, "10", "tool", false, true),
-            (Deployer, "11", "tool", true, true),
-            (Deployer, "11", "tool", false, false),
-            (Deployer, "10", "tool", true, false),
-            (Deployer, "", "tool", true, false),
-            (Deployer, "10", "", false, true),
+    fn deployer_needs_a_reader_from_a_manager() {
+        for (role, image, has_reader, expected) in [
+            (Admin, "tool", false, true),
+            (Deployer, "tool", true, true),
+            (Deployer, "tool", false, false),
+            (Deployer, "", false, true),
         ] {
             let mut call = Request::new(());
             let user = User::new(v1::Author::default(), role);
             call.extensions_mut().insert(Principal::ForwardedUser(user));
-            call.metadata_mut().insert(PROTOCOL_KEY, protocol.parse().unwrap());
             let header = v1::ExecHeader {
                 image: image.to_owned(),
                 reader: has_reader.then(v1::ImageReader::default),
@@ -420,7 +404,7 @@ mod tests {
 
             let request = v1::ExecStreamRequest { part: Some(ExecPart::Header(header)) };
             let is_accepted = DebugImageAccess::of(&call).check(request).is_ok();
-            assert_eq!(is_accepted, expected, "{role:?} {protocol:?} {image:?} {has_reader}");
+            assert_eq!(is_accepted, expected, "{role:?} {image:?} {has_reader}");
         }
     }
 }

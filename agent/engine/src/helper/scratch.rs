@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The parent of all scratch directories, in the data directory. Release 0.1 chose the name.
+/// The parent of all scratch directories, in the data directory. Stored data depends on the name.
 const DIR: &str = "backup";
 
 /// A failure to create a scratch directory.

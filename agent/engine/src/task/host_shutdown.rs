@@ -95,9 +95,7 @@ impl Tasks {
 fn needed_services<'a>(tasks: &[&'a Task]) -> BTreeSet<&'a str> {
     let mut uses: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for task in tasks {
-        // Managers of release 0.1 send no dependencies.
-        let shared = task.colocated_tasks.iter().map(|colocated| &colocated.service);
-        let used = task.dependencies.iter().chain(shared);
+        let used = task.dependencies.iter();
         uses.entry(task.service_name.as_str()).or_default().extend(used.map(String::as_str));
     }
 

@@ -63,10 +63,7 @@ impl Job {
 
     /// Adds a volume's result to the step's report, even if the step fails later.
     pub(crate) fn set_result(&self, name: &str, result: BackupResult) {
-        // A leader with protocol version 9 assigns no `jobs`, and rejects a report with results.
-        if self.operation.jobs.contains_key(name) {
-            self.state.results.lock().insert(name.to_owned(), result);
-        }
+        self.state.results.lock().insert(name.to_owned(), result);
     }
 
     /// Returns the name of the first volume.

@@ -21,10 +21,6 @@ pub(super) async fn record_and_expire(
     backup: &Backup<'_>,
     mut result: BackupResult,
 ) -> Result<BackupResult, StepError> {
-    if !job.step.report_snapshots {
-        return Ok(result);
-    }
-
     let listed = backup.snapshots().await?;
     result.snapshot_id = full_id(&listed, &result.snapshot_id)?;
     let saved = SavedSnapshot {

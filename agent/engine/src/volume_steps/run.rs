@@ -44,10 +44,8 @@ async fn work(job: &Job) -> Result<String, StepError> {
     match job.operation.kind() {
         VolumeOperationKind::Move => target::copy(job).await.map(|()| String::new()),
         VolumeOperationKind::Import => archive::extract(job).await.map(|()| String::new()),
-        VolumeOperationKind::Backup if job.step.report_capture => back_up_online(job).await,
-        VolumeOperationKind::Backup | VolumeOperationKind::OfflineBackup => {
-            save::back_up(job).await
-        }
+        VolumeOperationKind::Backup => back_up_online(job).await,
+        VolumeOperationKind::OfflineBackup => save::back_up(job).await,
         VolumeOperationKind::Copy => copy::fill(job).await.map(|()| String::new()),
         VolumeOperationKind::Restore => restore::stage(job).await,
         VolumeOperationKind::Convert => convert::copy(job).await.map(|()| String::new()),

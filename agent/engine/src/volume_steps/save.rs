@@ -105,12 +105,6 @@ pub(super) async fn back_up(job: &Job) -> Result<String, StepError> {
             contents
         }
         (Kind::Backup, _) => Contents::default(),
-        // A leader with protocol version 9 has no step after the services have started again.
-        (_, VolumePhase::Online) if operation.jobs.is_empty() => {
-            return check_repositories(job).await.map(|()| String::new());
-        }
-        // Such an operation also takes no local copies.
-        _ if operation.jobs.is_empty() => Contents::default(),
         // The last step uploads the copies that the earlier steps have made.
         _ if operation.captured => take_over(job).await?,
         // While the services still run, copy most of the data.
@@ -202,7 +196,7 @@ async fn update_copies(
     .await
 }
 
-/// Creates the snapshots, and returns the outcome in the format of protocol version 9. A failure
+/// Creates the snapshots, and returns the last ID and its warnings as the outcome. A failure
 /// does not skip the other volumes, unless each would wait for a server that does not answer.
 async fn upload(job: &Job, contents: &Contents) -> Result<String, StepError> {
     let names: Vec<String> = job.step.volumes.keys().cloned().collect();

@@ -29,6 +29,16 @@ pub(super) struct SavedPosition {
     pub(super) saved_at_seconds: u64,
 }
 
+/// Creates the position file that a copy of release 0.2 in `dir` lacks, so that later writes need no
+/// disk space.
+pub fn create_position_file(dir: &Path) {
+    let mut file = PositionFile::new(dir);
+    if matches!(file.path.try_exists(), Ok(false)) {
+        // The copy is usable without the file, and `save` tries again.
+        let _ = file.reset();
+    }
+}
+
 pub(super) struct PositionFile {
     path: PathBuf,
     file: SectorFile<SavedPosition>,
@@ -47,14 +57,6 @@ impl PositionFile {
 
     pub(super) fn reset(&mut self) -> Result<(), Error> {
         self.file.write(&SavedPosition::default())
-    }
-
-    /// Creates the file for a copy from release 0.2.0, so that later writes need no disk space.
-    pub(super) fn create_if_missing(&mut self) {
-        if matches!(self.path.try_exists(), Ok(false)) {
-            // The copy is usable without the file, and `save` tries again.
-            let _ = self.reset();
-        }
     }
 
     /// Writes a changed position, unless the last write was in the same epoch and is very recent.

@@ -159,8 +159,8 @@ impl Proxy {
         claimed
     }
 
-    /// Drops the claims of running containers on ports that they no longer publish. Managers before
-    /// protocol version 10 change the ports of running tasks.
+    /// Drops the claims of running containers on ports that they no longer publish. A stored claim
+    /// may list ports that have changed since.
     pub(super) fn prune_claims(&mut self) {
         for (task, claim) in &mut self.claims {
             let services = self.requests.services_of(task);

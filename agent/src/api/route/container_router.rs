@@ -17,7 +17,7 @@ use shoal_manager::ca::Credentials;
 use shoal_proto::v1::{
     CreateContainerRequest, ErrorReason, Health, RemoveContainerRequest, TaskState,
 };
-use shoal_proto::{Feature, NodeId, PROTOCOL_VERSION, StatusExt};
+use shoal_proto::{NodeId, PROTOCOL_VERSION, StatusExt};
 use shoal_rpc::auth::Principal;
 use shoal_rpc::client::EXACT_CONTAINER_KEY;
 use shoal_rpc::dial::{describe_unreachable, node_endpoint};
@@ -314,9 +314,7 @@ impl ContainerRouter {
         let Some(store) = self.role.running().map(|manager| manager.store()) else {
             return Ok(request);
         };
-        let node = lookup::node(&store, node).ok();
-        let node = node.filter(|node| Feature::RunWithoutTask.is_in(node.description.protocol));
-        let Some(node) = node.map(|node| node.id) else { return Ok(request) };
+        let Ok(node) = lookup::node(&store, node).map(|node| node.id) else { return Ok(request) };
 
         let (mut head, body) = request.into_parts();
         let (message, rest) = split_first_message(body, MAX_FIRST_MESSAGE_LEN).await?;

@@ -84,8 +84,6 @@ impl Blobs for BlobServer {
             data: part.data,
             size: part.size,
             owners: part.owners,
-            // Release 0.2 otherwise derives the owners from the name that it has requested.
-            knows_owners: true,
         });
         if let Some(turn) = turn {
             response.extensions_mut().insert(Arc::new(turn));

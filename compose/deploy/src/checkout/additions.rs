@@ -39,9 +39,6 @@ pub struct Additions {
     /// A compose file to merge over those of the commit. Empty if there is none.
     #[prost(string, tag = "4")]
     pub override_file: String,
-    /// See [`ProjectSource::has_earlier_rules`](crate::ProjectSource::has_earlier_rules).
-    #[prost(bool, tag = "5")]
-    pub has_earlier_rules: bool,
 }
 
 impl Additions {

@@ -1,5 +1,6 @@
-//! Finds the settings of a Git source that have no effect, and the differences from what release 0.2
-//! would have deployed. No description contains the value of a variable.
+//! Finds the settings of a Git source that have no effect.
+//!
+//! No description contains the value of a variable.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use shoal_compose::{SourceFile, Stack, dotenv};
 use shoal_proto::v1::{
-    ComposeProject, GitDomain, GitSettingKind, IneffectiveSetting, ServiceSpec, StackService,
+    ComposeProject, GitDomain, GitSettingKind, IneffectiveSetting, StackService,
 };
 
 use super::layout::Layout;
@@ -173,45 +174,4 @@ fn serves(service: &StackService, domain: &GitDomain) -> bool {
     let is_selected = domain.service.is_empty() || domain.service == service.name;
     let mut routes = service.spec.iter().flat_map(|spec| &spec.routes);
     is_selected && routes.any(|route| route.host == domain.host && route.port == domain.port)
-}
-
-/// Describes how `stack` differs from `earlier`, which is what release 0.2 makes of the same commit.
-/// If that release cannot load it, each of the `stored` variables that a service gets may be new.
-pub(super) fn rule_differences(
-    earlier: Option<&Stack>,
-    stack: &Stack,
-    stored: &Variables,
-) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    for service in &stack.spec.services {
-        let name = &service.name;
-        let mut old_services = earlier.iter().flat_map(|earlier| &earlier.spec.services);
-        let old = old_services.find(|old| old.name == *name);
-        let old_environment = old.map(environment).unwrap_or_default();
-
-        for (variable, value) in environment(service) {
-            let is_suspect = earlier.is_some() || stored.contains_key(variable);
-            let verb = match old_environment.get(variable) {
-                Some(old_value) if *old_value == value => continue,
-                Some(_) => "changes",
-                None if is_suspect => "sets",
-                None => continue,
-            };
-            found.insert(format!(
-                "{verb} {variable} in service {name}, because .env now has the stored variables"
-            ));
-        }
-        if earlier.is_some() && old.map(other_settings) != Some(other_settings(service)) {
-            found
-                .insert(format!("changes service {name}, because more variables now have a value"));
-        }
-    }
-    found
-}
-
-/// Returns the spec of a service without its environment.
-fn other_settings(service: &StackService) -> ServiceSpec {
-    let mut spec = service.spec.clone().unwrap_or_default();
-    spec.task.get_or_insert_default().container.get_or_insert_default().env.clear();
-    spec
 }

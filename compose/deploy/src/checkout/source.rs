@@ -1,6 +1,6 @@
 //! The [`ProjectSource`] for a commit.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use parking_lot::Mutex;
 use shoal_compose::{Errors, LoadOptions, ServiceBuild, SourceFile, Stack};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::file_entry::Content;
@@ -25,7 +24,7 @@ use super::layout::Layout;
 use super::tree::{Node, Observer, Tree};
 use super::variables::StoredVariables;
 use crate::build::Job;
-use crate::stored_source::{ENV_FILE, relative};
+use crate::stored_source::ENV_FILE;
 use crate::upload::{Environment, limits};
 use crate::{
     ArchiveWriter, DeployError, FileWalker, MAX_TREE_SIZE, ProjectEntry, ProjectSource,
@@ -34,7 +33,7 @@ use crate::{
 
 /// Maximum size of a compose file, an env file or a Dockerfile.
 pub(super) const MAX_TEXT_BYTES: usize = 4 << 20;
-/// Maximum number of findings of each kind in a request, which is more than the leader lists.
+/// Maximum number of findings in a request, which is more than the leader lists.
 const MAX_FINDINGS: usize = 200;
 
 /// The project in a commit.
@@ -46,8 +45,6 @@ pub(crate) struct Checkout {
     environment: Environment,
     variables: StoredVariables,
     ineffective_settings: Vec<IneffectiveSetting>,
-    /// The differences from what release 0.2 would deploy, if the source is from that release.
-    rule_differences: Option<Mutex<BTreeSet<String>>>,
     /// The number of the sync and the commit that it deploys.
     pub(super) sync: (u64, GitCommit),
     /// The hash of each built image's inputs, by its first tag.
@@ -77,15 +74,10 @@ impl Checkout {
         let variables =
             StoredVariables::new(&tree, stored, [&base, &layout.dir], &project.env_files);
         let read = |path: &str| variables.read_text(&tree, path);
-        let earlier = additions
-            .has_earlier_rules
-            .then(|| layout.load(name, &|path| read_text(&tree, path)).ok());
 
         let mut layout = layout.with_own_env_file(&tree, &base, &project)?;
         let mut stack = layout.load_with_home(name, &read)?;
         limits::check_stack(&stack)?;
-        let differences = earlier
-            .map(|earlier| findings::rule_differences(earlier.as_ref(), &stack, &variables.values));
 
         // Only the loaded project shows which service a domain belongs to.
         if let Some(file) = additions.domains_file(&layout.dir, &stack)? {
@@ -115,13 +107,9 @@ impl Checkout {
             environment: layout.environment,
             variables,
             ineffective_settings: ineffective,
-            rule_differences: differences.map(Mutex::new),
             sync: Default::default(),
             build_inputs: BTreeMap::new(),
         };
-        for path in written.iter().map(|path| relative(&checkout.dir, path)) {
-            checkout.hold_difference(format!("writes the stored variables into the file {path}"));
-        }
         Ok((checkout, stack))
     }
 
@@ -208,26 +196,9 @@ impl ProjectSource for Checkout {
         Some(self.sync.clone())
     }
 
-    fn has_earlier_rules(&self) -> bool {
-        self.rule_differences.is_some()
-    }
-
-    fn hold_difference(&self, description: String) {
-        if let Some(differences) = &self.rule_differences {
-            differences.lock().insert(description);
-        }
-    }
-
     fn git_findings(&self) -> Option<GitSyncFindings> {
-        let mut rule_differences = Vec::new();
-        if let Some(differences) = &self.rule_differences {
-            rule_differences.extend(differences.lock().iter().take(MAX_FINDINGS).cloned());
-        }
         let settings = self.ineffective_settings.iter().take(MAX_FINDINGS);
-        Some(GitSyncFindings {
-            rule_differences,
-            ineffective_settings: settings.cloned().collect(),
-        })
+        Some(GitSyncFindings { ineffective_settings: settings.cloned().collect() })
     }
 
     fn build_inputs(&self, build: &ServiceBuild) -> Option<&str> {

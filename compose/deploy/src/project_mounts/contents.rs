@@ -35,7 +35,6 @@ impl Packed {
 /// The project files of one deploy.
 pub(super) struct Contents {
     pub(super) images: FileImages,
-    uses_images: bool,
     /// The size of each payload so far, by its name.
     payload_bytes: BTreeMap<String, usize>,
     /// The paths that have been read. Several services may mount one path.
@@ -46,7 +45,6 @@ impl Contents {
     pub(super) fn new(cluster: &Cluster<'_>) -> Self {
         Self {
             images: FileImages::new(cluster.deployed),
-            uses_images: cluster.uses_images,
             payload_bytes: BTreeMap::new(),
             listings: BTreeMap::new(),
         }
@@ -76,7 +74,7 @@ impl Contents {
         if fits {
             self.payload_bytes.insert(digest.to_owned(), bytes);
         }
-        fits || !self.uses_images
+        fits
     }
 
     /// Reads a path whose files tasks merge into a volume.
@@ -87,8 +85,8 @@ impl Contents {
         path: &str,
     ) -> io::Result<Packed> {
         let listing = self.list(source, stack, path, Purpose::Merge)?;
-        if listing.fits_payload() || !self.uses_images {
-            let packed = Packed::in_payload(listing.for_payload()?);
+        if listing.fits_payload() {
+            let packed = Packed::in_payload(listing.for_payload());
             if self.reserve_payload(&packed.digest, packed.data.len()) {
                 return Ok(packed);
             }

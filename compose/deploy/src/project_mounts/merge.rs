@@ -146,14 +146,14 @@ impl Merges {
     }
 
     /// Records the files of a volume that was just filled on `node`. Its first task may never start.
-    /// With `is_new`, the node also lets the service's user take the volume.
+    /// The node also lets the service's user take the volume.
     pub(crate) async fn record_seed(
         &self,
         client: &Client,
         volume: &str,
         node: &str,
-        is_new: bool,
     ) -> Result<(), DeployError> {
+        let is_new = true;
         for merge in self.volumes.iter().filter(|merge| merge.request.name == volume) {
             merge.record(client, node, volume, is_new).await?;
         }
@@ -216,8 +216,8 @@ impl Merge {
         errors: &mut Errors,
         notices: &mut Vec<Event>,
     ) {
-        use FileAction::{Conflict, Delete, Overwrite, TooLarge, Write};
-        for action in [Conflict, TooLarge, Delete, Overwrite, Write] {
+        use FileAction::{Conflict, Delete, Overwrite, Write};
+        for action in [Conflict, Delete, Overwrite, Write] {
             let names: Vec<String> = actions
                 .iter()
                 .filter(|(_, found)| *found == action)
@@ -267,10 +267,6 @@ impl Merge {
             FileAction::Delete if !self.may_delete => {
                 format!("the project no longer has {files}; {overwrite}")
             }
-            FileAction::TooLarge => format!(
-                "{files} changed, but the mounted path is too large to deliver that until all \
-                 nodes are upgraded; copy the changes with \"ctl cp\""
-            ),
             _ => return None,
         })
     }

@@ -63,17 +63,11 @@ pub(super) fn store_paths(
                 (location, needs_seed.then_some(seed))
             }
             _ if is_too_large => {
-                let snapshot = finder.snapshot_unless_image(path).map_err(|error| {
+                let kept = finder.unchanged_snapshot(path).map_err(|error| {
                     path.diagnostic(format!("cannot read {}: {error}", path.path))
                 })?;
-                match snapshot {
-                    Some(snapshot) => snapshot,
-                    None if cluster.uses_images => {
-                        *delivery = Delivery::ImageCopy;
-                        continue;
-                    }
-                    None => continue,
-                }
+                *delivery = kept.map_or(Delivery::ImageCopy, Delivery::Stored);
+                continue;
             }
             _ => continue,
         };
@@ -315,17 +309,11 @@ impl<S: ProjectSource> Finder<'_, S> {
         Location::Volume { name, subpath: self.subpath(root) }
     }
 
-    /// Returns the volume for a large read-only path, as release 0.2 creates it. Once images are
-    /// available, only a volume with unchanged files stays, so that an upgrade restarts nothing.
-    fn snapshot_unless_image(
-        &self,
-        path: &ProjectPath,
-    ) -> io::Result<Option<(Location, Option<Seed>)>> {
+    /// Returns the volume in which release 0.2 has stored a large read-only path, if the files are
+    /// unchanged. Moving them to an image would replace the tasks.
+    fn unchanged_snapshot(&self, path: &ProjectPath) -> io::Result<Option<Location>> {
         let service = service_of(&self.stack.spec, path).filter(|service| !is_global(service));
         let Some(service) = service else { return Ok(None) };
-        if !self.cluster.uses_images {
-            return self.snapshot(&path.path).map(Some);
-        }
 
         let old = self.cluster.previous.iter().find(|old| {
             old.service == service.name
@@ -333,29 +321,21 @@ impl<S: ProjectSource> Finder<'_, S> {
                 && is_project_version(&self.stack.spec.name, &old.volume)
         });
         let Some(old) = old else { return Ok(None) };
-        Ok(match self.snapshot(&path.path)? {
-            (Location::Snapshot { name, subpath }, None) if name == old.volume => {
-                Some((Location::Snapshot { name, subpath }, None))
-            }
-            _ => None,
-        })
+
+        let name = self.snapshot_name(&path.path)?;
+        let is_unchanged = name == old.volume && self.cluster.has_volume(&name);
+        Ok(is_unchanged.then(|| Location::Snapshot { name, subpath: self.subpath(&path.path) }))
     }
 
-    /// Returns a volume that is named after the contents of `path`, and its seed if it is new.
-    fn snapshot(&self, path: &str) -> io::Result<(Location, Option<Seed>)> {
+    /// Returns the name of the volume that has the present contents of `path`.
+    fn snapshot_name(&self, path: &str) -> io::Result<String> {
         let mut hasher = HashWriter(Sha256::new());
         let with_times = false;
         let write_archive = self.source.archive(self.stack, path, with_times)?;
         write_archive(&mut hasher)?;
 
-        let name = format!(
-            "{}.{}",
-            self.volume_name(path),
-            hex(&hasher.0.finalize()[..PROJECT_VERSION_BYTES])
-        );
-        let seed = (!self.cluster.has_volume(&name))
-            .then(|| Seed { volume: name.clone(), path: path.to_owned() });
-        Ok((Location::Snapshot { name, subpath: self.subpath(path) }, seed))
+        let version = hex(&hasher.0.finalize()[..PROJECT_VERSION_BYTES]);
+        Ok(format!("{}.{version}", self.volume_name(path)))
     }
 }
 

@@ -25,10 +25,6 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
     ) -> Option<Vec<u8>> {
         let cluster = self.cluster;
         let is_per_node = self.per_node.iter().any(|outer| below(outer, &path.path).is_some());
-        // In release 0.2, these volumes start empty.
-        if is_per_node && !cluster.uses_images {
-            return None;
-        }
 
         let mut previous = cluster.previous.iter();
         let old = previous.find(|old| old.volume == mount.volume && old.subpath == mount.subpath);
@@ -55,7 +51,7 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
         let Packed { digest, data, files, has_image } = match packed {
             Ok(packed) => packed,
             Err(error) => {
-                let is_accepted = !is_from_git && (is_untracked || !cluster.uses_images);
+                let is_accepted = !is_from_git && is_untracked;
                 let reason = error.to_string();
                 self.merges.unlisted.push(Unlisted { path: path.clone(), reason, is_accepted });
                 return None;
@@ -63,14 +59,6 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
         };
 
         let had_image = self.contents.images.contains(old_digest);
-        let gains_files = (is_untracked && !files.files.is_empty()) || (has_image && !had_image);
-        if old.is_some() && gains_files {
-            self.source.hold_difference(format!(
-                "delivers all committed files of {} to service {}",
-                mount.path, mount.service
-            ));
-        }
-
         let can_restore = had_image || old.is_some_and(|old| !old.stored_digest.is_empty());
         let has_visible_files = files.files.iter().any(|file| !file.path.starts_with('.'));
         self.merges.volumes.push(Merge {
@@ -88,7 +76,7 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
             },
         });
         mount.digest = digest;
-        mount.is_committed = is_from_git && cluster.uses_images;
+        mount.is_committed = is_from_git;
         Some(data)
     }
 
@@ -145,7 +133,7 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
     ) {
         let source = self.source;
         // A commit is compared with the node's files. Another machine's files may be its own data.
-        let is_compared = source.git_sync().is_some() && self.cluster.uses_images;
+        let is_compared = source.git_sync().is_some();
         let follows_commits = is_compared && old.is_some_and(|old| old.is_committed);
         let mut files = VolumeFiles::default();
         if is_compared && source.is_dir(&path.path).is_ok() {

@@ -17,7 +17,6 @@ fn cluster() -> Cluster<'static> {
         previous: &[],
         relocates: false,
         nodes: &[],
-        uses_images: true,
     }
 }
 
@@ -277,13 +276,13 @@ fn backup_policy_can_name_the_volume_of_a_project_path() {
 }
 
 /// Delivers `./dir`, whose one file has `text`, from another host. Returns what carries the files.
-fn carrier(uses_images: bool, deploy: &str, mount: &str, text: &'static str) -> &'static str {
+fn carrier(deploy: &str, mount: &str, text: &'static str) -> &'static str {
     let compose =
         format!("services: {{s: {{image: i, deploy: {{{deploy}}}, volumes: ['{mount}']}}}}");
     let mut source = MemoryProject::new(&compose);
     source.files.insert("/shop/dir/file", text);
     let mut stack = crate::load(&source, None).unwrap();
-    let remote = Cluster { project_node: None, uses_images, ..cluster() };
+    let remote = Cluster { project_node: None, ..cluster() };
     if deliver(&source, &mut stack, &remote).is_err() {
         return "error";
     }
@@ -297,21 +296,25 @@ fn carrier(uses_images: bool, deploy: &str, mount: &str, text: &'static str) -> 
 }
 
 #[test]
-fn image_carries_what_a_payload_cannot_once_all_nodes_are_upgraded() {
+fn image_carries_what_a_payload_cannot() {
     let large: &'static str = "x".repeat(crate::MAX_TREE_SIZE + 1).leak();
-    for (deploy, mount, text, upgraded, mixed) in [
-        ("", "./dir:/d", "small", "payload", "payload"),
-        ("", "./dir:/d", large, "image", "payload"),
-        ("", "./dir:/d", "-> other", "image", "payload"),
-        ("", "./dir:/d:ro", "small", "payload", "payload"),
-        ("", "./dir:/d:ro", large, "image", "nothing"),
-        ("replicas: 2", "./dir/file:/f", large, "image", "payload"),
-        ("mode: global", "./dir:/d", "small", "payload", "nothing"),
-        ("mode: global", "./dir:/d", large, "image", "nothing"),
-        ("mode: global", "./dir/file:/f:ro", large, "image", "error"),
-        ("mode: replicated-job", "./dir:/d", large, "image", "payload"),
+    for (deploy, mount, text, expected) in [
+        ("", "./dir:/d", "small", "payload"),
+        ("", "./dir:/d", large, "image"),
+        ("", "./dir:/d", "-> other", "image"),
+        ("", "./dir:/d:ro", "small", "payload"),
+        ("", "./dir:/d:ro", large, "image"),
+        ("replicas: 2", "./dir/file:/f", large, "image"),
+        ("mode: global", "./dir:/d", "small", "payload"),
+        ("mode: global", "./dir:/d", large, "image"),
+        ("mode: global", "./dir/file:/f:ro", large, "image"),
+        ("mode: replicated-job", "./dir:/d", large, "image"),
     ] {
-        let found = [true, false].map(|uses_images| carrier(uses_images, deploy, mount, text));
-        assert_eq!(found, [upgraded, mixed], "{deploy} {mount} with {} bytes", text.len());
+        assert_eq!(
+            carrier(deploy, mount, text),
+            expected,
+            "{deploy} {mount} with {} bytes",
+            text.len()
+        );
     }
 }

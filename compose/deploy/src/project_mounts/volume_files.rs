@@ -155,24 +155,16 @@ impl Listing {
         Ok(Self { files })
     }
 
-    /// Returns whether [`Self::for_payload`] omits nothing.
+    /// Returns whether a payload can hold all entries with their contents.
     pub(super) fn fits_payload(&self) -> bool {
         self.files.len() <= MAX_PAYLOAD_FILES
             && self.files.iter().all(|file| file.content.is_some())
     }
 
-    /// Returns what a payload of release 0.2 has: no symlinks, and only the smallest contents.
-    pub(super) fn for_payload(&self) -> io::Result<VolumeFiles> {
-        let regular = self.files.iter().filter(|file| file.is_regular());
-        let files = regular.map(|file| VolumeFile { size: 0, ..file.clone() }).collect();
-        let payload = VolumeFiles { files };
-
-        if payload.files.len() > MAX_PAYLOAD_FILES || payload.encoded_len() > MAX_TREE_SIZE {
-            return Err(io::Error::other(format!(
-                "more than {MAX_PAYLOAD_FILES} files need an upgrade of all nodes"
-            )));
-        }
-        Ok(payload)
+    /// Returns the files of a listing that [fits a payload](Self::fits_payload).
+    pub(super) fn for_payload(&self) -> VolumeFiles {
+        let files = self.files.iter().map(|file| VolumeFile { size: 0, ..file.clone() });
+        VolumeFiles { files: files.collect() }
     }
 
     /// Returns all entries without their contents.

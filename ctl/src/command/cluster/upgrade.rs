@@ -18,7 +18,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use shoal_proto::units::duration;
-use shoal_proto::v1::{GetClusterRequest, GetIngressRequest, GetUnlockKeyRequest, Node, NodeRole};
+use shoal_proto::v1::{GetClusterRequest, GetUnlockKeyRequest, ListNodesRequest, Node, NodeRole};
 
 use self::health::{Expectation, Snapshot};
 use self::hosts::{HostOptions, Hosts};
@@ -64,11 +64,14 @@ pub(super) async fn run(
     args: Upgrade,
 ) -> anyhow::Result<()> {
     ensure!(args.timeout.as_secs() > 0, "--timeout must be at least 1s");
-    let cluster = Snapshot::load(client).await?;
-    let skipped = args.skip.iter().map(|name| Ok(plan::find(&cluster.nodes, name)?.id.clone()));
+    // The versions come first, because a cluster that is too old cannot answer the other calls.
+    let nodes = client.list(ListNodesRequest::default()).await?;
+    let skipped = args.skip.iter().map(|name| Ok(plan::find(&nodes, name)?.id.clone()));
     let mut expected =
         Expectation { skipped: skipped.collect::<anyhow::Result<_>>()?, ..Default::default() };
-    plan::check_versions(&cluster.nodes, &expected.skipped, VERSION)?;
+    plan::check_versions(&nodes, &expected.skipped, VERSION)?;
+
+    let cluster = Snapshot::load(client).await?;
     let mut hosts = Hosts::new(&args.hosts, connection, &cluster.nodes, args.timeout).await?;
     if args.allow_unhealthy {
         expected.tolerate(&cluster);
@@ -82,11 +85,6 @@ pub(super) async fn run(
     }
 
     print_plan(&pending, &hosts)?;
-    let ingress = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
-    output::warnings(&plan::narrowed_ranges(
-        &cluster,
-        &ingress.settings.unwrap_or_default().trusted_proxies,
-    ));
     output::warnings(&plan::warnings(&cluster));
 
     for node in &pending {

@@ -69,7 +69,6 @@ impl ServiceTemplate {
     ) -> Result<Self, String> {
         let service_spec = service.spec();
         let task = service_spec.task();
-        let joins_task = target_node.needs_task && !all_attachable(task, networks);
         let mut spec = ContainerSpec {
             // Clients that look up the service by these names must not reach this container.
             name: String::new(),
@@ -91,17 +90,12 @@ impl ServiceTemplate {
                 *mode = NamespaceMode::Container(&target_node.container(other)).to_string();
             }
         }
-        if joins_task {
-            spec.network_mode =
-                NamespaceMode::Container(&target_node.container(&service_spec.name)).to_string();
-        }
 
         let attachment = |network: &NetworkSpec| ContainerNetwork {
             network: network.name.clone(),
             ..ContainerNetwork::default()
         };
-        let networks =
-            task_networks(task, networks).filter(|_| !joins_task).map(attachment).collect();
+        let networks = task_networks(task, networks).map(attachment).collect();
 
         expand_templates(&mut spec, &FirstTask { service, target_node })?;
         Ok(Self {
@@ -307,16 +301,6 @@ mod tests {
             spec.hostname.is_empty() && !spec.tty,
             "the hostname and TTY must not be inherited"
         );
-    }
-
-    #[test]
-    fn joins_first_task_before_upgrade() {
-        let mut target_node = TargetNode::default();
-        target_node.needs_task = true;
-        let mut config = ContainerConfig::default();
-        like(&target_node).apply(&mut config).unwrap();
-        assert_eq!(config.spec.unwrap().network_mode, "container:shop_web.1");
-        assert!(config.networks.is_empty());
     }
 
     #[test]

@@ -12,7 +12,6 @@ use shoal_proto::v1::{
 
 use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
-use crate::command::access_flags::require_narrow_access;
 use crate::command::cluster::edge;
 use crate::ui::{confirm, output, time};
 
@@ -99,7 +98,7 @@ async fn publish(
     }
 
     let tls = args.tls.map(|name| if name == "acme" { RouteTls::Acme } else { RouteTls::Internal });
-    let allow = allow_list(client, args.allow).await?;
+    let allow = allow_list(args.allow);
     let request = SetDashboardDomainRequest { host: host.clone(), tls: tls.map(Into::into), allow };
     client.ingress.set_dashboard_domain(request).await?;
     let waited = args.timeout.or(CERTIFICATE_TIMEOUT).limit(wait(client, args.detach)).await;
@@ -132,12 +131,11 @@ async fn publish(
 }
 
 /// Returns the list that `--allow` sets, or `None` to keep the current list.
-async fn allow_list(client: &mut Client, ranges: Vec<String>) -> anyhow::Result<Option<AllowList>> {
+fn allow_list(ranges: Vec<String>) -> Option<AllowList> {
     if ranges.is_empty() {
-        return Ok(None);
+        return None;
     }
-    require_narrow_access(client.transport()).await?;
-    Ok(Some(if ranges == ["all"] { AllowList::default() } else { AllowList { ranges } }))
+    Some(if ranges == ["all"] { AllowList::default() } else { AllowList { ranges } })
 }
 
 /// Prints the dashboard's URL, with the problems and limits of its route.

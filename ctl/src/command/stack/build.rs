@@ -7,9 +7,8 @@ use anyhow::anyhow;
 use clap::{Args, ValueEnum};
 use shoal_compose::{ServiceBuild, Stack};
 use shoal_deploy::build::{self, BuildPolicy, max_parallel, pin, select_builds};
-use shoal_proto::Feature;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{GetInfoRequest, ImageOwner};
+use shoal_proto::v1::ImageOwner;
 
 use super::files::{Files, LoadedStack, ProjectInput};
 use super::project_source::{build_job, report};
@@ -157,10 +156,8 @@ pub(super) async fn before_deploy(
     let mut jobs = build::plan(client, source, stack, policy).await.map_err(report)?;
     let tags: Vec<String> = jobs.iter().flat_map(|job| job.spec.tags.first().cloned()).collect();
 
-    let builder = client.control.get_info(GetInfoRequest {}).await?.into_inner().description;
-    let can_expire = builder.is_some_and(|node| Feature::ExpiringImages.is_in(node.protocol));
     for job in &mut jobs {
-        job.spec.for_deploy = can_expire;
+        job.spec.for_deploy = true;
     }
 
     let previous_tags = match tagging {

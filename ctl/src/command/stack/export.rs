@@ -172,7 +172,7 @@ async fn warn_of_drift(client: &Client, stack: &str) -> anyhow::Result<()> {
 fn omitted<'a>(project: &ComposeProject, source: &'a StackSource) -> BTreeMap<&'a str, String> {
     let mounts = source.mounts.iter().filter(|mount| mount.stored_digest.is_empty()).map(|mount| {
         let reason = match (mount.volume.as_str(), mount.host_path.as_str()) {
-            ("", "") => "too large to store, or has secret files or symlinks, or was deployed by release 0.1".to_owned(),
+            ("", "") => "too large to store, or has secret files or symlinks, or its deploy did not store it".to_owned(),
             ("", path) => format!("mounted from {path} on its node"),
             (volume, _) => format!("in volume {volume}"),
         };

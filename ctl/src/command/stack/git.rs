@@ -20,7 +20,7 @@ use shoal_proto::v1::{
     RemoveGitSourceRequest, SuspendGitSourceRequest, SyncGitSourceRequest,
 };
 use shoal_rpc::client::Transport;
-use tonic::{Code, Status};
+use tonic::Status;
 
 pub(super) use self::configure::{ProjectFiles, RolloutSettings, deploy};
 pub(super) use self::follow::FollowArgs;
@@ -164,10 +164,7 @@ async fn get(client: &Client, stack: &str) -> Result<GetGitSourceResponse, Statu
     Ok(sources(client).get_git_source(request).await?.into_inner())
 }
 
-/// Lists all sources. A manager of release 0.1 has none.
+/// Lists all sources.
 pub(super) async fn list(client: &Client) -> Result<Vec<GitSource>, Status> {
-    match sources(client).list_git_sources(ListGitSourcesRequest {}).await {
-        Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
-        listed => Ok(listed?.into_inner().sources),
-    }
+    Ok(sources(client).list_git_sources(ListGitSourcesRequest {}).await?.into_inner().sources)
 }

@@ -147,9 +147,7 @@ fn describe(status: &VolumeOperationStatus, operation: &VolumeOperation) -> Stri
         }
         (VolumePhase::Committed, _) => format!("Committed; switching to the new copy on {target}"),
         (_, Kind::Switch) => format!("Switching {volumes} to {target}"),
-        (VolumePhase::Offline, _) if operation.backup.is_none() => {
-            "Copying the remaining changes".to_owned()
-        }
+        (VolumePhase::Offline, _) => "Copying the remaining changes".to_owned(),
         (_, Kind::Move | Kind::Unspecified) => {
             format!("Copying {volumes} from {} to {target}", status.source_node_name)
         }

@@ -8,7 +8,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1::{
-    ClusterVolume, ErrorReason, GetNodeImpactRequest, MoveVolumeRequest, VolumeOperation,
+    ClusterVolume, ErrorReason, GetNodeImpactRequest, MoveVolumeRequest,
     VolumeOperationKind as Kind, VolumeOperationStatus, VolumeState,
 };
 use tonic::Code;
@@ -89,10 +89,7 @@ pub(in crate::command) async fn empty_node(
         let request = MoveVolumeRequest { name: volume.id.clone(), to: String::new(), force };
         match client.control.move_volume(request).await {
             Err(status) if status.code() == Code::FailedPrecondition => {
-                // Release 0.2 neither waits for the volume's operation nor gives a reason.
-                let is_conflict = status.reason() == ErrorReason::OperationConflict
-                    || is_busy(&node_volumes(client, node).await?, &volume.id);
-                if is_conflict {
+                if status.reason() == ErrorReason::OperationConflict {
                     bail!("node {node} was not drained: {}", output::sanitize(status.message()));
                 }
                 output::note(format!("warning: cannot move {}: {}", volume.name, status.message()));
@@ -112,10 +109,4 @@ pub(in crate::command) async fn empty_node(
 async fn node_volumes(client: &mut Client, node: &str) -> anyhow::Result<Vec<ClusterVolume>> {
     let request = GetNodeImpactRequest { node: node.to_owned() };
     Ok(client.control.get_node_impact(request).await?.into_inner().volumes)
-}
-
-/// Returns whether an operation runs on the volume with the given ID.
-fn is_busy(volumes: &[ClusterVolume], id: &str) -> bool {
-    let volume = volumes.iter().find(|volume| volume.id == id);
-    volume.and_then(|volume| volume.operation.as_ref()).is_some_and(VolumeOperation::is_running)
 }

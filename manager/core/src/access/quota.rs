@@ -212,9 +212,7 @@ impl Policy<'_> {
         let grants: Vec<Grant> = self.grants().collect();
         for volume in store.volumes() {
             if self.counts_volume(volume, &grants) {
-                let job = volume.operation.as_ref().and_then(|operation| operation.backup.as_ref());
-                let job = job.map_or(0, |job| job.encoded_len());
-                usage.add_current(stored(volume.name.len() + job, 1));
+                usage.add_current(stored(volume.name.len(), 1));
             }
         }
         usage

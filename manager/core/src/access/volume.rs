@@ -4,7 +4,6 @@
 //! are both named `a_b_c`. The stack that declares a volume owns it. After that stack is removed,
 //! the label that the nodes keep with the data decides.
 
-use shoal_proto::Feature;
 use shoal_proto::api::git_source::USER_PREFIX;
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{
@@ -111,7 +110,7 @@ impl Policy<'_> {
     }
 
     /// Checks the removal of `x-shoal-backup` from data that stays in the stack. Without a cluster
-    /// policy it needs no grant, as in protocol version 9.
+    /// policy it needs no grant.
     pub(super) fn check_removed_backups(
         &self,
         old: &[StackVolume],
@@ -344,10 +343,7 @@ impl Policy<'_> {
         let mut stacks = self.access.stacks.clone();
         stacks.retain(|pattern| !is_guarded(pattern));
 
-        // An older node would ignore the limit.
-        let mut protocols = self.store.nodes().map(|node| node.description.protocol);
-        let is_enforced = protocols.all(|protocol| Feature::KeptAnonymousVolumes.is_in(protocol));
-        if anonymous_creator(&name).is_none() || stacks.is_empty() || !is_enforced {
+        if anonymous_creator(&name).is_none() || stacks.is_empty() {
             return Err(denied);
         }
         Ok(VolumeRequest { name, stacks })

@@ -30,7 +30,7 @@ use shoal_proto::v1::AlertCondition::{
 use shoal_proto::v1::{
     AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState, RemedyKind,
 };
-use shoal_proto::{Advice, AlertId, Feature, Timestamp, advice};
+use shoal_proto::{Advice, AlertId, Timestamp, advice};
 
 pub(super) use host::is_urgent;
 
@@ -43,7 +43,6 @@ use crate::rules::lockout::lockout;
 use crate::rules::network_path;
 use crate::rules::node_shutdown::RETURN_TIMEOUT;
 use crate::rules::settings::Settings;
-use crate::rules::version::cluster_protocol;
 use crate::store::text::truncate;
 use crate::store::{Alert, Certificate, Meta, Node, Service, Store};
 
@@ -200,15 +199,10 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Returns the problems that were found, without what some manager could not store.
+    /// Returns the problems that were found.
     fn finish(mut self) -> BTreeMap<ProblemKey, Problem> {
         self.fold_effects();
-        let mut problems = std::mem::take(&mut self.problems);
-        problems.retain(|(condition, _), _| self.supports(*condition));
-        if !Feature::AlertRemedies.is_in(cluster_protocol(self.store)) {
-            problems.values_mut().for_each(|problem| problem.alert.remedies.clear());
-        }
-        problems
+        self.problems
     }
 
     /// Records a problem, replacing any earlier problem with the same condition and subject.
@@ -234,58 +228,6 @@ impl Scan<'_> {
         step: impl Into<Advice>,
     ) -> &mut Problem {
         self.add(problem(condition, subject, text, step))
-    }
-
-    /// Returns whether all managers can store an alert with this condition.
-    fn supports(&self, condition: AlertCondition) -> bool {
-        let protocol = cluster_protocol(self.store);
-        match condition {
-            AlertCondition::OperationFailed => Feature::OperationRecords.is_in(protocol),
-            AlertCondition::MirrorDifferent | AlertCondition::MirrorFilesystem => {
-                Feature::MirrorChecks.is_in(protocol)
-            }
-            AlertCondition::JobSkipped => Feature::JobLimits.is_in(protocol),
-            AlertCondition::BackupLost | AlertCondition::BackupUnrecorded => {
-                Feature::SnapshotRecords.is_in(protocol)
-            }
-            // No wildcard: a new condition must state which protocol version it needs.
-            AlertCondition::Unspecified
-            | AlertCondition::QuorumLost
-            | AlertCondition::NodeDown
-            | AlertCondition::ManagerUnreachable
-            | AlertCondition::DiskNearlyFull
-            | AlertCondition::CrashLoop
-            | AlertCondition::OomKill
-            | AlertCondition::ServiceUnhealthy
-            | AlertCondition::ServiceUnschedulable
-            | AlertCondition::DeployFailed
-            | AlertCondition::JobFailed
-            | AlertCondition::BackupFailed
-            | AlertCondition::CertificateFailed
-            | AlertCondition::LogShippingFailed
-            | AlertCondition::IngressFailed
-            | AlertCondition::NetworkPathBroken
-            | AlertCondition::RouteFailing
-            | AlertCondition::ServiceDown
-            | AlertCondition::DiskFull
-            | AlertCondition::BackupOverdue
-            | AlertCondition::VolumeOperationSlow
-            | AlertCondition::BackupInconsistent
-            | AlertCondition::BackupDamaged
-            | AlertCondition::BackupCheckFailed
-            | AlertCondition::EdgeDown
-            | AlertCondition::HostWarning
-            | AlertCondition::HostError
-            | AlertCondition::AddressDown
-            | AlertCondition::MirrorDegraded
-            | AlertCondition::MirrorWaiting
-            | AlertCondition::SyncFailed
-            | AlertCondition::SourceUnreachable
-            | AlertCondition::ApprovalRequired
-            | AlertCondition::SyncHeld
-            | AlertCondition::ImageUpdateFailed
-            | AlertCondition::ImageCheckFailed => true,
-        }
     }
 
     /// Reports a failure whose cause may involve the output of a command in a container.

@@ -272,7 +272,8 @@ fn command_output_is_queued_only_for_notifiers_that_ask_for_it() {
     volume.operation = Some(v1::VolumeOperation {
         kind: v1::VolumeOperationKind::Backup.into(),
         phase: v1::VolumePhase::Failed.into(),
-        backup: Some(v1::BackupJob { policy: Some(policy), ..Default::default() }),
+        jobs: [("data".to_owned(), v1::BackupJob { policy: Some(policy), ..Default::default() })]
+            .into(),
         ..Default::default()
     });
     volume.backup.error = "OUTPUT".to_owned();

@@ -110,24 +110,6 @@ pub(super) fn for_task(store: &Store, service: &Service, task: &Task) -> Vec<Por
     ports
 }
 
-/// Returns the tasks of the current spec version whose records lack its fixed host-mode ports, with
-/// those ports. Managers before protocol version 10 changed the ports of running tasks without
-/// recording them.
-pub(super) fn corrected_tasks(store: &Store, service: &Service) -> Vec<Task> {
-    let fixed = || service.spec.ports.iter().filter(|port| port.is_fixed_host_port());
-    let outdated = store.service_tasks(service.id).filter(|task| {
-        task.spec_version == service.spec_version
-            && task.state() > TaskState::New
-            && task.holds_resources()
-            && !task.ports.iter().filter(|port| port.is_fixed_host_port()).eq(fixed())
-    });
-    let corrected = outdated.map(|task| {
-        let others = task.ports.iter().filter(|port| !port.is_fixed_host_port());
-        Task { ports: others.chain(fixed()).cloned().collect(), ..(**task).clone() }
-    });
-    corrected.collect()
-}
-
 /// Returns an agent's port that rules out `port`, and its node. An ingress port must be free on
 /// every node, and a host-mode port on at least one.
 pub(crate) fn find_agent_port<'a>(

@@ -611,11 +611,6 @@ fn task_records_list_the_host_ports_of_their_spec_version() {
     cluster.put(web.clone());
     cluster.put(task(1, &web, 1));
     allocate(&mut allocator, &mut cluster);
-    // Release 0.1 changed the port within the spec version.
-    spec_of(&mut web).ports = vec![host_port(7001)];
-    cluster.put(web.clone());
-    allocate(&mut allocator, &mut cluster);
-    assert_eq!(cluster.task(1).ports, [host_port(7001)]);
 
     // A task of the old version is replaced during an update.
     cluster.put(task(2, &web, 2));
@@ -625,7 +620,7 @@ fn task_records_list_the_host_ports_of_their_spec_version() {
     cluster.put(task(3, &web, 3));
     allocate(&mut allocator, &mut cluster);
     let ports = [1, 2, 3].map(|number| cluster.task(number).ports.clone());
-    assert_eq!(ports, [7001, 7001, 7002].map(|number| vec![host_port(number)]));
+    assert_eq!(ports, [7000, 7000, 7002].map(|number| vec![host_port(number)]));
 }
 
 #[test]

@@ -54,7 +54,7 @@ pub(super) fn detect(review: &mut Review<'_>) {
 /// Returns the time of the data that the change set gives to the volume, now or by an operation.
 fn time_of_new_data(review: &Review<'_>, volume: &Volume) -> Option<Timestamp> {
     if let Some(operation) = review.started_operation(volume) {
-        return data_time::of_operation(review.after, volume, operation);
+        return data_time::of_operation(volume, operation);
     }
     let old = review.before.volume(volume.id)?;
     volume.backup.rewound_to.filter(|_| old.copy_id != volume.copy_id)

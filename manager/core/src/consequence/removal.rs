@@ -5,16 +5,13 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use shoal_proto::Feature;
-use shoal_proto::api::time::system_time;
-
 use super::{Kind, Origin, Review};
 use crate::store::{Key, Service};
 
 pub(super) fn detect(review: &mut Review<'_>) {
     for (old, new) in review.services() {
         // The volumes of a job belong to one run.
-        if new.is_none() && !old.is_job() && !undoes_creation(review, old) {
+        if new.is_none() && !old.is_job() {
             anonymous_volumes(review, old);
         }
     }
@@ -25,16 +22,7 @@ pub(super) fn detect(review: &mut Review<'_>) {
     }
 }
 
-/// Returns whether an automatic rollback removes a service that the failed deploy has created.
-fn undoes_creation(review: &Review<'_>, service: &Service) -> bool {
-    let stack = service.stack.and_then(|id| review.before.stack(id));
-    let deployed_at = stack.and_then(|stack| stack.rollout.as_ref()?.started_at);
-    let is_new =
-        deployed_at.is_some_and(|at| system_time(&service.meta.created_at) >= system_time(&at));
-    is_new && review.request.origin == Origin::AutomaticRollback
-}
-
-/// Reports what each node does with the anonymous volumes of a removed service.
+/// Reports the anonymous volumes of a removed service, which their nodes keep.
 fn anonymous_volumes(review: &mut Review<'_>, service: &Service) {
     let Review { before, request, .. } = *review;
     let name = &service.spec.name;
@@ -48,10 +36,7 @@ fn anonymous_volumes(review: &mut Review<'_>, service: &Service) {
     let nodes: BTreeSet<_> = holders.filter_map(|task| task.node).collect();
     for node in nodes.into_iter().filter_map(|id| before.node(id)) {
         let volumes = format!("the anonymous volumes of service {name} on node {}", node.spec.name);
-        if !Feature::KeptAnonymousVolumes.is_in(node.description.protocol) {
-            let description = format!("deletes {volumes} (upgrade the node to keep them)");
-            review.add(Kind::AnonymousVolume, name, &description);
-        } else if !will_be_deleted {
+        if !will_be_deleted {
             let description = format!(
                 "keeps {volumes} unless they are empty; delete them there with \"ctl volume prune\""
             );

@@ -18,7 +18,7 @@ pub(super) fn keep(
     set_replicas(spec, requested);
     let current = replicas(&old.spec).filter(|count| *count > 0 && !old.removing)?;
     let previous = store.declaration(old)?;
-    // Release 0.1 did not record whether a count of one came from the file.
+    // API clients and old revisions may not say whether a count of one came from the file.
     let had_default = || previous.spec.as_ref().and_then(replicas) == Some(1);
     if current == requested || !previous.replicas_omitted.unwrap_or_else(had_default) {
         return None;

@@ -66,7 +66,7 @@ pub fn keep_rotated_secrets(
 
 /// Returns the ID of the version of a secret that the stack's project last supplied.
 fn last_supplied<'a>(store: &'a Store, stack: &'a Stack, name: &str) -> Option<&'a String> {
-    // Release 0.1 did not record it, but always deployed the project's value.
+    // Without a record, the latest revision has the project's value.
     stack.spec.project_secrets.get(name).or_else(|| {
         let latest = store.stack_revisions(stack.id).next_back()?;
         let mut payloads = latest.snapshot.payloads.iter();

@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{HttpRoute, RouteTls, ServiceSpec};
 
 use super::validate::invalid;
 use super::{DeployError, SpecError};
 use crate::rules::ingress::{self, backends};
-use crate::rules::version::require_on_all_nodes;
 use crate::store::{Change, Changes, Claim, Conflict, Key, Object, Service, Store};
 
 /// Length of a bcrypt hash in its text form.
@@ -17,8 +15,6 @@ const BCRYPT_LEN: usize = 60;
 /// Warns about the working routes that `changes` moves to a port which only new tasks will open, if
 /// the running tasks cannot keep their port.
 pub(super) fn moved_port_warnings(store: &Store, changes: &Changes) -> BTreeSet<String> {
-    // The proxies of release 0.2 know only one port per route.
-    let is_upgraded = require_on_all_nodes(store, Feature::PortGate).is_ok();
     let mut warnings = BTreeSet::new();
     for change in changes.as_slice() {
         let Change::Put { object: Object::Service(new), .. } = change else { continue };
@@ -28,7 +24,7 @@ pub(super) fn moved_port_warnings(store: &Store, changes: &Changes) -> BTreeSet<
         }
 
         for moved in ingress::health::moved_routes(store, old, new) {
-            if is_upgraded && moved.keeps_former_port {
+            if moved.keeps_former_port {
                 continue;
             }
             let HttpRoute { host, port, .. } = moved.route;

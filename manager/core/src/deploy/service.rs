@@ -71,7 +71,7 @@ pub fn create_service(
 ) -> Result<ServiceId, DeployError> {
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
-    validate::features(store, &spec)?;
+    super::upgrade_gate::check(store, &spec)?;
     validate::image_update_policy(None, &spec)?;
     if let Some(other) = store.service_by_name(&spec.name) {
         let name = spec.name;
@@ -117,7 +117,7 @@ pub fn update_service(
     validate::service(&spec, context.now)?;
     let stack = service.stack.and_then(|id| store.stack(id)).map(Arc::as_ref);
     validate::image_update_policy(stack, &spec)?;
-    validate::features(store, &spec)?;
+    super::upgrade_gate::check(store, &spec)?;
     validate::immutable_fields(service, &spec)?;
 
     resolve_names(store, &mut spec, context, changes)?;

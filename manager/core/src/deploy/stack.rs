@@ -101,7 +101,7 @@ fn validate_and_round_sizes(
 ) -> Result<(), DeployError> {
     validate::stack(spec, now)?;
     for service in spec.services.iter().flat_map(|declared| &declared.spec) {
-        validate::features(store, service)?;
+        super::upgrade_gate::check(store, service)?;
     }
     backup::check_stack(store, spec, now)
         .map_err(|(name, error)| DeployError::Backup { name, error })?;

@@ -10,7 +10,6 @@ use std::time::SystemTime;
 
 use ipnet::IpNet;
 
-use shoal_proto::Feature;
 use shoal_proto::net::port::format_range;
 use shoal_proto::net::{dual_stack, interface, resolver};
 use shoal_proto::spec::http_check::HttpTarget;
@@ -24,8 +23,7 @@ use shoal_proto::v1::{
 use super::{DeployError, STACK_LABEL};
 use crate::network;
 use crate::rules::name::{NAME_RULE, is_name};
-use crate::rules::version;
-use crate::store::{Service, Stack, Store};
+use crate::store::{Service, Stack};
 
 /// Maximum number of replicas per service. A generous limit that guards against typos.
 const MAX_REPLICAS: u64 = 100_000;
@@ -59,16 +57,6 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
     }
     declared_services(spec, now)?;
     ports_of_services(spec)
-}
-
-/// Checks that all managers can store the service's settings, and that all nodes can apply them.
-pub(super) fn features(store: &Store, spec: &ServiceSpec) -> Result<(), SpecError> {
-    if spec.job_timeout.is_some() {
-        let object = format!("service {}", spec.name);
-        version::require(store, Feature::JobLimits)
-            .map_err(|error| invalid(&object, format!("timeout: {error}")))?;
-    }
-    super::upgrade_gate::check(store, spec)
 }
 
 fn network_spec(spec: &NetworkSpec) -> Result<(), SpecError> {

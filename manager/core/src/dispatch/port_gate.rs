@@ -9,11 +9,10 @@
 
 use std::sync::Arc;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{HttpRoute, PortGate, TaskSpec, TaskState, UpdateState};
 
 use crate::rules::ingress::former_routes;
-use crate::store::{Service, Store, Task, cluster_protocol};
+use crate::store::{Service, Store, Task};
 
 /// Maximum number of a service's tasks that are examined, besides the task's predecessors.
 const MAX_EXAMINED_TASKS: usize = 64;
@@ -22,8 +21,7 @@ const MAX_EXAMINED_TASKS: usize = 64;
 pub(super) fn for_task(store: &Store, task: &Task) -> Option<PortGate> {
     let service = store.service(task.service)?;
     let is_routed = service.routes().iter().any(|route| route.target_port().is_some());
-    let is_active = Feature::PortGate.is_in(cluster_protocol(store));
-    if !is_routed || !is_active || service.is_job() || task.state().is_terminal() {
+    if !is_routed || service.is_job() || task.state().is_terminal() {
         return None;
     }
     // From its start on, the task's own status shows which ports it waits for.
@@ -54,7 +52,7 @@ pub(super) fn for_task(store: &Store, task: &Task) -> Option<PortGate> {
         return Some(PortGate { unused_ports, ..PortGate::default() });
     }
 
-    // Release 0.2 forgets the ports of a task that has ended. Its service must be able to return.
+    // The ports of a task that has ended may be unknown. Its service must be able to return.
     let has_run_before =
         others.iter().any(|other| has_same_spec(other) && other.status.run_seconds > 0);
     (!has_run_before).then(PortGate::default)
@@ -102,11 +100,10 @@ fn has_run(task: &Task) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::PROTOCOL_VERSION;
-    use shoal_proto::v1::{ClusterState, RoutedPort};
+    use shoal_proto::v1::RoutedPort;
 
     use super::*;
-    use crate::store::{self, Meta, Revision, RevisionId};
+    use crate::store::{Meta, Revision, RevisionId};
     use crate::testing::{Cluster, service, task};
 
     fn with_routes(ports: &[u32], spec_version: u64) -> Service {
@@ -121,11 +118,8 @@ mod tests {
     }
 
     /// Returns a cluster in which spec 1 routes the ports 80 and 81, and spec 2 adds port 82.
-    fn updating_cluster(protocol: u32) -> (Cluster, Service) {
+    fn updating_cluster() -> (Cluster, Service) {
         let mut cluster = Cluster::default();
-        let state = ClusterState { protocol, ..ClusterState::default() };
-        cluster.put(store::Cluster { meta: Meta::default(), state });
-
         let web = with_routes(&[80, 81, 82], 2);
         cluster.put(web.clone());
         for version in [&with_routes(&[80, 81], 1), &web] {
@@ -155,10 +149,10 @@ mod tests {
             ("new port", vec![(1, vec![open(80), closed(82)])], Some(vec![])),
             ("route added to a running task", vec![(2, vec![closed(82)])], Some(vec![82])),
             ("rollback", vec![(2, vec![closed(81)]), (3, vec![open(81)])], Some(vec![81])),
-            ("restart after release 0.2", vec![(2, vec![])], None),
-            ("update after release 0.2", vec![(1, vec![])], Some(vec![])),
+            ("restart with unknown ports", vec![(2, vec![])], None),
+            ("update with unknown ports", vec![(1, vec![])], Some(vec![])),
         ] {
-            let (mut cluster, web) = updating_cluster(PROTOCOL_VERSION);
+            let (mut cluster, web) = updating_cluster();
             for (number, (spec_version, ports)) in (1..).zip(earlier_tasks) {
                 let mut earlier = Task { spec_version, ..task(number, &web, 1) };
                 earlier.status.routed_ports = ports;
@@ -173,7 +167,7 @@ mod tests {
 
     #[test]
     fn task_waits_for_an_unused_port_to_which_a_route_has_moved() {
-        let (mut cluster, mut web) = updating_cluster(PROTOCOL_VERSION);
+        let (mut cluster, mut web) = updating_cluster();
         Arc::make_mut(&mut web.spec).routes[0].port = 81;
         cluster.put(web.clone());
         let mut earlier = Task { spec_version: 1, ..task(1, &web, 1) };
@@ -192,7 +186,7 @@ mod tests {
             ("first task of an update", UpdateState::Updating, 1, 0, false),
             ("later task of an update", UpdateState::Updating, 2, 0, false),
         ] {
-            let (mut cluster, mut web) = updating_cluster(PROTOCOL_VERSION);
+            let (mut cluster, mut web) = updating_cluster();
             web.update.set_state(state);
             cluster.put(web.clone());
             let mut earlier = Task { spec_version: earlier_version, ..task(1, &web, 1) };
@@ -209,7 +203,7 @@ mod tests {
     #[test]
     fn update_without_a_used_port_waits_for_a_listener_if_there_was_one() {
         for (other_ports, waits) in [(vec![90], true), (vec![], false)] {
-            let (mut cluster, _) = updating_cluster(PROTOCOL_VERSION);
+            let (mut cluster, _) = updating_cluster();
             let web = with_routes(&[80], 2);
             cluster.put(web.clone());
             let mut earlier = Task { spec_version: 1, ..task(1, &web, 1) };
@@ -220,11 +214,5 @@ mod tests {
             let gate = for_task(&cluster.store, &task(9, &web, 1)).unwrap();
             assert_eq!((gate.any_listener, gate.unused_ports.is_empty()), (waits, waits));
         }
-    }
-
-    #[test]
-    fn no_task_waits_until_all_managers_are_upgraded() {
-        let (cluster, web) = updating_cluster(10);
-        assert_eq!(for_task(&cluster.store, &task(1, &web, 1)), None);
     }
 }

@@ -8,13 +8,13 @@ use std::time::{Duration, SystemTime};
 
 use prost::Message;
 use shoal_proto::v1::{Inventory, TaskStatus, TaskStatusUpdate};
-use shoal_proto::{Feature, NodeId, TaskId};
+use shoal_proto::{NodeId, TaskId};
 
 use crate::clock_random::Instant;
 use crate::dispatch::rate_limit::{Limiter, log_write_cost};
 use crate::dispatch::status_validation::{self, ObservedError};
 use crate::node;
-use crate::store::{Change, Observation, Store, cluster_protocol, is_update};
+use crate::store::{Change, Observation, Store, is_update};
 
 /// Maximum number of changes per Raft entry. `MAX_BATCH_BYTES` limits their size, though the last
 /// change may exceed it. Larger entries would delay later writes.
@@ -91,16 +91,12 @@ impl Reports {
         updates: Vec<TaskStatusUpdate>,
         clock: SystemTime,
     ) {
-        let stores_remedies = Feature::AlertRemedies.is_in(cluster_protocol(store));
         for TaskStatusUpdate { task_id, status } in updates {
             let task = task_id.parse().ok().and_then(|id| store.task(id));
             let Some(task) = task.filter(|task| task.node == Some(node)) else { continue };
             let reported =
                 status.and_then(|status| status_validation::sanitize_status(task, status, clock));
-            let Some(mut reported) = reported else { continue };
-            if !stores_remedies {
-                reported.remedy = None;
-            }
+            let Some(reported) = reported else { continue };
 
             let queued = self.tasks.waiting.entry(node).or_default();
             if queued.get(&task.id).is_none_or(|known| is_update(known, &reported)) {

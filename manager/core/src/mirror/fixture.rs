@@ -23,7 +23,6 @@ pub(crate) type Edit = fn(&mut MirrorFixture);
 
 /// The volume `data` in a cluster of three managers, on `node-1` with a standby on `node-2`.
 pub(crate) struct MirrorFixture {
-    pub(crate) protocol: u32,
     pub(crate) volume: Volume,
     pub(crate) primary: MirrorReport,
     pub(crate) standby: MirrorReport,
@@ -38,7 +37,6 @@ impl MirrorFixture {
         volume.mirror = Some(protected_mirror());
 
         let mut fixture = Self {
-            protocol: PROTOCOL_VERSION,
             volume,
             primary: MirrorReport { primary: true, mounted: true, ..connected_report("primary") },
             standby: connected_report("standby"),
@@ -93,7 +91,6 @@ impl MirrorFixture {
     /// Writes the objects to `cluster`.
     pub(crate) fn put(&self, cluster: &mut Cluster) {
         let mut settings = edge_cluster(&[]);
-        settings.state.protocol = self.protocol;
         settings.state.encryption = Some(encryption::new_setting(EncryptionMode::On, 1));
         cluster.put(settings);
 

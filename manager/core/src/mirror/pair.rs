@@ -1,10 +1,9 @@
 //! A mirror's record together with what its two nodes have reported.
 
+use shoal_proto::NodeId;
 use shoal_proto::v1::{MirrorReport, MirrorState, NodeState, VolumeMirror};
-use shoal_proto::{Feature, NodeId};
 
 use super::verification;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Node, Store, Volume};
 use crate::volume::difference;
 
@@ -60,29 +59,13 @@ pub(super) struct Pair<'a> {
     pub(super) mirror: &'a VolumeMirror,
     pub(super) primary: Side<'a>,
     pub(super) standby: Side<'a>,
-    /// Whether all managers keep the fields of [`Feature::MirrorChecks`].
-    pub(super) stores_checks: bool,
 }
 
 impl<'a> Pair<'a> {
     pub(super) fn new(store: &'a Store, volume: &'a Volume) -> Option<Self> {
         let mirror = volume.mirror.as_ref()?;
         let side = |id| Side::new(store, id, mirror);
-        Some(Self {
-            volume,
-            mirror,
-            primary: side(volume.node),
-            standby: side(volume.standby()),
-            stores_checks: Feature::MirrorChecks.is_in(cluster_protocol(store)),
-        })
-    }
-
-    /// Returns whether the managers and both nodes are new enough to compare the copies.
-    pub(super) fn can_check_copies(&self) -> bool {
-        let is_new_enough = |side: Side<'_>| {
-            side.node.is_some_and(|node| Feature::MirrorChecks.is_in(node.description.protocol))
-        };
-        self.stores_checks && is_new_enough(self.primary) && is_new_enough(self.standby)
+        Some(Self { volume, mirror, primary: side(volume.node), standby: side(volume.standby()) })
     }
 
     /// Returns whether a verification has found a difference that is not repaired yet.
@@ -90,7 +73,7 @@ impl<'a> Pair<'a> {
         difference::differs(self.mirror)
     }
 
-    /// Returns whether the standby was admitted without the checks of protocol version 11, and no
+    /// Returns whether the standby was admitted without a comparison of the copies, and no
     /// verification has followed.
     pub(super) fn is_unverified(&self) -> bool {
         let is_compared = verification::compared_at(self.mirror).is_some();
@@ -181,7 +164,7 @@ impl<'a> Pair<'a> {
 
     /// Returns the node that lacks the disk space for the size that the volume asks for. An absent
     /// standby does not hold up the growth.
-    pub(super) fn growth_blocker(&self) -> Option<&'a str> {
+    fn growth_blocker(&self) -> Option<&'a str> {
         let fits = |report: &MirrorReport| report.growable_bytes == self.volume.mirror_bytes;
         if !self.primary.seems(fits) {
             return Some(&self.volume.node_name);

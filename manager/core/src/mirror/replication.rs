@@ -70,12 +70,8 @@ fn advance_standalone(
         enter(mirror, Standalone, format!("the disk of {} has failed", pair.standby_name()));
     } else if !is_replaced && let Some(report) = syncable_standby(pair, timers) {
         begin_sync(mirror, report);
-        mirror.checks_copies = pair.can_check_copies();
-        if mirror.checks_copies {
-            choose_extent(pair, report, mirror, context);
-        } else if pair.stores_checks {
-            verification::forget_comparison(mirror);
-        }
+        mirror.checks_copies = true;
+        choose_extent(pair, report, mirror, context);
     }
 }
 
@@ -114,7 +110,7 @@ fn advance_paired(
     let is_stuck = state == Syncing && is_stuck(pair, timers);
     mirror.excluding = is_stuck || (is_exclusion_planned && !awaits_seal(pair, timers));
     if pair.is_connected() {
-        offer_seal(mirror, is_exclusion_planned && pair.can_check_copies());
+        offer_seal(mirror, is_exclusion_planned);
     }
 }
 
@@ -123,7 +119,6 @@ fn advance_paired(
 fn awaits_seal(pair: &Pair<'_>, timers: &mut Timers) -> bool {
     pair.mirror.state() == Protected
         && !pair.mirror.excluding
-        && pair.can_check_copies()
         && !pair.is_connected()
         && !timers.exceeds(pair.mirror, Timer::Sealing, SEAL_TIMEOUT)
 }
@@ -171,7 +166,7 @@ fn planned_exclusion(pair: &Pair<'_>, is_replaced: bool) -> Option<String> {
         None
     } else if pair.differs() && pair.trusts(pair.primary) {
         Some(format!("the copy on {name} differed, and is being repaired"))
-    } else if pair.can_check_copies() && !pair.mirror.checks_copies {
+    } else if !pair.mirror.checks_copies {
         Some("the copies reconnect for their verification".to_owned())
     } else {
         None

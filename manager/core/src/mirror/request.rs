@@ -2,13 +2,12 @@
 
 use std::time::SystemTime;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{NodeState, VolumeState};
 
 use crate::clock_random::Context;
 use crate::mirror;
-use crate::rules::{lookup, version};
-use crate::store::{Changes, Node, Store, Volume};
+use crate::rules::lookup;
+use crate::store::{Changes, Store, Volume};
 use crate::volume::{VerifyRefusal, VolumeError};
 
 /// Requests a verification of the volume that `text` names, and returns its record.
@@ -57,19 +56,19 @@ pub fn repair_filesystem(
 }
 
 fn check_verification(store: &Store, volume: &Volume) -> Result<(), VerifyRefusal> {
-    check_mirror(store, volume)?;
+    check_mirror(volume)?;
 
     // The request also ends the ban on resyncs, which would apply to the next standby.
     let is_unreadable = volume.mirror.as_ref().is_some_and(|mirror| mirror.primary_unreadable);
     match volume.standby().and_then(|id| store.node(id)) {
-        Some(standby) => check_protocol(standby),
+        Some(_) => Ok(()),
         None if is_unreadable => Ok(()),
         None => Err(VerifyRefusal::NoStandby),
     }
 }
 
 fn check_repair(store: &Store, volume: &Volume, now: SystemTime) -> Result<(), VerifyRefusal> {
-    check_mirror(store, volume)?;
+    check_mirror(volume)?;
     if mirror::may_have_better_standby(store, volume, now) {
         return Err(VerifyRefusal::StandbyMayBeIntact);
     }
@@ -80,10 +79,8 @@ fn check_repair(store: &Store, volume: &Volume, now: SystemTime) -> Result<(), V
     }
 }
 
-/// Checks that the volume has a mirror, and that the managers and its primary know the requests.
-fn check_mirror(store: &Store, volume: &Volume) -> Result<(), VerifyRefusal> {
-    version::require(store, Feature::MirrorChecks)?;
-
+/// Checks that the volume has a mirror that is in use.
+fn check_mirror(volume: &Volume) -> Result<(), VerifyRefusal> {
     let mirror = volume.mirror.as_ref().ok_or(VerifyRefusal::NoMirror)?;
     if volume.state != VolumeState::Ready {
         return Err(VerifyRefusal::NotInUse);
@@ -91,24 +88,14 @@ fn check_mirror(store: &Store, volume: &Volume) -> Result<(), VerifyRefusal> {
     if mirror.restored {
         return Err(VerifyRefusal::Restored);
     }
-
-    volume.node.and_then(|id| store.node(id)).map_or(Ok(()), |primary| check_protocol(primary))
-}
-
-fn check_protocol(node: &Node) -> Result<(), VerifyRefusal> {
-    Ok(version::require_on_node(node, Feature::MirrorChecks)?)
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::VerifyRefusal::{NoMirror, NoStandby, NotInUse, PrimaryDown, Restored, Upgrade};
+    use super::VerifyRefusal::{NoMirror, NoStandby, NotInUse, PrimaryDown, Restored};
     use super::*;
     use crate::mirror::fixture::{Edit, MirrorFixture, PRIMARY, STANDBY};
-    use crate::rules::version::UpgradeRequired;
-
-    fn old_node(name: &str) -> VerifyRefusal {
-        Upgrade(UpgradeRequired::Node(name.to_owned()))
-    }
 
     fn request(edit: Edit, is_repair: bool) -> Result<Volume, VolumeError> {
         let action = if is_repair { repair_filesystem } else { verify };
@@ -127,13 +114,11 @@ mod tests {
     }
 
     #[test]
-    fn both_requests_need_a_mirror_that_understands_them() {
-        let cases: [(VerifyRefusal, Edit); 5] = [
+    fn both_requests_need_a_mirror_that_is_in_use() {
+        let cases: [(VerifyRefusal, Edit); 3] = [
             (NoMirror, |fixture| fixture.volume.mirror = None),
             (NotInUse, |fixture| fixture.volume.state = VolumeState::Removed),
             (Restored, |fixture| fixture.mirror().restored = true),
-            (Upgrade(UpgradeRequired::Managers), |fixture| fixture.protocol = 10),
-            (old_node("node-1"), |fixture| fixture.node(PRIMARY).description.protocol = 10),
         ];
         for (expected, edit) in cases {
             assert_eq!(refusal(edit, false), Some(expected.clone()));
@@ -143,10 +128,9 @@ mod tests {
 
     #[test]
     fn only_a_verification_needs_the_standby() {
-        let cases: [(VerifyRefusal, Edit); 3] = [
+        let cases: [(VerifyRefusal, Edit); 2] = [
             (NoStandby, |fixture| fixture.mirror().standby = None),
             (NoStandby, |fixture| fixture.remove_node(STANDBY)),
-            (old_node("node-2"), |fixture| fixture.node(STANDBY).description.protocol = 10),
         ];
         for (expected, edit) in cases {
             assert_eq!(refusal(edit, false), Some(expected));

@@ -79,7 +79,7 @@ fn resume(pair: &Pair<'_>, mirror: &mut VolumeMirror, is_mutual: bool) {
     mirror.restored = false;
     mirror.forced = false;
     mirror.primary_attachment_id.clear();
-    mirror.checks_copies = pair.can_check_copies();
+    mirror.checks_copies = true;
     if let Some(standby) = &mut mirror.standby {
         standby.attachment_id.clear();
     }

@@ -4,9 +4,9 @@ mod integrity;
 
 use std::sync::Arc;
 
+use shoal_proto::ByteSize;
 use shoal_proto::v1::VolumeProtection as Protection;
 use shoal_proto::v1::{MirrorReport, MirrorState, MirrorStatus, NodeState, VolumeState};
-use shoal_proto::{ByteSize, Feature};
 
 use super::control::Group;
 use super::pair::Pair;
@@ -54,16 +54,8 @@ fn growth(pair: &Pair<'_>) -> Option<String> {
         return None;
     }
     let size = ByteSize(pair.volume.mirror_bytes);
-    if let Some(name) = pair.node_without_space() {
-        return Some(format!("growing to {size} needs more free disk space on {name}"));
-    }
-
-    // An older agent gives no response if the size does not fit.
-    let name = pair.growth_blocker()?;
-    let mut nodes = pair.primary.node.into_iter().chain(pair.standby.node);
-    let blocker = nodes.find(|node| node.spec.name == name)?;
-    let is_old = !Feature::MirrorChecks.is_in(blocker.description.protocol);
-    is_old.then(|| format!("growing to {size} waits for {name} to confirm that it has the space"))
+    let name = pair.node_without_space()?;
+    Some(format!("growing to {size} needs more free disk space on {name}"))
 }
 
 /// Explains why a volume that asks for a mirror has no working device.

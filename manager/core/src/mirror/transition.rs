@@ -90,10 +90,6 @@ pub fn request_filesystem_repair(volume: &mut Volume, now: SystemTime) {
 
 /// Records the epochs that the nodes have saved, and the requests that they have carried out.
 fn acknowledge(pair: &Pair<'_>, mirror: &mut VolumeMirror) {
-    if !pair.stores_checks {
-        return;
-    }
-
     if let Some(report) = pair.primary.current {
         mirror.primary_saved_epoch = report.epoch;
         if report.filesystem_repair == mirror.filesystem_repair {

@@ -6,14 +6,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::Feature;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::ReclaimNodeResponse;
 
 use super::ReclaimError;
 use crate::clock_random::Context;
 use crate::rules::lockout::lockout;
-use crate::rules::version;
 use crate::store::{Changes, Node, Observation, Store};
 
 /// How long an admin's permission lasts.
@@ -26,7 +24,6 @@ pub(super) fn readmit(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<ReclaimNodeResponse, ReclaimError> {
-    version::require(store, Feature::Readmission)?;
     let name = node.spec.name.clone();
     if store.is_isolated_from(node.id) {
         return Err(ReclaimError::Isolated(name));

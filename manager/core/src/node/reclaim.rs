@@ -13,7 +13,6 @@ use super::readmission::readmit;
 use super::{NodeError, remove_entry};
 use crate::clock_random::Context;
 use crate::rules::lockout::{Lockout, invalid_certificate, lockout};
-use crate::rules::version::UpgradeRequired;
 use crate::store::{Changes, Node, Object, Store, Volume};
 
 /// Error returned when a node cannot take the place of a former node.
@@ -47,9 +46,6 @@ pub enum ReclaimError {
         /// The former node.
         former: String,
     },
-    /// Some manager cannot store a readmission.
-    #[error(transparent)]
-    Upgrade(#[from] UpgradeRequired),
     /// The node belongs to the cluster of which this is an isolated copy.
     #[error(
         "node {0} belongs to the original cluster, which this restored copy does not contact; if \

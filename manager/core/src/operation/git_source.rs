@@ -8,7 +8,7 @@ pub mod build_node;
 pub mod commit_status;
 mod edit;
 mod error;
-pub mod findings;
+mod findings;
 pub mod inputs;
 mod job_settings;
 pub mod machine;
@@ -68,7 +68,7 @@ pub fn left_by_admin(store: &Store, old: &Token, new: Option<&Token>) -> Vec<Str
 }
 
 /// Returns a note for the cluster's status about each suspended source, and each source that cannot
-/// post its commit statuses or holds differences from release 0.2.
+/// post its commit statuses.
 #[must_use]
 pub fn status_notes(store: &Store) -> Vec<String> {
     let suspended =
@@ -82,8 +82,7 @@ pub fn status_notes(store: &Store) -> Vec<String> {
         )
     });
     let forge_notes = store.git_sources().filter_map(|source| forge_note(source));
-    let held_notes = store.git_sources().filter_map(|source| findings::status_note(source));
-    notes.chain(forge_notes).chain(held_notes).collect()
+    notes.chain(forge_notes).collect()
 }
 
 fn forge_note(source: &GitSource) -> Option<String> {

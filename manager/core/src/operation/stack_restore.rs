@@ -28,7 +28,6 @@ use crate::consequence::ConsentRequired;
 use crate::deploy::DeployError;
 use crate::orchestrator::run_state::{remaining, with_state};
 use crate::rules::lookup::LookupError;
-use crate::rules::version::{UpgradeRequired, records_operations};
 use crate::store::{Changes, Conflict, Object, Restore, Service, Store};
 use crate::volume_operation::{Batch, OperationError, epoch};
 
@@ -69,8 +68,6 @@ pub enum RestoreError {
          restore that data with \"ctl volume restore\""
     )]
     DataGone(String),
-    #[error("cannot use --keep-data: {0}")]
-    Upgrade(#[from] UpgradeRequired),
     #[error(transparent)]
     Lookup(#[from] LookupError),
     #[error(transparent)]
@@ -173,7 +170,7 @@ fn advance(
 }
 
 /// Checks that no later request contradicts the restore. The table of conflicts lets only a removal
-/// through, but an older leader may have accepted others.
+/// through, but stored state may have others.
 fn check_undisturbed(
     store: &Store,
     restore: &Restore,
@@ -238,7 +235,7 @@ fn abandon(
     let mut changes = Changes::default();
     status.set_state(StackRestoreState::Failed);
     status.error = error.to_string();
-    if matches!(error, RestoreError::Canceled(_)) && records_operations(store) {
+    if matches!(error, RestoreError::Canceled(_)) {
         status.cancellation.clone_from(&status.error);
     }
 

@@ -21,7 +21,6 @@ pub use supervisor::Supervisor;
 use crate::alert::deploy_notice;
 use crate::clock_random::Context;
 use crate::orchestrator::rollout::{RolloutTarget, Tracker};
-use crate::rules::version::records_operations;
 use crate::store::{Changes, Stack, Store};
 
 const DEFAULT_MONITOR: Duration = Duration::from_secs(1);
@@ -90,12 +89,9 @@ fn finish(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let mut rollout = StackRollout { ended_at: Some(context.stamp()), access: None, ..rollout };
+    let rollout = StackRollout { ended_at: Some(context.stamp()), access: None, ..rollout };
     deploy_notice::publish(store, &stack.spec.name, &rollout, context, changes);
     crate::operation::git_source::machine::record_rollout(store, stack, &rollout, context, changes);
 
-    if !records_operations(store) {
-        rollout.cancellation.clear();
-    }
     changes.update(context, Stack { rollout: Some(rollout), ..stack.clone() });
 }

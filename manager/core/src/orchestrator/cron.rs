@@ -2,7 +2,6 @@
 
 use std::time::SystemTime;
 
-use shoal_proto::Feature;
 use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::ConcurrencyPolicy;
 
@@ -10,7 +9,6 @@ use super::job::start_order;
 use crate::clock_random::{Context, earliest};
 use crate::rules::cron_schedule::Schedule;
 use crate::rules::revision;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Service, Store};
 
 /// The result of evaluating a job's schedule.
@@ -53,7 +51,7 @@ pub(super) fn evaluate(store: &Store, service: &Service, context: &Context<'_>) 
     let due = schedule.until(context.now).filter(|due| *due > from);
     if let Some(due) = due {
         new.job.due_at = Some(timestamp(due));
-        begin(store, &mut new, due, context);
+        begin(&mut new, due, context);
     }
 
     let next = if spec.suspended { None } else { next };
@@ -65,7 +63,7 @@ pub(super) fn evaluate(store: &Store, service: &Service, context: &Context<'_>) 
 }
 
 /// Starts the due run, or records why it was skipped.
-fn begin(store: &Store, service: &mut Service, due: SystemTime, context: &Context<'_>) {
+fn begin(service: &mut Service, due: SystemTime, context: &Context<'_>) {
     let Some(spec) = service.spec.schedule.clone() else { return };
     let in_progress = service.job.iteration > 0 && service.job.ended_at.is_none();
     let late = context.now.duration_since(due).unwrap_or_default();
@@ -84,8 +82,7 @@ fn begin(store: &Store, service: &mut Service, due: SystemTime, context: &Contex
         Some(reason) => {
             service.job.message = format!("the last scheduled run was skipped: {reason}");
             let is_expected = spec.suspended || start_order::has_just_started(service, context.now);
-            service.job.missed_run |=
-                !is_expected && Feature::JobLimits.is_in(cluster_protocol(store));
+            service.job.missed_run |= !is_expected;
         }
     }
 }

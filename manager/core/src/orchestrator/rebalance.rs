@@ -120,14 +120,14 @@ impl<'a> Distribution<'a> {
     fn for_service(store: &'a Store, service: &'a Service, now: SystemTime) -> Self {
         let rules = PlacementRules::for_service(service);
         let needs_encryption = crate::rules::encryption::is_needed_by(store, &service.task_spec());
-        let agent_features = crate::rules::version::task_features(service.spec.task());
+        let protocol = crate::rules::version::task_protocol(service.spec.task());
         let fits = |node: &&Arc<Node>| {
             node.status.state() == NodeState::Ready
                 && node.spec.availability() == NodeAvailability::Active
                 && flapping_until(node, now).is_none()
                 && node.condition().is_none()
                 && (!needs_encryption || crate::rules::encryption::is_available_on(node))
-                && crate::rules::version::supports(node, &agent_features)
+                && crate::rules::version::supports(node, protocol)
                 && rules.violation(node).is_none()
         };
         let nodes = store.nodes().filter(fits);

@@ -1,6 +1,6 @@
 //! Compares what services need from a host with the findings that nodes report.
 //!
-//! A node that reports nothing, such as one of release 0.1, is assumed to have every feature.
+//! A node that reports nothing is assumed to have every feature.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,7 @@
 //! Validates an admin's choice of the Git repository from which nodes fetch templates.
 
-use shoal_proto::Feature;
 use shoal_proto::git_url::{GitScheme, GitUrl, GitUrlError};
 use shoal_proto::v1::TemplateCatalog;
-
-use super::version::{self, UpgradeRequired};
-use crate::store::Store;
 
 const MAX_REFERENCE_LEN: usize = 255;
 
@@ -19,18 +15,13 @@ pub enum CatalogError {
     Ssh,
     #[error("invalid reference of the template catalog: expected a commit ID, a branch or a tag")]
     Reference,
-    #[error("cannot change the template catalog: {0}")]
-    Upgrade(#[from] UpgradeRequired),
 }
 
 /// Returns the setting to store for `catalog`. An empty URL removes the setting.
 ///
 /// # Errors
-/// Fails if the URL or the reference is invalid, or if a manager would lose the setting.
-pub fn choose(
-    store: &Store,
-    catalog: &TemplateCatalog,
-) -> Result<Option<TemplateCatalog>, CatalogError> {
+/// Fails if the URL or the reference is invalid.
+pub fn choose(catalog: &TemplateCatalog) -> Result<Option<TemplateCatalog>, CatalogError> {
     let TemplateCatalog { url, reference } = catalog;
     if url.is_empty() && reference.is_empty() {
         return Ok(None);
@@ -44,6 +35,5 @@ pub fn choose(
         return Err(CatalogError::Reference);
     }
 
-    version::require(store, Feature::TemplateCatalog)?;
     Ok(Some(catalog.clone()))
 }

@@ -1,17 +1,24 @@
 //! The cluster's protocol version: the newest version that all managers support.
 //!
-//! A manager drops the fields that it does not know from its store, so a feature must stay inactive
-//! until the cluster's version includes it ([`shoal_proto::Feature`]). The version never decreases,
-//! and no older node becomes a manager.
+//! The version never decreases, and no older node becomes a manager. A change that uses a newer
+//! [`Feature`] is refused until all nodes have it. [`migration`] converts old state and raises the
+//! version.
+
+mod feature;
+pub mod migration;
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{ClusterVersions, NodeRole, TaskSpec};
-use shoal_proto::{Feature, OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION};
+use shoal_proto::v1::{ClusterVersions, NodeRole};
+use shoal_proto::{OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION};
 
-use crate::clock_random::Context;
+#[cfg(test)]
+pub(crate) use feature::TEST_LABEL;
+pub use feature::{ClientTooOld, Feature, UpgradeRequired, check_update};
+pub(crate) use feature::{spec_features, supports, task_protocol};
+
 pub use crate::store::cluster_protocol;
-use crate::store::{Changes, Node, Store};
+use crate::store::{Node, Store};
 
 /// Error returned when a node's version does not fit the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -47,68 +54,6 @@ pub enum VersionError {
         /// The cluster's protocol version.
         found: u32,
     },
-}
-
-/// Error returned when a request needs a [`Feature`] that part of the cluster lacks.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum UpgradeRequired {
-    /// A manager would drop the request.
-    #[error("not all managers support that yet; run \"ctl cluster upgrade\"")]
-    Managers,
-    /// The named node would ignore the request.
-    #[error("the agent on {0} is too old; run \"ctl cluster upgrade\"")]
-    Node(String),
-}
-
-/// Checks that all managers support `feature`.
-pub(crate) fn require(store: &Store, feature: Feature) -> Result<(), UpgradeRequired> {
-    match feature.is_in(cluster_protocol(store)) {
-        true => Ok(()),
-        false => Err(UpgradeRequired::Managers),
-    }
-}
-
-/// Returns whether all managers store the cancellations and the waits of operations.
-pub(crate) fn records_operations(store: &Store) -> bool {
-    Feature::OperationRecords.is_in(cluster_protocol(store))
-}
-
-/// Checks that the agent on `node` supports `feature`. A worker may be behind the managers.
-pub(crate) fn require_on_node(node: &Node, feature: Feature) -> Result<(), UpgradeRequired> {
-    match feature.is_in(node.description.protocol) {
-        true => Ok(()),
-        false => Err(UpgradeRequired::Node(node.spec.name.clone())),
-    }
-}
-
-/// Checks that all managers and the agents on all nodes support `feature`.
-pub(crate) fn require_on_all_nodes(store: &Store, feature: Feature) -> Result<(), UpgradeRequired> {
-    require(store, feature)?;
-    store.nodes().try_for_each(|node| require_on_node(node, feature))
-}
-
-/// Returns the features that an agent needs to run `task`, each with the compose key that uses it.
-pub(crate) fn task_features(task: &TaskSpec) -> Vec<(Feature, &'static str)> {
-    let mut features = Vec::new();
-    let health_check = task.container().healthcheck.as_ref();
-    if health_check.is_some_and(|check| !check.http.is_empty()) {
-        features.push((Feature::HttpHealthChecks, "x-shoal-http"));
-    }
-    if task.container().file_images().next().is_some() {
-        features.push((Feature::FileImages, "volumes"));
-    }
-    features
-}
-
-/// Returns whether deploys may store project files in images.
-#[must_use]
-pub fn supports_file_images(store: &Store) -> bool {
-    require_on_all_nodes(store, Feature::FileImages).is_ok()
-}
-
-/// Returns whether the agent on `node` has all of the [`task_features`] in `features`.
-pub(crate) fn supports(node: &Node, features: &[(Feature, &str)]) -> bool {
-    features.iter().all(|(feature, _)| feature.is_in(node.description.protocol))
 }
 
 /// Checks that a node with the protocol version `found` may join or connect with `role`.
@@ -155,17 +100,6 @@ pub fn check_upgrade(found: u32, manager_count: usize) -> Result<(), VersionErro
     }
 }
 
-/// Raises the cluster's protocol version to that of its oldest manager. Joins and promotions also
-/// write the cluster object, so a concurrent change of the managers causes a conflict.
-pub fn activate(store: &Store, context: &Context<'_>, changes: &mut Changes) {
-    let oldest = managers(store).map(|node| node.description.protocol).min().unwrap_or(0);
-    if let Some(cluster) = store.cluster().filter(|cluster| cluster.state.protocol < oldest) {
-        let mut new = (**cluster).clone();
-        new.state.protocol = oldest;
-        changes.update(context, new);
-    }
-}
-
 /// Summarizes the versions in the cluster.
 #[must_use]
 pub fn versions(store: &Store) -> ClusterVersions {
@@ -190,9 +124,7 @@ fn managers(store: &Store) -> impl Iterator<Item = &Arc<Node>> {
 
 #[cfg(test)]
 mod tests {
-    use std::num::NonZeroU64;
-
-    use shoal_proto::v1::{ClusterState, NodeState};
+    use shoal_proto::v1::ClusterState;
 
     use super::*;
     use crate::node::{NodeError, NodeUpdate, update};
@@ -204,33 +136,6 @@ mod tests {
         let state = ClusterState { protocol, ..ClusterState::default() };
         cluster.put(store::Cluster { meta: Meta::default(), state });
         cluster
-    }
-
-    fn manager(number: u64, protocol: u32) -> Node {
-        let mut node = node(number.into());
-        (node.raft_id, node.description.protocol) = (NonZeroU64::new(number), protocol);
-        node
-    }
-
-    fn activated(cluster: &mut Cluster) -> u32 {
-        cluster.commit(|store, context, changes| activate(store, context, changes));
-        cluster_protocol(&cluster.store)
-    }
-
-    #[test]
-    fn version_rises_with_the_last_manager_and_never_falls() {
-        let mut cluster = cluster_at(3);
-        let mut down = manager(2, 3);
-        down.status.set_state(NodeState::Down);
-        for node in [manager(1, 4), down, node(3)] {
-            cluster.put(node);
-        }
-        assert_eq!(activated(&mut cluster), 3);
-        assert_eq!(versions(&cluster.store).outdated_managers, ["node-2"]);
-        cluster.put(manager(2, 4));
-        assert_eq!(activated(&mut cluster), 4, "an old worker does not delay the activation");
-        cluster.put(manager(2, 3));
-        assert_eq!(activated(&mut cluster), 4);
     }
 
     #[test]

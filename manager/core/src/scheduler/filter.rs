@@ -198,7 +198,7 @@ fn host_features(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
 }
 
 fn agent_version(group: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-    let is_supported = crate::rules::version::supports(&load.node, &group.agent_features);
+    let is_supported = crate::rules::version::supports(&load.node, group.protocol);
     (!is_supported).then_some(Rejection::OldAgent)
 }
 

@@ -48,7 +48,8 @@ pub(super) struct TaskGroup {
     /// The nodes that accept the tasks even though they are drained or paused.
     pub(super) last_resorts: Vec<NodeId>,
     pub(super) needs_encryption: bool,
-    pub(super) agent_features: Vec<(shoal_proto::Feature, &'static str)>,
+    /// The protocol version that a node needs for the tasks.
+    pub(super) protocol: u32,
     pub(super) host_features: std::collections::BTreeSet<shoal_proto::v1::HostFeature>,
     pub(super) max_per_node: Option<u64>,
     /// Where the current task finds its data.
@@ -133,7 +134,7 @@ impl TaskGroup {
             ),
             last_resorts: last_resorts.collect(),
             needs_encryption: crate::rules::encryption::is_needed_by(store, &task.spec),
-            agent_features: crate::rules::version::task_features(&task.spec),
+            protocol: crate::rules::version::task_protocol(&task.spec),
             max_per_node: match placement.max_replicas_per_node {
                 0 => None,
                 bound => Some(bound),

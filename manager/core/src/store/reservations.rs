@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use shoal_proto::v1::{PortSpec, PublishMode, StackReservations, TaskState};
-use shoal_proto::{RELEASE_0_1_PROTOCOL, ServiceId, StackId};
+use shoal_proto::{ServiceId, StackId};
 
 use super::{
     Claim, Conflict, Event, Key, Object, Revision, Service, Stack, Store, Task, cluster_protocol,
@@ -141,7 +141,7 @@ impl Store {
         events: &mut Vec<Event>,
     ) -> Result<(), Conflict> {
         // Release 0.1 had no reservations, and a replay of its log must give the same result.
-        if cluster_protocol(self) <= RELEASE_0_1_PROTOCOL {
+        if cluster_protocol(self) <= shoal_proto::OLDEST_DATA_VERSION {
             return Ok(());
         }
 

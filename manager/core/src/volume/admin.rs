@@ -199,7 +199,7 @@ pub fn adopt(
 
     if !is_current_copy(&volume, node) {
         let mirror = mirror_copy::mirror_for_adoption(store, &volume, node, context)?;
-        let time = data_time::of_copy(store, &volume, node);
+        let time = data_time::of_copy(&volume, node);
         data_time::record(&mut volume, time);
         volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Adopting);
         volume.mirror = mirror;
@@ -259,7 +259,7 @@ pub fn reset(
         Some(node) => volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Reset),
         None => volume.detach(VolumeState::Reset, context),
     }
-    data_time::record(&mut volume, data_time::storable(store, Some(data_time::UNKNOWN)));
+    data_time::record(&mut volume, Some(data_time::UNKNOWN));
 
     mark_other_copies_stale(store, &mut volume);
     changes.put(context, volume.clone());

@@ -29,7 +29,7 @@ pub(crate) fn choices_with_consent(
     };
     let command = |verb: &str, flags: &str, time: Option<Timestamp>| {
         let command = format!("ctl volume {verb} {name}{flags}");
-        let services = data_time::storable(store, time).map(&reruns).unwrap_or_default();
+        let services = time.map(&reruns).unwrap_or_default();
         if services.is_empty() {
             return format!("{quote}{command}{quote}");
         }
@@ -39,7 +39,7 @@ pub(crate) fn choices_with_consent(
     };
     let adopt = |node: &Node| {
         let flags = format!(" --node {}", node.shell_safe_name());
-        command("adopt", &flags, data_time::of_copy(store, volume, node))
+        command("adopt", &flags, data_time::of_copy(volume, node))
     };
     let host = volume.node.and_then(|id| store.node(id)).map(|node| &node.status);
     let lost_at = host.filter(|own| own.state() == NodeState::Down).and_then(|own| own.changed_at);

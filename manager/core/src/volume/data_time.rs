@@ -1,37 +1,27 @@
 //! Determines the time of the data that replaces a volume's data. The orchestrator runs the one-shot
 //! services again that have completed since.
 
+use shoal_proto::Timestamp;
 use shoal_proto::v1::{VolumeOperation, VolumeOperationKind};
-use shoal_proto::{Feature, Timestamp};
 
-use crate::store::{Node, Store, Volume, cluster_protocol};
+use crate::store::{Node, Volume};
 
 /// The time of data that is empty or of unknown age. It precedes every completion.
 pub(crate) const UNKNOWN: Timestamp = Timestamp { seconds: 0, nanos: 0 };
 
-/// Returns `time` if all managers can store it.
-pub(crate) fn storable(store: &Store, time: Option<Timestamp>) -> Option<Timestamp> {
-    time.filter(|_| Feature::DataTimes.is_in(cluster_protocol(store)))
-}
-
 /// Returns the time of the data that `operation` gives to `volume`, or `None` if the data stays the
 /// same or comes with its own revision.
-pub(crate) fn of_operation(
-    store: &Store,
-    volume: &Volume,
-    operation: &VolumeOperation,
-) -> Option<Timestamp> {
-    let time = match operation.kind() {
+pub(crate) fn of_operation(volume: &Volume, operation: &VolumeOperation) -> Option<Timestamp> {
+    match operation.kind() {
         VolumeOperationKind::Import => Some(UNKNOWN),
         VolumeOperationKind::Restore => operation.job(&volume.name)?.data_time,
         _ => None,
-    };
-    storable(store, time)
+    }
 }
 
 /// Returns the time of the copy on `node`, or `None` if it continues the volume's current data.
-pub(crate) fn of_copy(store: &Store, volume: &Volume, node: &Node) -> Option<Timestamp> {
-    let time = if volume.node == Some(node.id) {
+pub(crate) fn of_copy(volume: &Volume, node: &Node) -> Option<Timestamp> {
+    if volume.node == Some(node.id) {
         let copy = node.copy(&volume.name).filter(|_| !volume.is_path())?;
         (copy.copy_id != volume.copy_id).then_some(UNKNOWN)
     } else if volume.standby() == Some(node.id) {
@@ -40,8 +30,7 @@ pub(crate) fn of_copy(store: &Store, volume: &Volume, node: &Node) -> Option<Tim
         let node_id = node.id.to_string();
         let stale = volume.stale_copies.iter().find(|stale| stale.node_id == node_id);
         Some(stale.and_then(|stale| stale.superseded_at).unwrap_or(UNKNOWN))
-    };
-    storable(store, time)
+    }
 }
 
 /// Records the time of the data that `volume` has just received, and forgets the previous rerun.

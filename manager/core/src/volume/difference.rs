@@ -3,7 +3,6 @@
 use shoal_proto::v1::MirrorVerificationResult::Different;
 use shoal_proto::v1::VolumeMirror;
 
-use crate::rules::version::UpgradeRequired;
 use crate::store::{Node, Volume};
 
 /// Why a volume cannot be verified or repaired.
@@ -18,9 +17,6 @@ pub enum VerifyRefusal {
     /// The record comes from a backup, and the nodes have yet to confirm it.
     #[error("its current copy is unknown after the cluster restore; see \"ctl status\"")]
     Restored,
-    /// A manager or one of the two nodes does not know the request.
-    #[error(transparent)]
-    Upgrade(#[from] UpgradeRequired),
     /// There is only one copy.
     #[error("it has no standby to compare with; \"ctl status\" shows why")]
     NoStandby,

@@ -209,7 +209,7 @@ pub(super) fn adopt(
         // A new identity supersedes the other copy, even if that has been promoted meanwhile.
         new.relocate(node, old.next_copy_id(node, context), VolumeState::Adopting);
         new.mirror = mirror;
-        data_time::record(&mut new, data_time::of_copy(store, &old, node));
+        data_time::record(&mut new, data_time::of_copy(&old, node));
         if new.id == volume.id {
             volume = new.clone();
         }

@@ -6,15 +6,12 @@ use shoal_proto::v1::{VolumeOperation, VolumePhase};
 
 use super::{Group, OperationError, by_operation, machine};
 use crate::clock_random::Context;
-use crate::rules::version::records_operations;
 use crate::store::{Changes, Store};
 
 /// Running operations that have not committed. An operation without a batch ID is a batch by itself.
 #[derive(Default)]
 pub(crate) struct Batch<'a> {
     groups: Vec<Group<'a>>,
-    /// Whether the cluster can store a cancellation apart from the error.
-    records_cancellation: bool,
 }
 
 /// Returns the ID of an operation's batch.
@@ -29,7 +26,6 @@ impl<'a> Batch<'a> {
         for (operation, volumes) in by_operation(store.busy_volumes()) {
             if operation.phase() != VolumePhase::Committed {
                 let batch = batches.entry(id(operation)).or_default();
-                batch.records_cancellation = records_operations(store);
                 batch.groups.push((operation, volumes));
             }
         }
@@ -86,7 +82,7 @@ impl<'a> Batch<'a> {
         changes: &mut Changes,
     ) {
         let cancellation = match error {
-            OperationError::Cancellation(reason) if self.records_cancellation => reason.as_str(),
+            OperationError::Cancellation(reason) => reason.as_str(),
             _ => "",
         };
         for (operation, volumes) in &self.groups {

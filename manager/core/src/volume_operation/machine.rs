@@ -215,7 +215,7 @@ pub(super) fn advance(
             super::backup::history::commit_copy(&mut volume, target, operation.kind(), context);
             mirrored::commit_device(&mut volume, operation);
             if !reads_volume(operation.kind()) {
-                let time = data_time::of_operation(store, &volume, operation);
+                let time = data_time::of_operation(&volume, operation);
                 data_time::record(&mut volume, time);
             }
         } else if (phase, operation.kind()) == (Offline, Kind::Switch) {

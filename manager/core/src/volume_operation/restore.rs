@@ -167,7 +167,6 @@ fn begin(
             return Err(OperationError::SharedWithOriginal(volume.to_string()));
         }
         job.accept_dump |= job.policy.iter().any(|policy| policy.load.is_some());
-        job.data_time = data_time::storable(store, job.data_time);
         store.instance().clone_into(&mut job.instance);
         operation.jobs.insert(volume.name.clone(), job);
         volumes.push(Arc::new(volume));

@@ -5,9 +5,8 @@ use shoal_proto::v1::{
     BackupJob, BackupRepository, BackupSecrets, PullPolicy, VolumeStep, VolumeSteps,
 };
 
-use super::backup::{policy, record};
+use super::backup::policy;
 use super::{by_operation, group, ready_node};
-use crate::rules::version::records_operations;
 use crate::store::Store;
 
 /// Returns the running operations of which `node` is the source or the target.
@@ -33,7 +32,6 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
         let jobs = operation.jobs.iter();
         VolumeStep {
             operation: Some(operation.clone()),
-            backup_secrets: operation.backup.as_ref().and_then(secrets),
             job_secrets: jobs
                 .filter_map(|(name, job)| Some((name.clone(), secrets(job)?)))
                 .collect(),
@@ -47,8 +45,9 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
                 (operation, &volumes),
                 &node.to_string(),
             ),
-            report_capture: records_operations(store),
-            report_snapshots: record::is_active(store),
+            // The agents of the previous release read these during a rolling upgrade.
+            report_capture: true,
+            report_snapshots: true,
             images: pulled.map(|service| service.image_to_prefetch()).collect(),
         }
     });

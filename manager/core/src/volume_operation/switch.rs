@@ -5,12 +5,10 @@
 
 use std::sync::Arc;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{MirrorState, VolumeOperation, VolumeOperationKind, VolumePhase};
 
 use super::{OperationError, mirrored};
 use crate::mirror;
-use crate::rules::version;
 use crate::store::{Node, Store, Volume};
 
 /// Returns the records with which a switch to `target` starts, or `None` if the files must be copied.
@@ -31,7 +29,6 @@ pub(super) fn prepare(
     }
 
     if volumes.iter().all(|volume| volume.standby() == Some(target.id)) {
-        check_comparable(store, volumes, target)?;
         check_standby(store, volumes, target)?;
         return Ok(Some(volumes.to_vec()));
     }
@@ -47,7 +44,6 @@ pub(super) fn prepare(
         }
         _ => {}
     }
-    check_comparable(store, volumes, target)?;
 
     if let Some(volume) =
         volumes.iter().find(|volume| !force && mirror::is_protected(store, volume))
@@ -63,26 +59,6 @@ pub(super) fn prepare(
         Arc::new(volume)
     });
     Ok(Some(prepared.collect()))
-}
-
-/// Checks that the copy on `target` can be compared with the primary's. A switch waits for that,
-/// because a standby of release 0.2 may lack writes.
-fn check_comparable(
-    store: &Store,
-    volumes: &[Arc<Volume>],
-    target: &Node,
-) -> Result<(), OperationError> {
-    let Some(volume) = volumes.first() else { return Ok(()) };
-    let mut supported = version::require(store, Feature::MirrorChecks)
-        .and(version::require_on_node(target, Feature::MirrorChecks));
-    if let Some(primary) = volume.node.and_then(|id| store.node(id)) {
-        supported = supported.and(version::require_on_node(primary, Feature::MirrorChecks));
-    }
-
-    supported.map_err(|error| OperationError::MirrorNotReady {
-        name: volume.name.clone(),
-        reason: format!("its copies must be verified first, but {error}"),
-    })
 }
 
 /// Checks that `target`, the standby of all volumes, works and is prepared to run their users.
@@ -125,8 +101,6 @@ pub(super) fn is_ready(
     operation: &VolumeOperation,
     target: &Node,
 ) -> Result<bool, OperationError> {
-    check_comparable(store, volumes, target)?;
-
     let mut is_ready = true;
     for volume in volumes {
         let is_standby = volume.standby() == Some(target.id);

@@ -2,21 +2,17 @@
 //! are in the table of [`activity`].
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use shoal_proto::Timestamp;
-use shoal_proto::api::time::{abs_diff, system_time, timestamp};
+use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{OperationKind, VolumeOperation, VolumeOperationKind as Kind, VolumePhase};
 
 use super::{OperationError, by_operation, find};
 use crate::orchestrator::activity::{
     self, Action, Activity, RECHECK_INTERVAL, Record, Request, Scope, WAIT_TIMEOUT,
 };
-use crate::rules::version::records_operations;
 use crate::store::{Changes, Object, Store, Volume};
-
-/// Time in which clients read a result, while the cluster cannot store earlier results.
-const RESULT_READ_PERIOD: Duration = Duration::from_secs(5);
 
 /// Whether a waiter may take its next step.
 #[derive(Debug)]
@@ -30,7 +26,6 @@ pub(super) enum Readiness {
 /// A backup of a run or a schedule that has not started.
 pub(super) struct PendingBackup<'a> {
     pub(super) volume: &'a Volume,
-    pub(super) due_at: SystemTime,
     pub(super) waiting_since: Option<Timestamp>,
 }
 
@@ -43,18 +38,12 @@ impl PendingBackup<'_> {
             Some(blocker) if blocker.operation.kind() == OperationKind::Backup => {
                 Readiness::Waiting(None)
             }
-            Some(blocker) => wait(store, &blocker, self.waiting_since, self.due_at, now),
-            None if self.would_replace_result(store, now) => Readiness::Waiting(None),
+            Some(blocker) => wait(&blocker, self.waiting_since, now),
             None if super::backup::awaits_return(store, self.volume, now) => {
                 Readiness::Waiting(None)
             }
             None => Readiness::Ready,
         }
-    }
-
-    fn would_replace_result(&self, store: &Store, now: SystemTime) -> bool {
-        let age = abs_diff(now, system_time(&self.volume.meta.updated_at));
-        !records_operations(store) && self.volume.operation.is_some() && age < RESULT_READ_PERIOD
     }
 }
 
@@ -79,8 +68,7 @@ pub(super) fn step_readiness(
     let Some(blocker) = outage_blocker(store, volumes, operation, now) else {
         return Readiness::Ready;
     };
-    let started_at = operation.started_at.as_ref().map_or(now, system_time);
-    wait(store, &blocker, operation.waiting_since, started_at, now)
+    wait(&blocker, operation.waiting_since, now)
 }
 
 /// Returns when to check again whether a waiting move or conversion may continue.
@@ -122,22 +110,9 @@ fn step_blocker(
     activity::step_blocker(store, &own, &Request { action, scope }, now)
 }
 
-/// Continues or ends a wait for `blocker`, which cannot have begun before `earliest`.
-fn wait(
-    store: &Store,
-    blocker: &Activity,
-    stored: Option<Timestamp>,
-    earliest: SystemTime,
-    now: SystemTime,
-) -> Readiness {
-    let can_store = records_operations(store);
-    let blocker_start = blocker.operation.started_at.as_ref().map(system_time);
-    let since = match &stored {
-        Some(since) => system_time(since),
-        None if can_store => now,
-        None => earliest.max(blocker_start.unwrap_or(earliest)),
-    };
-
+/// Continues or ends a wait for `blocker`.
+fn wait(blocker: &Activity, stored: Option<Timestamp>, now: SystemTime) -> Readiness {
+    let since = stored.as_ref().map_or(now, system_time);
     if now >= since + WAIT_TIMEOUT {
         return Readiness::Expired(OperationError::WaitExpired(
             blocker.operation.title_with_remedy(),
@@ -145,7 +120,7 @@ fn wait(
     }
     // The clock may have been set back.
     let since = stored.filter(|_| since <= now).unwrap_or_else(|| timestamp(now));
-    Readiness::Waiting(can_store.then_some(since))
+    Readiness::Waiting(Some(since))
 }
 
 /// Makes `changes` fail if a deploy of the volume's users commits first.

@@ -13,8 +13,6 @@ use tower::Service;
 use super::principal::forwarded_user;
 use super::{Members, Principal, authorize, certificate_required};
 use crate::identity::NodeIdentity;
-use crate::limit::lists;
-use crate::method::{Method, Permission, Route};
 use crate::newer_client;
 use crate::trace::RequestTrace;
 
@@ -70,12 +68,7 @@ where
         let mut inner = std::mem::replace(&mut self.inner, clone);
         let call = Box::pin(async move {
             method?;
-            let mut request = newer_client::check(request).await?;
-            // A node of release 0.2 forwards a user's request without checking its lists.
-            let entry = Method::lookup(request.uri().path())?;
-            if entry.permission == Permission::Operator && entry.route == Route::Leader {
-                request = lists::check_request(request).await?;
-            }
+            let request = newer_client::check(request).await?;
             let Ok(response) = inner.call(request).await;
             Ok(response)
         });

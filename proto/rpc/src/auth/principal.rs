@@ -15,8 +15,8 @@ use crate::identity::NodeIdentity;
 
 const USER_HEADER: &str = "shoal-user";
 /// Has three values: the node that received the request, the client's address, and the key digest
-/// of its session. A 0.1 manager replaces this header, but would pass on any new header that a
-/// client sends.
+/// of its session. A manager replaces this header, but passes on those that it does not know, so
+/// a new value belongs here and not in a header of its own.
 const NODE_HEADER: &str = "shoal-node";
 const ACCESS_HEADER: &str = "shoal-access";
 

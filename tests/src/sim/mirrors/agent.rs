@@ -56,8 +56,6 @@ impl fmt::Display for SavedFiles {
 pub(super) struct Agent {
     host: usize,
     id: String,
-    /// The protocol version that the agent announces. It always runs the present code.
-    pub(super) protocol: u32,
     /// As in the product, these survive a reboot.
     assignments: Assignments,
     pub(super) status: Status,
@@ -72,14 +70,13 @@ pub(super) struct Agent {
 }
 
 impl Agent {
-    pub(super) fn new(host: usize, protocol: u32) -> Self {
+    pub(super) fn new(host: usize) -> Self {
         let mut status = Status::default();
         status.inventory.mirror_capability = Some(MirrorCapability::default());
         let (id, assignments) = (node_id(host).to_string(), Assignments::default());
         Self {
             host,
             id,
-            protocol,
             assignments,
             status,
             has_news: true,

@@ -3,32 +3,29 @@
 
 use std::time::Duration;
 
-use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{MirrorDisk, MirrorState};
 
+use super::Simulation;
 use super::world::{Check, Fault};
-use super::{Simulation, UNCHECKED_PROTOCOL};
 
 /// Long enough for every timeout of a failover or an exclusion.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 
-/// Runs the scenario that depends on `check`, with current nodes and then with old nodes.
+/// Runs the scenario that depends on `check`.
 ///
 /// # Panics
 ///
 /// Panics if an invariant is violated, as it must be if the check `is_defeated`.
 pub fn run(check: Check, is_defeated: bool) {
-    for protocol in [PROTOCOL_VERSION, UNCHECKED_PROTOCOL] {
-        let mut sim = Simulation::deployed(0, protocol, is_defeated.then_some(check));
-        sim.heal();
-        match check {
-            Check::ReportEpoch => late_admission(&mut sim),
-            Check::RecordEpoch => late_record(&mut sim),
-            Check::Attachment => unreported_disk_failure(&mut sim),
-            Check::FailoverDelay => isolation_during_failover(&mut sim),
-        }
-        sim.heal();
+    let mut sim = Simulation::deployed(0, is_defeated.then_some(check));
+    sim.heal();
+    match check {
+        Check::ReportEpoch => late_admission(&mut sim),
+        Check::RecordEpoch => late_record(&mut sim),
+        Check::Attachment => unreported_disk_failure(&mut sim),
+        Check::FailoverDelay => isolation_during_failover(&mut sim),
     }
+    sim.heal();
 }
 
 /// The reports that admitted the standby arrive again after it has missed writes.

@@ -52,10 +52,6 @@ impl Leader {
             sessions: Default::default(),
         }
     }
-
-    pub(super) fn end_session(&mut self, host: usize) {
-        self.sessions[host] = None;
-    }
 }
 
 fn take_arrived<T>(queue: &mut VecDeque<(Time, T)>, now: Time) -> Option<T> {
@@ -195,11 +191,10 @@ impl Simulation {
         let (id, agent) = (node_id(host), &mut self.agents[host]);
         agent.has_news = true;
         let Inventory { volumes, unschedulable_reason, .. } = agent.status.inventory.clone();
-        let protocol = agent.protocol;
         self.change(|store, context, changes| {
             let old = store.node(id).expect("the node should exist");
             let registration = Registration {
-                description: NodeDescription { volumes, protocol, ..old.description.clone() },
+                description: NodeDescription { volumes, ..old.description.clone() },
                 unschedulable_reason,
                 ..Registration::default()
             };

@@ -1,7 +1,6 @@
 //! The operator's commands.
 
 use std::num::NonZeroU64;
-use std::time::Duration;
 
 use shoal_core::node::{self, NodeUpdate};
 use shoal_core::rules::encryption;
@@ -16,12 +15,9 @@ use shoal_proto::v1::{
 };
 
 use super::managers::Leader;
-use super::world::Fault;
 use super::{HOSTS, Simulation, node_id};
 
 const GIB: u64 = 1 << 30;
-/// How long an agent is gone during its upgrade.
-const UPGRADE_DURATION: Duration = Duration::from_secs(2);
 
 /// Returns a stack with one service that mounts all the volumes.
 fn stack(names: &[&str]) -> StackSpec {
@@ -49,11 +45,11 @@ fn stack(names: &[&str]) -> StackSpec {
     StackSpec { name: "app".to_owned(), services, volumes: volumes.collect(), ..Default::default() }
 }
 
-fn joined_node(host: usize, protocol: u32) -> Node {
+fn joined_node(host: usize) -> Node {
     let raft_id = NonZeroU64::new(host as u64 + 1);
     let mut spec = NodeSpec { name: format!("host-{host}"), ..NodeSpec::default() };
     spec.set_role(NodeRole::Manager);
-    let mut description = NodeDescription { protocol, ..Default::default() };
+    let mut description = NodeDescription { protocol: PROTOCOL_VERSION, ..Default::default() };
     description.set_wireguard(WireguardKind::Kernel);
     let (meta, status) = (Meta::default(), NodeStatus::default());
     let overlay_address = Some(super::drbd::overlay_address(host));
@@ -62,12 +58,12 @@ fn joined_node(host: usize, protocol: u32) -> Node {
 
 impl Simulation {
     pub(super) fn create_cluster(&mut self) {
-        let protocol = self.protocol;
         self.change(|_, context, changes| {
             let encryption = Some(encryption::new_setting(EncryptionMode::On, 1));
-            let state = ClusterState { protocol, encryption, ..Default::default() };
+            let state =
+                ClusterState { protocol: PROTOCOL_VERSION, encryption, ..Default::default() };
             changes.create(context, Cluster { meta: Meta::default(), state });
-            (0..HOSTS).for_each(|host| changes.create(context, joined_node(host, protocol)));
+            (0..HOSTS).for_each(|host| changes.create(context, joined_node(host)));
         });
     }
 
@@ -153,26 +149,6 @@ impl Simulation {
         });
     }
 
-    /// Upgrades the agent on `host`, unless it is current. The managers are upgraded first.
-    pub(super) fn upgrade(&mut self, host: usize) {
-        if self.agents[host].protocol == PROTOCOL_VERSION {
-            return;
-        }
-
-        self.protocol = PROTOCOL_VERSION;
-        self.change(|store, context, changes| {
-            let mut cluster = (**store.cluster().expect("the cluster should exist")).clone();
-            cluster.state.protocol = PROTOCOL_VERSION;
-            changes.update(context, cluster);
-        });
-
-        self.world.log(format_args!("operator: upgrade host-{host}"));
-        self.agents[host].protocol = PROTOCOL_VERSION;
-        self.world.inject(host, Fault::AgentCrash, UPGRADE_DURATION);
-        // The fault may be repaired before it has ended the session.
-        self.leader.end_session(host);
-    }
-
     fn edit_volumes(&mut self, command: &str, edit: impl Fn(&mut Volume)) {
         self.world.log(format_args!("operator: {command}"));
         self.change(|store, context, changes| {
@@ -190,11 +166,9 @@ impl Simulation {
         self.leader = Leader::new(&self.store);
         // No session with the lost managers reaches the new managers.
         self.old_reports.clear();
-        let protocol = self.protocol;
         self.change(|store, context, changes| {
             let mut cluster = (**store.cluster().expect("the cluster should exist")).clone();
             cluster.state.epoch += 1;
-            cluster.state.protocol = protocol;
             changes.update(context, cluster);
             volume::mark_restored(store, context, changes);
             node::mark_unknown(store, changes);

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use shoal_core::mirror;
 use shoal_core::store::Volume;
+use shoal_proto::NodeId;
 use shoal_proto::v1::{MirrorDisk, MirrorState, NodeAvailability, NodeState, StoreSnapshot};
-use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
 use super::availability::{MAX_FAILOVER, MAX_PAUSE};
 use super::snapshot::Snapshot;
 use super::world::Fault;
-use super::{HOSTS, Simulation, TICK, UNCHECKED_PROTOCOL};
+use super::{HOSTS, Simulation, TICK};
 
 /// Number of bursts of faults. The cluster must heal after each.
 const ROUNDS: usize = 3;
@@ -37,17 +37,13 @@ struct Archive {
     snapshots: Vec<Snapshot>,
 }
 
-/// Runs the scenario that `seed` determines. Every fifth cluster is upgraded during its first round.
+/// Runs the scenario that `seed` determines.
 ///
 /// # Panics
 ///
 /// Panics if an invariant is violated, or the volumes do not become protected again.
 pub fn run(seed: u64) {
-    let is_old = seed.is_multiple_of(5);
-    let protocol = if is_old { UNCHECKED_PROTOCOL } else { PROTOCOL_VERSION };
-    let mut sim = Simulation::deployed(seed, protocol, None);
-    // Old nodes are safe only with disks that lose nothing.
-    sim.world.has_write_cache = !is_old;
+    let mut sim = Simulation::deployed(seed, None);
 
     sim.world.interruption_rate = sim.world.pick(&[0, 15]);
     sim.run_for(CREATION_DURATION);
@@ -59,7 +55,6 @@ pub fn run(seed: u64) {
         sim.run_round(&mut archive);
         (0..HOSTS).for_each(|host| sim.set_availability(host, NodeAvailability::Active));
         sim.heal_with_operator(&mut archive);
-        sim.finish_upgrade();
     }
 
     // Nothing that the faults have left behind may weaken the guarantee.
@@ -78,10 +73,8 @@ impl Simulation {
         self.world.interruption_rate = self.world.pick(&[0, 2, 8]);
         // Every write flushes the disks, and replaces a block that a copy may have lost.
         self.world.write_rate = self.world.pick(&[100, 100, 20, 2]);
-        let mut accident = Some(match self.world.has_write_cache {
-            true => self.world.pick(&[ClusterRestore, DiskRevert, DiskRevert, SilentDamage]),
-            false => ClusterRestore,
-        });
+        let mut accident =
+            Some(self.world.pick(&[ClusterRestore, DiskRevert, DiskRevert, SilentDamage]));
 
         let end = self.world.now + ROUND_DURATION;
         while self.world.now < end {
@@ -125,7 +118,6 @@ impl Simulation {
             42..44 => self.agents[host].begin_shutdown(&mut self.world),
             44 if self.mirror().checks_copies => self.verify(),
             45 if self.mirror().checks_copies => self.repair_filesystems(),
-            46..48 => self.upgrade(host),
             _ => self.repeat_old_report(),
         }
     }
@@ -253,14 +245,5 @@ impl Simulation {
 
         let (primary, standby) = self.roles();
         resource.cold_block(primary) != resource.cold_block(standby)
-    }
-
-    fn finish_upgrade(&mut self) {
-        (0..HOSTS).for_each(|host| self.upgrade(host));
-        self.run_until("the upgrade", |sim| {
-            let mut mirrors = sim.store.volumes().flat_map(|volume| &volume.mirror);
-            mirrors.all(|mirror| mirror.checks_copies) && sim.is_healthy()
-        });
-        self.world.has_write_cache = true;
     }
 }

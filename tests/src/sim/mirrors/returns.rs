@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use shoal_proto::v1::{MirrorDisk, MirrorVerificationResult, VolumeProtection};
+use shoal_proto::v1::{MirrorDisk, VolumeProtection};
 
-use super::availability::{MAX_FAILOVER, MAX_PAUSE};
+use super::Simulation;
+use super::availability::MAX_PAUSE;
 use super::world::Fault;
-use super::{HOSTS, Simulation, UNCHECKED_PROTOCOL};
 
 /// How long the service writes after a snapshot.
 const SNAPSHOT_AGE: Duration = Duration::from_secs(5);
@@ -52,13 +52,6 @@ pub fn every_loss(seed: u64) {
     }
 }
 
-/// Suffers `loss` with nodes that are too old to compare their copies.
-pub fn unchecked_loss(loss: Loss) {
-    let mut sim = Simulation::deployed(0, UNCHECKED_PROTOCOL, None);
-    sim.heal();
-    sim.suffer(loss);
-}
-
 /// Boots a primary that has run alone from an earlier snapshot. Neither copy has every write, so the
 /// service waits until the operator adopts one of them.
 pub fn reverted_last_copy(seed: u64) {
@@ -98,37 +91,6 @@ pub fn unflushed_successor(seed: u64) {
 
     sim.adopt(primary);
     sim.heal();
-}
-
-/// Upgrades one node after the other. The mixed pair still fails over but does not move, and the
-/// upgraded pair is verified once.
-pub fn upgrade(seed: u64) {
-    let mut sim = Simulation::deployed(seed, UNCHECKED_PROTOCOL, None);
-    sim.heal();
-    sim.upgrade(sim.primary());
-    for is_primary in [true, true, false] {
-        sim.survive(Fault::PowerCut, is_primary, MAX_FAILOVER);
-    }
-    sim.world.require(!sim.mirror().checks_copies, "an old node must check its copy");
-
-    let (primary, standby) = sim.roles();
-    sim.move_to(standby);
-    sim.keep_writing(MAX_PAUSE, MAX_PAUSE);
-    sim.world.require(sim.primary() == primary, "the volume moved to an unverified copy");
-    sim.expect_protection(VolumeProtection::Unprotected);
-
-    let (comparisons, starts) = (sim.comparisons(), sim.resources[0].ledger.starts);
-    (0..HOSTS).for_each(|host| sim.upgrade(host));
-    sim.keep_writing(4 * MAX_FAILOVER, MAX_PAUSE);
-
-    let verification = sim.mirror().verification.clone().unwrap_or_default();
-    let is_verified_once =
-        verification.run == 1 && verification.result() == MirrorVerificationResult::Equal;
-    sim.world.require(is_verified_once, format_args!("unexpected {verification:?}"));
-    sim.world.require(sim.comparisons() == comparisons, "the upgrade caused a full resync");
-    sim.world.require(sim.resources[0].ledger.starts == starts, "the service restarted");
-
-    sim.suffer(Loss::StandbyDisk);
 }
 
 impl Simulation {

@@ -68,8 +68,6 @@ pub(super) struct World {
     pub(super) interruption_rate: u64,
     /// Probability in percent that the service writes in a step.
     pub(super) write_rate: u64,
-    /// Whether the writes of a resync are volatile until the next flush.
-    pub(super) has_write_cache: bool,
     /// The active faults of each host, as a bit set.
     active: [u16; HOSTS],
     repairs: Vec<(Time, usize, Fault)>,
@@ -84,7 +82,6 @@ impl World {
             defeated: None,
             interruption_rate: 0,
             write_rate: 100,
-            has_write_cache: true,
             active: [0; HOSTS],
             repairs: Vec::new(),
             history: vec![format!("seed {seed}")],

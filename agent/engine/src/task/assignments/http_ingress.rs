@@ -69,7 +69,7 @@ impl Assigned {
         endpoints: &[&Endpoint],
         own: &str,
     ) -> RoutedService {
-        let routes = service.http_routes().to_vec();
+        let routes = service.routes.clone();
         let password_files = service.password_files.clone();
         let ready = endpoints.iter().filter(|endpoint| is_ready(endpoint) && !service.closed);
         let tasks = ready.filter_map(|endpoint| {

@@ -174,7 +174,7 @@ fn outdated_task_keeps_its_own_host_ports() {
         spec_version: 1,
         ..assigned.task("a").unwrap().clone()
     };
-    // Managers of release 0.1 send no version.
+    // The assignments that release 0.1 has saved have no version.
     for (spec_version, expected) in [(0, 9090), (1, 9090), (2, 7000)] {
         let service = ServiceFrontend::clone(&assigned.frontends["s"]);
         assigned.apply(Change::Frontend(ServiceFrontend { spec_version, ..service }));

@@ -150,27 +150,6 @@ fn settings_without_an_effect_are_reported() {
 }
 
 #[test]
-fn source_from_release_0_2_names_what_the_variables_now_change() {
-    let interpolated = (COMPOSE, "services: {web: {image: a, environment: ['KEY=$KEY']}}");
-    let mounted = (COMPOSE, "services: {web: {image: a, volumes: ['./.env:/.env:ro']}}");
-    let cases: [(Files<'_>, &str); 6] = [
-        (&[READS_ENV, PLACEHOLDER], "changes KEY in service web"),
-        (&[READS_ENV, ("deploy/.env", "OTHER=1")], "sets KEY in service web"),
-        (&[READS_ENV], "sets KEY in service web"),
-        (&[mounted, PLACEHOLDER], "writes the stored variables into the file .env"),
-        (&[READS_ENV, ("deploy/.env", "KEY=real")], ""),
-        (&[interpolated, PLACEHOLDER], ""),
-    ];
-    for (files, expected) in cases {
-        let additions = Additions { has_earlier_rules: true, ..Additions::default() };
-        let (checkout, _) = parse(storing("KEY=real"), &additions, files).unwrap();
-        let found = checkout.git_findings().unwrap().rule_differences.join("\n");
-        assert_eq!(found.split(',').next(), Some(expected), "{files:?}");
-        assert!(load("KEY=real", files).0.git_findings().unwrap().rule_differences.is_empty());
-    }
-}
-
-#[test]
 fn dockerfile_with_a_domain_is_a_project() {
     let files = [("deploy/Dockerfile", "FROM scratch")];
     let (_, stack) = parse(storing("KEY=real"), &with_domain(""), &files).unwrap();

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    AlertCondition, ClusterVolume, GetClusterStatusResponse, ManagerState, Node, NodeCondition,
-    NodeRole, NodeState, Operation, OperationKind, Service, ServiceCounts, ServiceSummary,
-    StackSummary, Task, TaskState, UpdateState,
+    AlertCondition, GetClusterStatusResponse, ManagerState, Node, NodeCondition, NodeRole,
+    NodeState, Operation, OperationKind, Service, ServiceCounts, ServiceSummary, Task, TaskState,
 };
 
 use super::{VERSION, plan};
@@ -26,10 +25,8 @@ pub(super) struct Snapshot {
     pub(super) status: GetClusterStatusResponse,
     pub(super) nodes: Vec<Node>,
     pub(super) services: Vec<ServiceSummary>,
-    pub(super) stacks: Vec<StackSummary>,
-    pub(super) volumes: Vec<ClusterVolume>,
-    /// `None` if the leader cannot list its operations.
-    pub(super) operations: Option<Vec<Operation>>,
+    /// Empty while there is no leader.
+    pub(super) operations: Vec<Operation>,
 }
 
 impl Snapshot {
@@ -152,9 +149,6 @@ impl Expectation {
     }
 
     fn operation_problems(&self, cluster: &Snapshot) -> Vec<Problem> {
-        let operations =
-            cluster.operations.clone().unwrap_or_else(|| self.operations_of_release_0_2(cluster));
-
         // The update of a broken service may never finish.
         let broken_services: BTreeSet<String> = cluster
             .services()
@@ -163,7 +157,7 @@ impl Expectation {
             .collect();
 
         let mut problems = Vec::new();
-        for operation in &operations {
+        for operation in &cluster.operations {
             let is_tolerated = operation.kind() == OperationKind::Update
                 && broken_services.contains(&operation.subject);
             if operation.delays_upgrade && !is_tolerated {
@@ -172,46 +166,6 @@ impl Expectation {
             }
         }
         problems
-    }
-
-    /// Derives the operations that delay an upgrade, for a leader without `ListOperations`. Remove
-    /// this function when upgrades from release 0.2 are no longer supported.
-    fn operations_of_release_0_2(&self, cluster: &Snapshot) -> Vec<Operation> {
-        let mut running = Vec::new();
-        // The rollout or update of a broken service may never finish.
-        let mut broken_stacks = BTreeSet::new();
-        for (service, _) in cluster.services() {
-            let update = service.update.as_ref().map(|update| update.state());
-            let is_updating =
-                matches!(update, Some(UpdateState::Updating | UpdateState::RollingBack));
-            if self.tolerated.contains(&service.id) {
-                broken_stacks.insert(&service.stack_id);
-            } else if is_updating && !service.is_stopped() {
-                running.push((OperationKind::Update, format!("service {}", service.spec().name)));
-            }
-        }
-
-        for stack in cluster.stacks.iter().filter_map(|summary| summary.stack.as_ref()) {
-            let is_deploying = stack.rollout.as_ref().is_some_and(|rollout| rollout.is_active());
-            if is_deploying && !broken_stacks.contains(&stack.id) {
-                let name = stack.spec.as_ref().map_or("", |spec| &spec.name);
-                running.push((OperationKind::Deploy, format!("stack {name}")));
-            }
-        }
-
-        for volume in &cluster.volumes {
-            if volume.operation.as_ref().is_some_and(|operation| operation.is_running()) {
-                running.push((OperationKind::Unspecified, format!("volume {}", volume.name)));
-            }
-        }
-
-        let operations = running.into_iter().map(|(kind, subject)| Operation {
-            kind: kind.into(),
-            subject,
-            delays_upgrade: true,
-            ..Operation::default()
-        });
-        operations.collect()
     }
 
     fn node_problem(&self, node: &Node) -> Option<Problem> {
@@ -258,9 +212,6 @@ impl Expectation {
             problems.push(Problem::about(&text, ProblemKind::Unhealthy, full));
         };
 
-        // A 0.1 leader does not store failing routes. Once the last node is upgraded, failures that
-        // predate the upgrade would look new, so routes are then no longer checked.
-        let checks_routes = !plan::pending(nodes, &self.skipped).is_empty();
         for node in nodes.iter().filter(|node| !self.skipped.contains(&node.id)) {
             let name = &node.spec().name;
             let status = node.status();
@@ -284,7 +235,7 @@ impl Expectation {
                     &conflict.holder,
                 );
             }
-            for route in warnings.failing_routes.iter().filter(|_| checks_routes) {
+            for route in &warnings.failing_routes {
                 add(
                     format!("requests to {}{} fail", route.host, route.path),
                     &format!("reported by node {name}"),

@@ -25,8 +25,6 @@ check_host() {
 # Fails if the agent would not start again, as after a mistake in agent.toml.
 check_configuration() {
     local problem agent=${new_agent:-agent}
-    # Release 0.1 has no such option.
-    "$agent" --wait-for-data-dir --version &>/dev/null || return 0
     problem=$(timeout 30 "$agent" --wait-for-data-dir 2>&1 </dev/null) && return
     echo "$problem" >&2
     fail "the agent would not start again; correct the problem above"

@@ -1,12 +1,10 @@
 //! Decides whether the versions permit an upgrade, and in which order the nodes are upgraded.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, ensure};
-use ipnet::IpNet;
 use shoal_proto::v1::{Node, NodeRole};
-use shoal_proto::{Feature, OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION, RELEASE_0_1_PROTOCOL};
+use shoal_proto::{OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION};
 
 use super::VERSION;
 use super::health::Snapshot;
@@ -49,8 +47,8 @@ pub(super) fn check_versions(
             "node {name} runs {version}, and this ctl would downgrade it to {target}; use the ctl of {version} or later"
         );
         ensure!(
-            protocol >= OLDEST_NODE_PROTOCOL || nodes.len() == 1,
-            "node {name} runs {version}, which cannot share a cluster with {target}; upgrade one minor release at a time, each with its own ctl"
+            protocol >= OLDEST_NODE_PROTOCOL,
+            "node {name} runs {version}, which this ctl cannot upgrade to {target}; upgrade one minor release at a time, each with its own ctl, or in a cluster of one node, install the package of {target} on it"
         );
     }
     Ok(())
@@ -85,51 +83,10 @@ pub(super) fn warnings(cluster: &Snapshot) -> Vec<String> {
         ));
     }
 
-    let has_unchecked_mirrors = !cluster.status.mirrors.is_empty()
-        && cluster
-            .nodes
-            .iter()
-            .any(|node| !Feature::MirrorChecks.is_in(node.description().protocol));
-    if has_unchecked_mirrors {
-        warnings.push(
-            "in release 0.2, the standby of a protected volume can lack writes; back up each \
-             mirrored volume first, and do not move it or reboot its primary until \"ctl volume \
-             ls\" shows the result of its verification"
-                .to_owned(),
-        );
-    }
     if cluster.nodes.iter().any(|node| node.description().protocol < PROTOCOL_VERSION) {
         warnings.push(format!(
             "an upgraded node cannot return to its old version; read the release notes of {VERSION} first"
         ));
     }
     warnings
-}
-
-/// Warns about the address ranges that match nodes in release 0.1, but not in later releases.
-/// A single node can be upgraded from that release directly.
-pub(super) fn narrowed_ranges(cluster: &Snapshot, trusted_proxies: &[String]) -> Vec<String> {
-    if cluster.nodes.iter().all(|node| node.description().protocol > RELEASE_0_1_PROTOCOL) {
-        return Vec::new();
-    }
-
-    let sockets = cluster.nodes.iter().filter_map(|node| node.status().address.parse().ok());
-    let addresses: Vec<IpAddr> =
-        sockets.map(|socket: SocketAddr| socket.ip()).chain([Ipv4Addr::LOCALHOST.into()]).collect();
-    let routes = cluster.services().flat_map(|(service, _)| &service.spec().routes);
-    let lists = routes.map(|route| {
-        (format!("\"allow\" of {}{}", route.host, route.path), route.allow.as_slice())
-    });
-    let lists = lists.chain([("the trusted proxies".to_owned(), trusted_proxies)]);
-
-    let warnings = lists.filter_map(|(owner, list)| {
-        let parse = |text: &String| text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok();
-        let ranges: Vec<IpNet> = list.iter().filter_map(parse).collect();
-        let mut unlisted = addresses.iter().filter(|address| !ranges.contains(&IpNet::from(**address)));
-        let range = unlisted.find_map(|address| ranges.iter().find(|range| range.contains(address)))?;
-        Some(format!(
-            "{range} in {owner} will no longer match nodes and their containers; if they need access, add each node's address first"
-        ))
-    });
-    warnings.collect()
 }

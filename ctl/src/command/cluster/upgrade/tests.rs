@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{
-    Alert, AlertCondition, ClusterVolume, Node, NodeRole, NodeState, Operation, Service,
-    ServiceCounts, ServiceSummary, Task, TaskState, UpdateState, VolumePhase,
+    Alert, AlertCondition, Node, NodeRole, NodeState, Operation, Service, ServiceCounts,
+    ServiceSummary, Task, TaskState, UpdateState,
 };
 
 use super::health::ProblemKind::{self, Busy, Unavailable, Unhealthy};
@@ -62,20 +62,7 @@ fn downgrades_and_skipped_releases_are_refused() {
         assert!(accepts(2, old, 0, new) && !accepts(2, new, 0, old), "{old} {new}");
     }
     assert!(accepts(2, "0.2.0", 1, "0.3.0") && !accepts(2, "0.1.0", 2, "0.3.0"));
-    assert!(accepts(1, "0.1.0", 2, "0.3.0"));
-}
-
-#[test]
-fn mirrors_of_release_0_2_cause_a_warning() {
-    for (protocol, has_mirror, expected) in
-        [(10, true, true), (10, false, false), (11, true, false)]
-    {
-        let mut cluster = Snapshot { nodes: vec![node("m1", "", protocol)], ..Default::default() };
-        cluster.status.mirrors.extend(has_mirror.then(Default::default));
-
-        let warnings = plan::warnings(&cluster);
-        assert_eq!(warnings.concat().contains("mirrored volume"), expected, "{warnings:?}");
-    }
+    assert!(!accepts(1, "0.1.0", 2, "0.3.0"));
 }
 
 #[test]
@@ -105,14 +92,11 @@ fn only_a_skipped_worker_may_be_down() {
 
 #[test]
 fn waits_for_the_new_version_and_for_operations() {
-    let (mut cluster, mut volume) = (cluster(), ClusterVolume::default());
-    volume.operation.get_or_insert_default().set_phase(VolumePhase::Online);
-    cluster.volumes.push(volume);
-    let web = cluster.services[0].service.get_or_insert_default();
-    web.update.get_or_insert_default().set_state(UpdateState::Updating);
+    let operations = vec![Operation { delays_upgrade: true, ..Default::default() }];
+    let cluster = Snapshot { operations, ..cluster() };
     let mut expected = Expectation { upgraded: ["w1".into()].into(), ..Default::default() };
     expected.tolerate(&cluster);
-    assert_eq!(kinds(&expected, &cluster), [Unavailable, Busy, Busy]);
+    assert_eq!(kinds(&expected, &cluster), [Unavailable, Busy]);
 }
 
 #[test]
@@ -123,7 +107,7 @@ fn leader_decides_which_operations_delay_the_upgrade() {
         delays_upgrade,
         ..Default::default()
     };
-    let operations = Some(vec![operation("backup-1", false), operation("move-2", true)]);
+    let operations = vec![operation("backup-1", false), operation("move-2", true)];
     let mut cluster = Snapshot { operations, ..cluster() };
     let web = cluster.services[0].service.get_or_insert_default();
     web.update.get_or_insert_default().set_state(UpdateState::Updating);
@@ -180,16 +164,4 @@ fn failed_proxy_is_a_problem_before_it_has_an_alert() {
         assert_eq!(kinds(&expected, &cluster), [Unhealthy]);
         expected.tolerate(&cluster);
     }
-}
-
-#[test]
-fn warns_about_ranges_that_stop_matching_nodes() {
-    let warns = |protocol, ranges: &str| {
-        let mut cluster = Snapshot { nodes: vec![node("m1", "", protocol)], ..cluster() };
-        cluster.nodes[0].status.get_or_insert_default().address = "192.0.2.1:2377".into();
-        let ranges: Vec<String> = ranges.split(' ').map(str::to_owned).collect();
-        !plan::narrowed_ranges(&cluster, &ranges).is_empty()
-    };
-    assert!(warns(9, "192.0.2.0/24") && !warns(10, "192.0.2.0/24"));
-    assert!(!warns(9, "192.0.2.0/24 192.0.2.1") && !warns(9, "203.0.113.0/24"));
 }

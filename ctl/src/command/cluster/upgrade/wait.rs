@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail};
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
-    GetClusterStatusRequest, ListClusterVolumesRequest, ListNodesRequest, ListServicesRequest,
-    ListStacksRequest, ListTasksRequest, Node, Operation, Task,
+    GetClusterStatusRequest, ListNodesRequest, ListServicesRequest, ListTasksRequest, Node, Task,
 };
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::Upgrade;
 use super::health::{Expectation, Problem, ProblemKind, Snapshot};
@@ -29,27 +28,20 @@ impl Snapshot {
         let mut alerts = AlertsClient::new(client.transport());
         let load = async {
             let status = alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
-            let operations =
-                if status.leader.is_empty() { None } else { list_operations(client).await? };
+            let operations = if status.leader.is_empty() {
+                Vec::new()
+            } else {
+                waits::operations(client, "").await?
+            };
             Ok(Self {
                 status,
                 operations,
                 nodes: client.list(ListNodesRequest::default()).await?,
                 services: client.list(ListServicesRequest::default()).await?,
-                stacks: client.list(ListStacksRequest::default()).await?,
-                volumes: client.list(ListClusterVolumesRequest::default()).await?,
             })
         };
         let loaded = tokio::time::timeout(LOAD_TIMEOUT, Box::pin(load)).await;
         loaded.unwrap_or_else(|_| Err(Status::unavailable("the manager does not respond")))
-    }
-}
-
-/// Returns `None` if the leader or the connected manager runs release 0.2.
-async fn list_operations(client: &Client) -> Result<Option<Vec<Operation>>, Status> {
-    match waits::operations(client, "").await {
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        listed => listed.map(Some),
     }
 }
 

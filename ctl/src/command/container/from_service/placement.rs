@@ -4,10 +4,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{
-    GetInfoRequest, ListNodesRequest, ListTasksRequest, MountType, Node, NodeRole, NodeState,
-    ServiceSpec, Task, TaskSpec, TaskState,
+    GetInfoRequest, ListNodesRequest, ListTasksRequest, MountType, Node, NodeState, ServiceSpec,
+    Task, TaskSpec, TaskState,
 };
 use tonic::{Code, Status};
 
@@ -19,9 +18,6 @@ use crate::ui::output;
 #[derive(Debug, Default)]
 pub(super) struct TargetNode {
     pub(super) node: Node,
-    /// Whether the node or a manager is of release 0.2, where a container reaches a network that is
-    /// not attachable only through the network namespace of a running task.
-    pub(super) needs_task: bool,
     /// Slot of each service's first task on the node.
     slots: BTreeMap<String, u64>,
 }
@@ -59,10 +55,6 @@ impl TargetNode {
         let slots = tasks.iter().filter_map(slot).collect();
 
         let id = required_node.as_ref().unwrap_or(&local_id);
-        let needs_task = nodes
-            .iter()
-            .filter(|node| node.id == *id || node.spec().role() == NodeRole::Manager)
-            .any(|node| !Feature::RunWithoutTask.is_in(node.description().protocol));
         let node = nodes.into_iter().find(|node| node.id == *id).unwrap_or_default();
         if *id != local_id {
             let name = node.spec.as_ref().map_or("", |spec| &spec.name);
@@ -73,7 +65,7 @@ impl TargetNode {
             ));
             *client = client.for_node(id);
         }
-        Ok(Self { node, needs_task, slots })
+        Ok(Self { node, slots })
     }
 
     /// Returns whether `service` has a task on the node.

@@ -43,8 +43,6 @@ install_shoal() {
 
 test_host() {
     local output
-    # Release 0.1 has no such option.
-    agent --help | grep -q -- --check || return 0
     step "running agent --check"
     if output=$(agent --check --join "${managers%% *}" 2>&1 </dev/null); then
         grep -A1 --no-group-separator '^[a-z]* *warning: ' <<<"$output" >&2 || true
@@ -66,8 +64,8 @@ flock -n 9 || fail "another installation is running on this host"
 data=$(sed -nE "s/^\s*data-dir\s*=\s*[\"']([^\"']*).*/\1/p" $config 2>/dev/null || true)
 identity=${data:-/var/lib/shoal}/identity
 trap clean_up EXIT
-# A host whose disk is not mounted must not be mistaken for a new one. Version 0.1 cannot check that.
-if agent --wait-for-data-dir --version &>/dev/null; then
+# A host whose disk is not mounted must not be mistaken for a new one.
+if has agent; then
     problem=$(agent --wait-for-data-dir 2>&1 </dev/null) || fail "${problem#agent: }"
 fi
 

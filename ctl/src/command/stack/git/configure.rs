@@ -10,7 +10,7 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{
     GitForgeSettings, GitSource, GitSourceSpec, GitSourceState, GitSyncChoices,
-    SetGitSourceRequest, SetGitSourceResponse, SyncGitSourceRequest,
+    SetGitSourceRequest, SyncGitSourceRequest,
 };
 use tonic::Code;
 
@@ -171,15 +171,12 @@ pub(crate) async fn deploy(
     settings: &SourceSettings,
     files: ProjectFiles,
     rollout: RolloutSettings,
-    choices: GitSyncChoices,
+    mut choices: GitSyncChoices,
     follow: FollowArgs,
 ) -> anyhow::Result<ExitCode> {
     let current = match get(client, stack).await {
         Err(status) if status.code() == Code::NotFound => {
             GitSource { stack: stack.to_owned(), ..GitSource::default() }
-        }
-        Err(status) if status.code() == Code::Unimplemented => {
-            anyhow::bail!("cannot deploy from Git until all managers are upgraded")
         }
         found => found?.source.unwrap_or_default(),
     };
@@ -189,12 +186,10 @@ pub(crate) async fn deploy(
         rollout.apply(spec);
     };
     let request = prepare(client, &current, settings, edit).await?;
-    let request = SetGitSourceRequest { sync: Some(choices), ..request };
-    if current.generation == 0 && !follow.detach && super::answers::can_ask() {
-        submit_with_questions(client, request, follow).await?;
-    } else {
-        submit(client, request, follow).await?;
-    }
+    // The first sync also asks for the variables that would be empty.
+    choices.ask_for_unset_variables |=
+        current.generation == 0 && !follow.detach && super::answers::can_ask();
+    submit(client, SetGitSourceRequest { sync: Some(choices), ..request }, follow).await?;
 
     if !current.suspension.is_empty() {
         output::note(format!("Resuming the source, which was suspended ({})", current.suspension));
@@ -223,41 +218,6 @@ async fn prepare(
     Ok(SetGitSourceRequest { stack: current.stack.clone(), spec, expected_generation, ..request })
 }
 
-/// Works like [`submit`], and has the first sync also ask for variables that would be empty.
-async fn submit_with_questions(
-    client: &Client,
-    request: SetGitSourceRequest,
-    follow: FollowArgs,
-) -> anyhow::Result<GitSource> {
-    let mut asking = request.clone();
-    asking.sync.get_or_insert_default().ask_for_unset_variables = true;
-
-    // An agent of release 0.2 rejects that field, although no option of the user has set it.
-    let is_unsupported = |status: &tonic::Status| status.code() == Code::Unimplemented;
-    match submit(client, asking, follow).await {
-        Err(error) if error.downcast_ref::<tonic::Status>().is_some_and(is_unsupported) => {
-            submit(client, request, follow).await
-        }
-        submitted => submitted,
-    }
-}
-
-/// Changes the source. An agent of release 0.2 rejects the templates of variables, which no option has
-/// asked for, and then gets only their values.
-async fn set_source(
-    client: &Client,
-    mut request: SetGitSourceRequest,
-) -> Result<SetGitSourceResponse, tonic::Status> {
-    let mut response = sources(client).set_git_source(request.clone()).await;
-    let is_unsupported =
-        response.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
-    if is_unsupported && !request.variable_templates.is_empty() {
-        request.variable_templates.clear();
-        response = sources(client).set_git_source(request).await;
-    }
-    Ok(response?.into_inner())
-}
-
 /// Sends `request`. If that creates a deploy key, gives the user time to add it to the repository.
 async fn submit(
     client: &Client,
@@ -265,7 +225,7 @@ async fn submit(
     follow: FollowArgs,
 ) -> anyhow::Result<GitSource> {
     let choices = request.sync.clone();
-    let response = set_source(client, request).await?;
+    let response = sources(client).set_git_source(request).await?.into_inner();
     let source = response.source.unwrap_or_default();
     if !response.new_deploy_key {
         return Ok(source);

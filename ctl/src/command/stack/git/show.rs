@@ -150,7 +150,7 @@ pub(super) fn explain(source: &GitSource) -> String {
     }
 }
 
-/// Describes the next attempt of a sync, with a leading space. A leader of release 0.2 reports none.
+/// Describes the next attempt of a sync, with a leading space.
 fn next_attempt(source: &GitSource) -> String {
     let Some((at, sync)) = source.retry_at.as_ref().zip(source.sync.as_ref()) else {
         return String::new();
@@ -245,7 +245,6 @@ pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
     page.list("Secret files", source.secret_files);
     page.list("Grants", source.grants);
     page.list("No effect", source.ineffective_settings.into_iter().map(|found| found.description));
-    page.list("Held since 0.2", source.rule_differences);
     output::lines(&page.into_text())?;
 
     if let Some(sync) = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval)

@@ -49,7 +49,7 @@ fn frontend(cluster: &Cluster, service: &str) -> v1::ServiceFrontend {
 }
 
 fn resolved_url(cluster: &Cluster) -> String {
-    frontend(cluster, "a_web").http_routes()[0].forward_auth.clone().unwrap().url
+    frontend(cluster, "a_web").routes[0].forward_auth.clone().unwrap().url
 }
 
 #[test]
@@ -92,18 +92,6 @@ fn service_with_the_same_full_name_cannot_replace_the_auth_service() {
     remove(cluster);
     publish(cluster, stack_spec("x_y", &["z"]));
     assert_eq!(resolved_url(cluster), "http://x_y_z:9/");
-}
-
-#[test]
-fn older_clients_cannot_drop_the_check() {
-    let cluster = &mut cluster_at(PROTOCOL_VERSION);
-    publish(cluster, protected("http://auth"));
-
-    let stored = &*cluster.store.service_by_name("a_web").unwrap().spec;
-    let mut returned = stored.clone();
-    returned.routes[0].forward_auth = None;
-    crate::deploy::restore_unknown_fields(9, stored, &mut returned);
-    assert_eq!(&returned, stored);
 }
 
 #[test]

@@ -139,29 +139,6 @@ fn deployer_feeds_no_image_or_secret_to_a_service_that_an_admin_has_added() {
     }
 }
 
-#[test]
-fn limits_and_new_grants_wait_for_the_upgrade_of_all_managers() {
-    for access in [deployer(&[WORKERS]), deployer(&["submodule=acme/lib"]), viewer()] {
-        for protocol in [PROTOCOL_VERSION - 1, PROTOCOL_VERSION] {
-            let (checked, _) = cluster_at(protocol).propose(|store, context, changes| {
-                changes.create(context, token(access.clone()));
-                upgrade::check_changes(store, changes)
-            });
-            assert_eq!(checked.is_ok(), protocol == PROTOCOL_VERSION, "{access:?}");
-
-            let (checked, _) = cluster_at(protocol).propose(|store, context, changes| {
-                let mut cluster = (**store.cluster().unwrap()).clone();
-                let rule = v1::OidcRule { access: Some(access.clone()), ..Default::default() };
-                let stored = cluster.state.oidc.get_or_insert_default();
-                stored.provider.get_or_insert_default().rules.push(rule);
-                changes.update(context, cluster);
-                upgrade::check_changes(store, changes)
-            });
-            assert_eq!(checked.is_ok(), protocol == PROTOCOL_VERSION, "OIDC rule: {access:?}");
-        }
-    }
-}
-
 fn viewer() -> Access {
     Access { role: UserRole::Viewer.into(), ..deployer(&[]) }
 }

@@ -1,6 +1,6 @@
 //! A deployer plans and cleans up the removal of its own stacks only.
 
-use shoal_proto::{PROTOCOL_VERSION, TaskId};
+use shoal_proto::TaskId;
 
 use super::*;
 
@@ -31,15 +31,8 @@ fn removal_of_an_anonymous_volume_is_limited_to_the_deployers_stacks() {
     let anonymous = format!("{}-0123456789abcdef", TaskId::from_bits(7));
     let access = deployer(&[]);
 
-    for (name, protocol, expected) in [
-        (anonymous.as_str(), PROTOCOL_VERSION, Some("a")),
-        (anonymous.as_str(), 10, None),
-        ("b_data", PROTOCOL_VERSION, None),
-    ] {
-        let mut cluster = Cluster::default();
-        let mut host = node(1);
-        host.description.protocol = protocol;
-        cluster.put(host);
+    for (name, expected) in [(anonymous.as_str(), Some("a")), ("b_data", None)] {
+        let cluster = Cluster::default();
 
         let forged = v1::VolumeRequest { name: name.to_owned(), stacks: vec!["*".to_owned()] };
         let mut message = forged.encode_to_vec();
@@ -47,6 +40,6 @@ fn removal_of_an_anonymous_volume_is_limited_to_the_deployers_stacks() {
         let result = policy.authorize_request("RemoveVolume", false, &mut message);
 
         let sent = v1::VolumeRequest::decode(message.as_slice()).unwrap().stacks.join(",");
-        assert_eq!(result.ok().map(|_| sent.as_str()), expected, "{name} at {protocol}");
+        assert_eq!(result.ok().map(|_| sent.as_str()), expected, "{name}");
     }
 }

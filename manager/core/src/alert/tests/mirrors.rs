@@ -119,13 +119,3 @@ fn filesystem_alert_ends_only_once_the_volume_is_mounted_without_errors() {
         assert_eq!(alerts_after(&mut fixture, 0, edit).len(), count);
     }
 }
-
-#[test]
-fn new_conditions_wait_until_all_managers_can_store_them() {
-    let alerts = alerts_after(&mut Fixture::new(), 0, |mirror| {
-        mirror.protocol = 10;
-        mirror.differ(None);
-        mirror.primary.filesystem_problem = "bad inode".into();
-    });
-    assert_eq!(alerts, NONE);
-}

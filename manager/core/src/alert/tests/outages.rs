@@ -176,22 +176,15 @@ fn next_step_of_an_unschedulable_service_follows_the_cause() {
 }
 
 #[test]
-fn alert_states_its_remedies_once_all_managers_can_store_them() {
-    let remove = v1::RemedyKind::RemoveNode.of("node-1");
-    let cases = [(shoal_proto::PROTOCOL_VERSION, vec![remove]), (10, Vec::new())];
+fn alert_states_its_remedies() {
+    let mut fixture = Fixture::default();
+    fixture.set_node(1, NodeState::Down);
+    assert_eq!(fixture.after(1), ["node_down"]);
 
-    for (protocol, remedies) in cases {
-        let mut fixture = Fixture::default();
-        let state = v1::ClusterState { protocol, ..Default::default() };
-        fixture.cluster.put(crate::store::Cluster { meta: Default::default(), state });
-        fixture.set_node(1, NodeState::Down);
-        assert_eq!(fixture.after(1), ["node_down"]);
-
-        let store = Store::restore(fixture.cluster.store.snapshot()).unwrap();
-        let alert = store.alerts().next().unwrap();
-        assert!(alert.next_step.ends_with("run `ctl node rm node-1`."), "{}", alert.next_step);
-        assert_eq!(alert.remedies, remedies);
-    }
+    let store = Store::restore(fixture.cluster.store.snapshot()).unwrap();
+    let alert = store.alerts().next().unwrap();
+    assert!(alert.next_step.ends_with("run `ctl node rm node-1`."), "{}", alert.next_step);
+    assert_eq!(alert.remedies, [v1::RemedyKind::RemoveNode.of("node-1")]);
 }
 
 #[test]

@@ -22,7 +22,7 @@ impl Fixture {
             kind: kind.into(),
             phase: phase.into(),
             started_at: Some(timestamp(self.cluster.now)),
-            backup: (kind != Kind::Move).then_some(job),
+            jobs: (kind != Kind::Move).then(|| (database().1.name, job)).into_iter().collect(),
             ..Default::default()
         };
         self.cluster.put(Volume { operation: Some(operation), ..database().1 });

@@ -1,7 +1,5 @@
 //! Tests of the consequences of removing services, stacks and Git sources.
 
-use std::time::Duration;
-
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{GitSourceSpec, SetGitSourceRequest, StackSource, TaskState};
 
@@ -49,12 +47,10 @@ fn shop(uploaded: bool) -> Cluster {
     cluster
 }
 
-/// Returns a cluster in which `shop_db` has an anonymous volume on a node of `protocol`.
-fn shop_with_volume(protocol: u32) -> Cluster {
+/// Returns a cluster in which `shop_db` has an anonymous volume.
+fn shop_with_volume() -> Cluster {
     let mut cluster = shop(false);
-    let mut host = node(1);
-    host.description.protocol = protocol;
-    cluster.put(host);
+    cluster.put(node(1));
 
     let service = cluster.store.service_by_name("shop_db").unwrap();
     let mut running = placed(task(1, service, 1), 1, TaskState::Running);
@@ -76,7 +72,7 @@ fn asks(verdict: &Verdict, kind: Kind) -> bool {
 }
 
 #[test]
-fn removal_asks_about_anonymous_volumes_only_on_a_node_that_deletes_them() {
+fn removal_warns_that_anonymous_volumes_are_kept() {
     let removals: [(Origin, Edit); 6] = [
         (Origin::Edit, remove_db),
         (Origin::Edit, remove_shop),
@@ -86,10 +82,7 @@ fn removal_asks_about_anonymous_volumes_only_on_a_node_that_deletes_them() {
         (Origin::Restore, prune_db),
     ];
     for (origin, edit) in removals {
-        let old = verdict(&mut shop_with_volume(10), origin, edit);
-        assert!(asks(&old, Kind::AnonymousVolume), "{origin:?}: {old:?}");
-
-        let new = verdict(&mut shop_with_volume(PROTOCOL_VERSION), origin, edit);
+        let new = verdict(&mut shop_with_volume(), origin, edit);
         assert!(!asks(&new, Kind::AnonymousVolume), "{origin:?}: {new:?}");
         let warns = new.warnings.iter().any(|warning| warning.contains("ctl volume prune"));
         assert!(warns, "{origin:?}: {new:?}");
@@ -97,29 +90,8 @@ fn removal_asks_about_anonymous_volumes_only_on_a_node_that_deletes_them() {
 }
 
 #[test]
-fn automatic_rollback_deletes_only_the_anonymous_volumes_of_the_failed_deploy() {
-    for (protocol, predates_deploy, expected) in
-        [(10, false, false), (10, true, true), (PROTOCOL_VERSION, true, false)]
-    {
-        let mut cluster = shop_with_volume(protocol);
-        if predates_deploy {
-            cluster.now += Duration::from_secs(60);
-            cluster.commit(|store, context, changes| {
-                let spec = stack_spec("shop", &["cache", "db", "web"]);
-                let summary = deploy_stack(store, spec, true, context, changes).unwrap();
-                let action = Action::Deploy { options: None, access: None };
-                let commit = Commit { stack: "shop", action, source: None, author: None };
-                stack::commit(store, commit, &summary, context, changes).unwrap();
-            });
-        }
-        let found = verdict(&mut cluster, Origin::AutomaticRollback, prune_db);
-        assert_eq!(asks(&found, Kind::AnonymousVolume), expected, "{protocol}: {found:?}");
-    }
-}
-
-#[test]
 fn harmless_changes_have_no_consequences() {
-    let scaled = verdict(&mut shop_with_volume(10), Origin::Edit, scale_db_to_zero);
+    let scaled = verdict(&mut shop_with_volume(), Origin::Edit, scale_db_to_zero);
     assert_eq!(scaled, Verdict::default());
     assert_eq!(verdict(&mut shop(false), Origin::Edit, remove_shop), Verdict::default());
     assert_eq!(verdict(&mut shop(true), Origin::Edit, remove_db), Verdict::default());

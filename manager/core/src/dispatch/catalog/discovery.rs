@@ -36,7 +36,6 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         password_files,
         routes,
         former_routes,
-        current_routes: Vec::new(),
         service_id: service.id.to_string(),
         name: service.spec.name.clone(),
         short_name: service.short_name.to_string(),

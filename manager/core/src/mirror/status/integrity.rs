@@ -46,19 +46,16 @@ pub(super) fn difference(store: &Store, pair: &Pair<'_>) -> Option<String> {
 /// Describes a standby that release 0.2 admitted without a comparison. It would take over, but is
 /// not known to have every write.
 pub(super) fn never_compared(pair: &Pair<'_>) -> Option<(VolumeProtection, String)> {
-    let (protection, condition) = if !pair.can_check_copies() {
-        (VolumeProtection::Unprotected, "the upgrade is complete and the copies are verified")
-    } else if pair.is_unverified() {
-        (VolumeProtection::Syncing, "its first verification has finished")
-    } else {
+    if !pair.is_unverified() {
         return None;
-    };
+    }
 
     let reason = format!(
-        "the standby {} may lack writes; the volume fails over, but does not move until {condition}",
+        "the standby {} may lack writes; the volume fails over, but does not move until its first \
+         verification has finished",
         pair.standby_name()
     );
-    Some((protection, reason))
+    Some((VolumeProtection::Syncing, reason))
 }
 
 /// Lists the commands that choose between differing copies.

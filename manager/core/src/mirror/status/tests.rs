@@ -88,12 +88,6 @@ fn differing_copies_name_the_source_of_the_repair_or_the_choices() {
 
 #[test]
 fn standby_from_an_older_release_protects_only_after_its_verification() {
-    let mixed: &[(&str, Edit)] = &[
-        ("until the upgrade is complete", |fixture| fixture.protocol = 10),
-        ("node-2 may lack writes", |fixture| fixture.node(STANDBY).description.protocol = 10),
-    ];
-    assert_all(Protection::Unprotected, mixed);
-
     let upgraded: &[(&str, Edit)] = &[
         ("its first verification", |fixture| fixture.mirror().checks_copies = false),
         ("its first verification", |fixture| fixture.mirror().verification = None),
@@ -216,12 +210,11 @@ fn removed_standby_is_not_waited_for() {
 
 #[test]
 fn lack_of_space_is_shown_only_once_a_node_has_reported_it() {
-    let cases: [(Option<&str>, Edit); 5] = [
+    let cases: [(Option<&str>, Edit); 4] = [
         (None, |_| {}),
         (None, |fixture| fixture.primary.growable_bytes = 2 * SIZE),
         (Some("more free disk space on node-1"), |fixture| fixture.primary.growable_bytes = SIZE),
         (Some("more free disk space on node-2"), |fixture| fixture.standby.growable_bytes = SIZE),
-        (Some("waits for node-1"), |fixture| fixture.node(PRIMARY).description.protocol = 10),
     ];
     for (expected, edit) in cases {
         let mut fixture = MirrorFixture::new(edit);

@@ -13,8 +13,6 @@ use crate::store::Volume;
 use crate::testing::Cluster;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// The last protocol version in which no copies are compared.
-const UNCHECKED_PROTOCOL: u32 = 10;
 
 /// Returns the record after one pass of the control loop.
 fn next_volume(mut cluster: Cluster) -> Volume {
@@ -104,18 +102,6 @@ fn volume_keeps_its_roles_while_the_standby_may_have_holes_or_the_better_copy() 
 }
 
 #[test]
-fn resync_to_an_old_node_calls_for_another_verification() {
-    let fixture = MirrorFixture::new(|fixture| {
-        fixture.disconnect(Standalone);
-        fixture.node(STANDBY).description.protocol = UNCHECKED_PROTOCOL;
-    });
-
-    let mirror = next_mirror(&fixture);
-    assert_eq!(mirror.state(), Syncing);
-    assert_eq!(mirror.verification.unwrap().compared_at, None);
-}
-
-#[test]
 fn growth_waits_for_the_choice_of_a_copy() {
     let mut fixture = MirrorFixture::new(|fixture| {
         let wanted_bytes = 2 * fixture.volume.mirror_bytes;
@@ -140,20 +126,6 @@ fn standby_whose_disk_keeps_failing_the_comparison_starts_over() {
 
         assert_eq!(next_mirror(&fixture).standby_count == 1, starts_over, "{failures} failures");
     }
-}
-
-#[test]
-fn older_managers_are_given_no_new_fields() {
-    let fixture = MirrorFixture::new(|fixture| {
-        fixture.protocol = UNCHECKED_PROTOCOL;
-        fixture.mirror().checks_copies = false;
-        standby(fixture).away_since = Some(Cluster::default().with(|_, context| context.stamp()));
-        fixture.disconnect(Standalone);
-    });
-
-    let old = fixture.volume.mirror.clone().unwrap();
-    let expected = VolumeMirror { state: Syncing.into(), epoch: old.epoch + 1, ..old };
-    assert_eq!(next_mirror(&fixture), expected);
 }
 
 /// Cuts the power of both nodes, which have saved the same position.

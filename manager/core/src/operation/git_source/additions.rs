@@ -1,15 +1,13 @@
 //! Changes what a source adds to its project: domains, an override file, and the variables that are
 //! made of other variables.
 
-use shoal_proto::Feature;
 use shoal_proto::spec::route::check_host;
 use shoal_proto::v1::{GitDomain, GitSecrets, SetGitSourceRequest};
 
 use super::validate::{self, MAX_SECRETS_BYTES, require};
-use super::{Caller, SourceError, findings};
+use super::{Caller, SourceError};
 use crate::rules::name::is_name;
-use crate::rules::version;
-use crate::store::{GitSource, Store};
+use crate::store::GitSource;
 
 const MAX_DOMAINS: usize = 100;
 /// Maximum length of a chain of variables that refer to each other.
@@ -41,25 +39,15 @@ fn check_domain(domain: &GitDomain) -> Result<(), SourceError> {
 /// Applies the domains, the override file and the templates of `request`, whose variables `source`
 /// already has.
 pub(super) fn set(
-    store: &Store,
     source: &mut GitSource,
     request: &SetGitSourceRequest,
 ) -> Result<(), SourceError> {
-    let has_override_file = request.override_file.as_ref().is_some_and(|text| !text.is_empty());
-    if has_override_file || !request.set_domains.is_empty() {
-        version::require(store, Feature::GitProjectSettings)
-            .map_err(SourceError::AdditionsInactive)?;
-    }
-
     set_domains(&mut source.status.domains, request)?;
     if let Some(text) = &request.override_file {
         source.secrets.override_file.clone_from(text);
     }
-    // Without its template, a variable still has the right value.
-    if findings::is_active(store) {
-        set_templates(&mut source.secrets, request);
-        follow_references(&mut source.secrets)?;
-    }
+    set_templates(&mut source.secrets, request);
+    follow_references(&mut source.secrets)?;
     validate::secrets(&source.secrets, &source.spec.directory)
 }
 

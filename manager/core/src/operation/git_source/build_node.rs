@@ -2,7 +2,7 @@
 
 use shoal_proto::api::git_source::BuildNode;
 use shoal_proto::v1::{NodeAvailability, NodeState};
-use shoal_proto::{Feature, NodeId, stable_hash};
+use shoal_proto::{NodeId, stable_hash};
 
 use crate::rules::placement::PlacementRules;
 use crate::store::{Node, Store};
@@ -54,16 +54,12 @@ fn can_build(store: &Store, node: &Node) -> bool {
         && node.spec.availability() != NodeAvailability::Drain
         && !node.is_shutting_down()
         && !store.is_isolated_from(node.id)
-        // An older agent does not limit the memory of a source's builds.
-        && Feature::GitJobSettings.is_in(node.description.protocol)
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
     use std::num::NonZeroU64;
-
-    use shoal_proto::PROTOCOL_VERSION;
 
     use super::*;
     use crate::testing::{Cluster, node};
@@ -73,7 +69,6 @@ mod tests {
         let mut cluster = Cluster::default();
         for number in 1..=4_u64 {
             let mut node = node(number.into());
-            node.description.protocol = PROTOCOL_VERSION;
             node.raft_id = NonZeroU64::new(number).filter(|_| number <= 2);
             node.spec.labels.insert("number".to_owned(), number.to_string());
             if number == 4 {
@@ -130,6 +125,5 @@ mod tests {
         assert_eq!(with(|node| node.spec.set_availability(NodeAvailability::Pause)), "node-4");
         assert_eq!(with(|node| node.spec.set_availability(NodeAvailability::Drain)), "none");
         assert_eq!(with(|node| node.status.set_state(NodeState::Down)), "none");
-        assert_eq!(with(|node| node.description.protocol -= 1), "none");
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_proto::GitSourceId;
-use shoal_proto::api::grant::{CONSTRAINT_PREFIX, SUBMODULE_PREFIX};
+use shoal_proto::api::grant::CONSTRAINT_PREFIX;
 use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::{self, GitSecrets, GitSourceSpec, GitSyncChoices, SetGitSourceRequest};
 
@@ -11,10 +11,8 @@ use super::requests::{
     MAX_EDITORS, add_editor, new_webhook_secret, next_generation, require_grants, resume,
     set_owner_name, untrusted_editors,
 };
-use super::{
-    Caller, SourceError, additions, commit_status, findings, job_settings, preview, validate,
-};
-use crate::access::{Denied, Grant, token};
+use super::{Caller, SourceError, additions, commit_status, job_settings, validate};
+use crate::access::{Denied, token};
 use crate::clock_random::Context;
 use crate::store::{Changes, GitSource, Meta, Store};
 
@@ -60,7 +58,7 @@ pub fn set(
 
     let old = match store.git_source(&request.stack) {
         Some(old) => GitSource::clone(old),
-        None if request.spec.is_some() => blank(store, &request.stack, context),
+        None if request.spec.is_some() => blank(&request.stack, context),
         None => return Err(SourceError::Missing(request.stack.clone())),
     };
     let has_other_generation =
@@ -74,14 +72,14 @@ pub fn set(
     let request = &additions::with_domain_grants(request, caller)?;
     let mut new = old.clone();
     set_spec(&mut new, request, caller)?;
-    job_settings::apply(store, &old.spec, &mut new.spec, caller)?;
+    job_settings::apply(&old.spec, &mut new.spec, caller)?;
     if request.spec.is_some() {
         new.status.approval_required_by_deployer =
-            new.spec.require_approval && is_deployers_requirement(store, &old, caller);
+            new.spec.require_approval && is_deployers_requirement(&old, caller);
     }
     set_grants(store, &mut new, request, caller)?;
     set_secrets(&mut new, request, key)?;
-    additions::set(store, &mut new, request)?;
+    additions::set(&mut new, request)?;
 
     // A new poll interval alone does not count as new settings.
     let spec = GitSourceSpec { poll_interval: old.spec.poll_interval, ..new.spec.clone() };
@@ -102,16 +100,16 @@ pub fn set(
     if request.rotate_webhook_secret || new.secrets.webhook_secret.is_empty() {
         new.secrets.webhook_secret = new_webhook_secret(context);
     }
-    commit_status::configure(store, &mut new, &old.spec, request.forge.as_ref(), caller)?;
+    commit_status::configure(&mut new, &old.spec, request.forge.as_ref(), caller)?;
     changes.put(context, new);
     Ok(())
 }
 
 /// Returns whether a deployer may lift `require_approval` after the caller has stored a spec with it.
 /// An admin who does so takes the requirement over.
-fn is_deployers_requirement(store: &Store, old: &GitSource, caller: Caller<'_>) -> bool {
+fn is_deployers_requirement(old: &GitSource, caller: Caller<'_>) -> bool {
     let was_open = !old.spec.require_approval || old.status.approval_required_by_deployer;
-    caller.access.is_some() && was_open && preview::is_active(store)
+    caller.access.is_some() && was_open
 }
 
 /// Stores the grants, variables and secret files with which a reviewer answers a waiting commit.
@@ -124,7 +122,7 @@ pub(super) fn add_answers(
     let old_secrets = source.secrets.clone();
     set_grants(store, source, answers, caller)?;
     set_secrets(source, answers, None)?;
-    additions::set(store, source, answers)?;
+    additions::set(source, answers)?;
 
     let is_foreign = source.status.configured_by != caller.name;
     if caller.access.is_some() && is_foreign && source.secrets != old_secrets {
@@ -133,10 +131,10 @@ pub(super) fn add_answers(
     Ok(())
 }
 
-fn blank(store: &Store, stack: &str, context: &mut Context<'_>) -> GitSource {
+fn blank(stack: &str, context: &mut Context<'_>) -> GitSource {
     let status = v1::GitSource {
         stack: stack.to_owned(),
-        has_current_rules: findings::is_active(store),
+        has_current_rules: true,
         ..v1::GitSource::default()
     };
     GitSource {
@@ -207,11 +205,6 @@ fn set_grants(
 
     let mut added = grants.clone();
     added.retain(|grant| !source.status.grants.contains(grant));
-    let needs_upgrade =
-        |grant: &&String| Grant::is_for_docker_socket(grant) || grant.starts_with(SUBMODULE_PREFIX);
-    if let Some(grant) = added.iter().find(needs_upgrade).filter(|_| !preview::is_active(store)) {
-        return Err(SourceError::GrantNeedsUpgrade(grant.clone()));
-    }
     added.retain(|grant| !grant.starts_with(CONSTRAINT_PREFIX));
     if request.trust_edits && caller.access.is_none() {
         source.status.edited_by.clear();

@@ -39,8 +39,6 @@ pub enum SourceError {
     Managed(String),
     #[error("the commit {}", .missing.describe(.stack))]
     Incomplete { stack: String, missing: Box<shoal_proto::v1::GitMissingInputs> },
-    #[error("not all managers support the grant {0} yet; run \"ctl cluster upgrade\"")]
-    GrantNeedsUpgrade(String),
     #[error("no commit of stack {0} waits for approval; see \"ctl stack source inspect {0}\"")]
     NothingToReview(String),
     #[error(
@@ -48,12 +46,6 @@ pub enum SourceError {
          {0}\" and try again"
     )]
     Stale(String),
-    #[error("cannot turn on commit statuses: {0}")]
-    StatusesInactive(#[source] crate::rules::version::UpgradeRequired),
-    #[error("cannot store a domain or an override file: {0}")]
-    AdditionsInactive(#[source] crate::rules::version::UpgradeRequired),
-    #[error("cannot set a fetch limit or build constraints: {0}")]
-    JobSettings(#[source] crate::rules::version::UpgradeRequired),
     #[error(transparent)]
     Constraint(#[from] crate::rules::placement::ConstraintError),
     #[error(transparent)]

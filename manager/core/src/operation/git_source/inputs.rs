@@ -5,18 +5,17 @@
 //! inputs are uncertain. Inputs that were rolled back count too, because each repetition of their
 //! rollout would interrupt the services.
 
-use shoal_proto::Feature;
 use shoal_proto::v1::GitInputs;
 use shoal_proto::v1::GitSourceState::{Canceled, Failed, Rejected, Synced};
 
-use crate::store::{GitSource, Store, cluster_protocol};
+use crate::store::GitSource;
 
 /// Returns the hash of the inputs for which the latest sync need not deploy.
 #[must_use]
 pub fn deployed(source: &GitSource) -> Option<&str> {
     let inputs = &source.inputs;
     let is_requested = inputs.generation != source.status.generation;
-    let is_known = !inputs.deployed.is_empty() && source.status.has_current_rules;
+    let is_known = !inputs.deployed.is_empty();
     (is_known && !is_requested).then_some(inputs.deployed.as_str())
 }
 
@@ -26,8 +25,8 @@ pub(super) fn are_unchanged(source: &GitSource) -> bool {
 }
 
 /// Records the hash that the job of the latest sync has computed.
-pub(super) fn record(store: &Store, source: &mut GitSource, hash: &str) {
-    if Feature::GitResults.is_in(cluster_protocol(store)) && !source.is_suspended() {
+pub(super) fn record(source: &mut GitSource, hash: &str) {
+    if !source.is_suspended() {
         hash.clone_into(&mut source.inputs.latest);
     }
 }

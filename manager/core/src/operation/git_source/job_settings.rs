@@ -2,22 +2,18 @@
 
 use std::ops::RangeInclusive;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::GitSourceSpec;
 
 use super::{Caller, SourceError};
 use crate::access::Denied;
 use crate::rules::placement::Constraint;
-use crate::rules::version;
-use crate::store::Store;
 
 const FETCH_LIMITS: RangeInclusive<u64> = (1 << 20)..=(64 << 30);
 const MAX_CONSTRAINTS: usize = 16;
 const MAX_CONSTRAINT_BYTES: usize = 1024;
 
-/// Completes `new` with the settings that it leaves unset, as older clients do, and checks the others.
+/// Completes `new` with the settings that it leaves unset, and checks the others.
 pub(super) fn apply(
-    store: &Store,
     old: &GitSourceSpec,
     new: &mut GitSourceSpec,
     caller: Caller<'_>,
@@ -27,9 +23,6 @@ pub(super) fn apply(
     let nodes = new.build_nodes.take().or_else(|| old.build_nodes.clone());
     new.build_nodes = nodes.filter(|nodes| !nodes.constraints.is_empty());
 
-    if new.fetch_limit_bytes.is_some() || new.build_nodes.is_some() {
-        version::require(store, Feature::GitJobSettings).map_err(SourceError::JobSettings)?;
-    }
     if caller.access.is_some() && new.fetch_limit() != old.fetch_limit() {
         let subject = "changing the fetch limit of a Git source".to_owned();
         return Err(Denied::Admin { subject }.into());
@@ -67,12 +60,9 @@ fn check_constraints(texts: &[String]) -> Result<(), SourceError> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::PROTOCOL_VERSION;
-    use shoal_proto::v1::{Access, ClusterState, GitBuildNodes};
+    use shoal_proto::v1::{Access, GitBuildNodes};
 
     use super::*;
-    use crate::store::{self, Meta};
-    use crate::testing::Cluster;
 
     fn spec(gibibytes: Option<u64>, constraints: Option<&str>) -> GitSourceSpec {
         let split = |text: &str| text.split_whitespace().map(str::to_owned).collect();
@@ -85,13 +75,10 @@ mod tests {
 
     #[test]
     fn settings_are_kept_reset_or_refused() {
-        let mut cluster = Cluster::default();
-        let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
-        cluster.put(store::Cluster { meta: Meta::default(), state });
         let (old, access) = (spec(Some(2), Some("node.role==worker")), Access::default());
         let change = |mut new: GitSourceSpec, is_admin: bool| {
             let caller = Caller { name: "ann", access: (!is_admin).then_some(&access) };
-            apply(&cluster.store, &old, &mut new, caller).ok().map(|()| new)
+            apply(&old, &mut new, caller).ok().map(|()| new)
         };
 
         assert_eq!(change(spec(None, None), false), Some(old.clone()));

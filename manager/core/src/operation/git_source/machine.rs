@@ -14,10 +14,9 @@ use shoal_proto::v1::{
 };
 
 use super::obstacle::{hold, turn};
-use super::{enter, findings, inputs, queue};
+use super::{enter, inputs, queue};
 use crate::clock_random::Context;
 use crate::orchestrator::activity::{Activity, Turn, WAIT_TIMEOUT};
-use crate::rules::version::records_operations;
 use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, GitSource, Service, Stack, Store};
 
@@ -130,7 +129,7 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
     if let Job::Ended(result) = job {
         source.log.clone_from(&result.log);
         describe_commit(source, result.commit.as_ref());
-        inputs::record(store, source, &result.inputs);
+        inputs::record(source, &result.inputs);
     }
 
     match source.sync_state() {
@@ -154,9 +153,6 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
     }
     if !source.has_current_sync() {
         queue_head(source, context);
-    }
-    if findings::needs_rules_check(store, source) {
-        findings::queue_rules_check(source, context);
     }
     if retry_at(source).is_some_and(|at| at <= context.now) {
         enter(source, Pending, context);
@@ -204,7 +200,7 @@ fn start_pending(
     }
 
     if let Some(blocker) = turn(store, &source.status.stack, context.now).blocker() {
-        wait(store, source, &blocker, context);
+        wait(source, &blocker, context);
         return false;
     }
 
@@ -221,7 +217,7 @@ fn start_pending(
 }
 
 /// Records that the pending sync waits for `blocker`, or fails it if it has waited for too long.
-fn wait(store: &Store, source: &mut GitSource, blocker: &Activity, context: &Context<'_>) {
+fn wait(source: &mut GitSource, blocker: &Activity, context: &Context<'_>) {
     // The time for which the stack's state has held the sync does not count.
     if source.state() == Held {
         enter(source, Pending, context);
@@ -229,12 +225,8 @@ fn wait(store: &Store, source: &mut GitSource, blocker: &Activity, context: &Con
 
     let title = blocker.operation.title_with_remedy();
     let sync = source.status.sync.get_or_insert_default();
-    let since = if records_operations(store) {
-        source.status.hold = printable(&format!("it waits for {title}"));
-        *sync.waiting_since.get_or_insert(context.stamp())
-    } else {
-        sync.updated_at.unwrap_or(context.stamp())
-    };
+    source.status.hold = printable(&format!("it waits for {title}"));
+    let since = *sync.waiting_since.get_or_insert(context.stamp());
 
     if system_time(&since) + WAIT_TIMEOUT <= context.now {
         enter(source, Failed, context).error = printable(&format!("timed out waiting for {title}"));

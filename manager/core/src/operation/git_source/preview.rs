@@ -4,7 +4,6 @@
 //! or if its source requires approval and it would change something. [`super::submit`] reviews the
 //! finished deploy again, because some consequences depend on the images.
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{
     DeployStackRequest, GitMissingInputs, GitSourceState, GitSyncPreview, MissingGrant,
     ReviewGitSyncRequest, SetGitSourceRequest, StackPlan,
@@ -17,7 +16,7 @@ use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
 use crate::stack::history::{self, PlanOptions};
 use crate::store::text::truncate;
-use crate::store::{Changes, GitSource, Store, cluster_protocol};
+use crate::store::{Changes, GitSource, Store};
 
 /// Maximum number of variables, and of files, that a source lists.
 const MAX_LISTED: usize = 100;
@@ -41,17 +40,11 @@ pub struct Question {
     plan: Option<StackPlan>,
 }
 
-/// Returns whether all managers store the fields of [`Feature::GitMissingInputs`].
-pub(super) fn is_active(store: &Store) -> bool {
-    Feature::GitMissingInputs.is_in(cluster_protocol(store))
-}
-
 /// Returns the question for which the sync must wait, if there is one. `draft` is `None` if no
 /// changes can be computed without the missing values.
 ///
 /// # Errors
-/// Fails if the sync may no longer deploy, or needs a permission that no grant gives. Also fails for
-/// missing inputs while a manager could not store them.
+/// Fails if the sync may no longer deploy, or needs a permission that no grant gives.
 pub fn review(
     store: &Store,
     request: &DeployStackRequest,
@@ -61,12 +54,8 @@ pub fn review(
 ) -> Result<Option<Question>, SourceError> {
     let source = syncing(store, request)?;
     let missing = find_missing(store, &source, preview, draft.as_mut())?;
-    if missing.prevents_deploy() && !is_active(store) {
-        return Err(incomplete(&source, missing));
-    }
 
-    let asks_for_unset =
-        source.choices.ask_for_unset_variables && !missing.variables.is_empty() && is_active(store);
+    let asks_for_unset = source.choices.ask_for_unset_variables && !missing.variables.is_empty();
     let needs_answers = missing.prevents_deploy() || asks_for_unset;
     let is_reviewed = source.status.sync.as_ref().is_some_and(|sync| !sync.reviewed_by.is_empty());
     let needs_approval = source.spec.require_approval && !is_reviewed;
@@ -199,7 +188,7 @@ pub fn ask(
 
     source.plan.clone_from(&question.plan);
     if question.plan.is_some() {
-        findings::record(store, &mut source, request);
+        findings::record(&mut source, request);
     }
     changes.update(context, source);
     Ok(())

@@ -112,9 +112,7 @@ pub fn await_approval(
     let sync = source.status.sync.clone().unwrap_or_default();
     // An approval covers only the consequences that the reviewer has seen.
     let is_accepted = match sync.reviewed_by.is_empty() {
-        true => {
-            found.is_empty() && !source.spec.require_approval && !findings::checks_rules(&source)
-        }
+        true => found.is_empty() && !source.spec.require_approval,
         false => found.iter().all(|consequence| sync.consequences.contains(consequence)),
     };
     if is_accepted {
@@ -134,7 +132,7 @@ pub fn await_approval(
     sync.consequences = found;
     sync.reviewed_by.clear();
     source.plan = Some(bounded(plan));
-    findings::record(store, &mut source, request);
+    findings::record(&mut source, request);
     Ok(Some(source))
 }
 
@@ -222,7 +220,7 @@ pub fn record(
     }
 
     let mut source = syncing(store, request)?;
-    findings::record_deploy(store, &mut source, request);
+    findings::record(&mut source, request);
     let sync = enter(&mut source, GitSourceState::Deploying, context);
     if let Some(stack) = changes.stack_mut() {
         sync.stack_id = stack.id.to_string();

@@ -5,7 +5,7 @@ use shoal_proto::v1::{
     Access, Author, ConsequenceKind, DumpLoader, NodeAvailability, RestoredVolume, StackRestore,
     StackRestorePlan, StackRestoreState, StackSpec,
 };
-use shoal_proto::{Feature, NodeId, StackId};
+use shoal_proto::{NodeId, StackId};
 
 use super::{RestoreError, commit, constraints, present_data, services, version};
 use crate::access::Policy;
@@ -15,8 +15,8 @@ use crate::operation::git_source::{self, Caller};
 use crate::operation::restore_point::{RestorePoint, VolumePoint};
 use crate::orchestrator::activity::{self, Action, Scope, Turn};
 use crate::orchestrator::finished_work;
+use crate::rules::lookup;
 use crate::rules::placement::image_platforms;
-use crate::rules::{self, lookup};
 use crate::stack::history::{self, RollbackOptions, applied};
 use crate::store::{Change, Changes, Meta, Object, Restore, Service, StackRevision, Store, Volume};
 use crate::volume::{data_time, mounts};
@@ -45,8 +45,7 @@ pub struct Requester<'a> {
 /// # Errors
 ///
 /// Fails if the revision cannot be deployed or lacks consent, or a volume is busy or cannot be restored.
-/// Keeping the data also fails if the backup has no revision, one of its volumes is gone, or a manager
-/// is too old.
+/// Keeping the data also fails if the backup has no revision, or one of its volumes is gone.
 pub fn start(
     store: &Store,
     (point, node): (&RestorePoint, &str),
@@ -54,10 +53,6 @@ pub fn start(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<StackRestore, RestoreError> {
-    if requester.keep_data {
-        rules::version::require(store, Feature::RestoreOntoPresentData)?;
-    }
-
     let name = &point.revision.snapshot.name;
     // Admission would refuse the finished change set too, but planning it would fail less clearly.
     let request = activity::Request { action: Action::Restore, scope: Scope::of_stack(name) };

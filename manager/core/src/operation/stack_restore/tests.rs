@@ -518,11 +518,6 @@ fn removed_stack_returns_to_its_present_data_unless_that_is_gone() {
     emptied.0.put(volume);
     assert!(matches!(plan(&mut emptied, keep), Err(RestoreError::DataGone(_))));
 
-    let mut mixed = Site(site.0.clone());
-    let state = ClusterState { protocol: PROTOCOL_VERSION - 1, ..ClusterState::default() };
-    mixed.0.put(store::Cluster { meta: Meta::default(), state });
-    assert!(matches!(plan(&mut mixed, keep), Err(RestoreError::Upgrade(_))));
-
     site.0.commit(|store, context, changes| {
         start(store, (&point, ""), keep, context, changes).unwrap()
     });

@@ -3,13 +3,12 @@
 //! `reason` is a sentence such as "canceled by ann". Each function returns notes on the state that
 //! it leaves, and does nothing if the operation has already ended.
 
-use shoal_proto::v1::{RunState, StackRollout, StackRolloutState, TaskState, UpdateState};
+use shoal_proto::v1::{StackRollout, StackRolloutState, TaskState, UpdateState};
 use shoal_proto::{ServiceId, StackId, TaskId};
 
 use super::{finish, targets};
 use crate::clock_random::Context;
-use crate::orchestrator::{self, activity, finished_work, run_state};
-use crate::rules::version::records_operations;
+use crate::orchestrator::{self, activity, finished_work};
 use crate::store::{Changes, Service, Stack, Store};
 
 /// Ends the stack's rollout, stops its unfinished migrations and pauses its updates.
@@ -29,7 +28,7 @@ pub(crate) fn cancel(
         if activity::is_migration(stack, service) && !finished_work::is_complete(store, service) {
             notes.push(stop_migration(store, service, reason, context, changes));
         } else if is_updating(service) {
-            changes.update(context, paused(store, service, reason, context));
+            changes.update(context, paused(service, reason, context));
             notes.push(format!("the update of service {} is paused", service.spec.name));
         }
     }
@@ -93,7 +92,7 @@ pub(crate) fn pause_update(
     let Some(service) = store.service(id).filter(|service| is_updating(service)) else {
         return Vec::new();
     };
-    changes.update(context, paused(store, service, reason, context));
+    changes.update(context, paused(service, reason, context));
 
     let name = &service.spec.name;
     vec![format!(
@@ -127,11 +126,9 @@ fn is_updating(service: &Service) -> bool {
 }
 
 /// Returns the service with its update paused. A job has no update, and only records the reason.
-fn paused(store: &Store, service: &Service, reason: &str, context: &Context<'_>) -> Service {
+fn paused(service: &Service, reason: &str, context: &Context<'_>) -> Service {
     let mut new = service.clone();
-    if records_operations(store) {
-        reason.clone_into(&mut new.update.cancellation);
-    }
+    reason.clone_into(&mut new.update.cancellation);
     if service.is_job() {
         return new;
     }
@@ -161,17 +158,13 @@ fn stop_migration(
         orchestrator::stop(task, TaskState::Shutdown, || reason.to_owned(), context, changes);
     }
 
-    let (new, command) = if records_operations(store) {
-        (paused(store, service, reason, context), "update --force")
-    } else {
-        // An older leader would replace the tasks of a service that is not stopped.
-        (run_state::with_state(store, service, RunState::Stopped, context), "start")
-    };
-    changes.update(context, new);
+    changes.update(context, paused(service, reason, context));
 
     let outcome = match has_started {
         true => "is stopped, and the data may be partly migrated",
         false => "does not start",
     };
-    format!("migration {name} {outcome}; to run it, deploy or run \"ctl service {command} {name}\"")
+    format!(
+        "migration {name} {outcome}; to run it, deploy or run \"ctl service update --force {name}\""
+    )
 }

@@ -17,7 +17,6 @@ use crate::operation::admission::{self, Replacement};
 use crate::orchestrator::activity::{self, Activity, RECHECK_INTERVAL, Record, Turn, WAIT_TIMEOUT};
 use crate::orchestrator::rollout::{self, RolloutOutcome, Tracker};
 use crate::orchestrator::{one_shots, run_state};
-use crate::rules::version::records_operations;
 use crate::stack::history::{self, RollbackOptions};
 use crate::stack::{self, Action, Commit};
 use crate::store::text::{MAX_TEXT_LEN, truncate};
@@ -333,9 +332,7 @@ fn record_stop(store: &Store, rollout: &mut StackRollout) {
     let Some(stopped) = stopped else { return };
 
     let reason = format!("replaced by the stop of service {}", stopped.name);
-    if records_operations(store) {
-        rollout.cancellation.clone_from(&reason);
-    }
+    rollout.cancellation.clone_from(&reason);
     rollout.reasons.push(reason);
 }
 

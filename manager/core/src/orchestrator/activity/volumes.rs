@@ -84,7 +84,7 @@ fn stage(operation: &VolumeOperation, is_stuck: bool) -> (Stage, &'static str) {
 }
 
 fn backup_stage(operation: &VolumeOperation) -> (Stage, &'static str) {
-    let jobs = || operation.jobs.values().chain(&operation.backup);
+    let jobs = || operation.jobs.values();
     let policies = || jobs().filter_map(|job| job.policy.as_ref());
     let is_dump = policies().any(|policy| policy.dump.is_some());
     let reads_live_files = operation.kind() == Kind::Backup

@@ -92,9 +92,10 @@ fn respects_max_replicas_per_node() {
 }
 
 #[test]
-fn keeps_http_health_checks_off_old_agents() {
+fn keeps_new_features_off_old_agents() {
     let mut cluster = Cluster::default();
-    for (number, protocol) in [(1, 10), (2, 11)] {
+    let newest = shoal_proto::PROTOCOL_VERSION;
+    for (number, protocol) in [(1, newest - 1), (2, newest)] {
         let mut host = node(number);
         host.description.protocol = protocol;
         cluster.put(host);
@@ -103,7 +104,7 @@ fn keeps_http_health_checks_off_old_agents() {
     let web = service(1, "web", 2);
     schedule_tasks(&mut cluster, &web, 2, |task| {
         let container = Arc::make_mut(&mut task.spec).container.get_or_insert_default();
-        container.healthcheck.get_or_insert_default().http = "80/up".to_owned();
+        container.labels.insert(crate::rules::version::TEST_LABEL.to_owned(), String::new());
     });
     assert_eq!(sorted(task_nodes(&cluster, &web)), [2, 2]);
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{StackRollout, StackRolloutState};
 
 use crate::deploy::DeploySummary;
@@ -11,7 +10,6 @@ use crate::orchestrator::diagnosis::diagnose;
 use crate::orchestrator::rollout::{RolloutOutcome, RolloutTarget, evaluate};
 use crate::orchestrator::{one_shots, run_state};
 use crate::rules::ingress::health::describe_closed_moved_ports;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Service, Stack, Store};
 
 /// The cluster before and after a request.
@@ -36,8 +34,7 @@ impl Comparison<'_> {
     /// `stack` must still have its previous rollout.
     pub(super) fn already_failing(&self, stack: &Stack, rollout: &StackRollout) -> Vec<String> {
         let last = stack.rollout.as_ref();
-        let is_supported = Feature::AlreadyFailingServices.is_in(cluster_protocol(self.before));
-        if !is_supported || self.is_retry(rollout, last) {
+        if self.is_retry(rollout, last) {
             return Vec::new();
         }
 

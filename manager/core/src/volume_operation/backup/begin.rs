@@ -169,7 +169,7 @@ fn stops_with(volume: &Volume, stopped: &Volume) -> bool {
 /// Adjusts the transition of an offline backup to the phase in `next`. The backup ends with the step
 /// that has results. After its offline step, it is online again to upload the local copy.
 pub(in crate::volume_operation) fn reroute(mut next: VolumeOperation) -> VolumeOperation {
-    if next.kind() == Kind::OfflineBackup && !next.jobs.is_empty() {
+    if next.kind() == Kind::OfflineBackup {
         if !next.results.is_empty() {
             next.set_phase(VolumePhase::Succeeded);
         } else if next.phase() == VolumePhase::Succeeded {

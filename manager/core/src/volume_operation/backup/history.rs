@@ -85,9 +85,8 @@ pub(crate) fn record_result(
     status.snapshot_id.clone_from(&result.snapshot_id);
     status.warning = result.warnings.join("; ");
 
-    // An operation that release 0.1 started has no `jobs`.
-    let job = operation.jobs.get(&volume.name);
-    status.result = Some(result).filter(|result| job.is_some() || !result.inconsistency.is_empty());
+    status.result = Some(result);
+    let job = operation.job(&volume.name);
     if let Some(manual) = job.filter(|job| job.manual).and_then(repository) {
         // Remember the location as the user gave it, without the volume's name.
         let parent = manual.location.rsplit_once('/').map(|(parent, _)| parent);

@@ -13,19 +13,17 @@ mod trust;
 
 use std::collections::BTreeSet;
 
+use shoal_proto::NodeId;
 use shoal_proto::v1::{RecordedSnapshotState as State, VolumeSnapshot};
-use shoal_proto::{Feature, NodeId};
 
 pub(crate) use audit::is_in_use;
 pub use audit::{Audit, audit, can_audit, is_keyed, pending_audits};
 pub use limits::MAX_RECORD_BYTES;
-pub(crate) use save::distrust_old_node;
 pub use save::{Expiry, RecordError, record_state_snapshot, record_volume_snapshot};
 pub use trust::{drop_late_backups_of_replaced_keys, mark_backups, mark_snapshots};
 
 use crate::clock_random::Context;
 use crate::rules::lookup;
-use crate::rules::version::cluster_protocol;
 use crate::store::{Changes, SnapshotRecord, Store};
 
 /// Number of digits of a snapshot's ID that are recorded. Nobody can find a second file whose hash
@@ -45,11 +43,6 @@ pub struct Listing<'a> {
     pub snapshots: &'a [VolumeSnapshot],
 }
 
-/// Returns whether all managers store the records.
-pub(crate) fn is_active(store: &Store) -> bool {
-    Feature::SnapshotRecords.is_in(cluster_protocol(store))
-}
-
 /// Returns the part of a snapshot's ID that is recorded.
 fn recorded_id(id: &str) -> &str {
     id.get(..ID_DIGITS).unwrap_or(id)
@@ -63,7 +56,7 @@ fn unique_name(store: &Store, name: &str) -> String {
 /// Stores `record` if it has changed.
 fn write(store: &Store, record: SnapshotRecord, context: &Context<'_>, changes: &mut Changes) {
     let stored = store.snapshot_record(&record.location);
-    if !is_active(store) || stored.is_some_and(|stored| stored.state == record.state) {
+    if stored.is_some_and(|stored| stored.state == record.state) {
         return;
     }
 

@@ -23,7 +23,6 @@ pub(crate) use volumes::{covered, is_in_scope, uncovered};
 use super::policy;
 use crate::clock_random::{Context, earliest};
 use crate::rules::lookup::{self, LookupError};
-use crate::rules::version::records_operations;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{BackupRun, Changes, Meta, Object, PausedError, Store};
 use crate::volume_operation::cancel;
@@ -332,9 +331,7 @@ pub fn cancel_run(
     run.set_phase(Phase::Failed);
     run.ended_at = Some(context.stamp());
     reason.clone_into(&mut run.error);
-    if records_operations(store) {
-        reason.clone_into(&mut run.cancellation);
-    }
+    reason.clone_into(&mut run.cancellation);
     update(store, record, run, context, changes);
 }
 

@@ -152,8 +152,8 @@ enum Demand {
     Idle(Option<SystemTime>),
     /// The schedule begins now, because the policy is new or the clock was set back.
     Begin,
-    /// A backup, which became due at the given time.
-    Due(SystemTime),
+    /// A backup.
+    Due,
 }
 
 fn demand(store: &Store, volume: &Volume, now: SystemTime) -> Demand {
@@ -179,7 +179,7 @@ fn demand(store: &Store, volume: &Volume, now: SystemTime) -> Demand {
         Some(due) if due <= now && awaits_start(store, volume, declared, now) => {
             Demand::Idle(Some(now + START_CHECK_INTERVAL))
         }
-        Some(due) if due <= now => Demand::Due(due),
+        Some(due) if due <= now => Demand::Due,
         later => Demand::Idle(later),
     }
 }
@@ -201,7 +201,7 @@ fn reconcile(
         }
 
         let demand = if has_schedules { demand(store, volume, now) } else { Demand::Idle(None) };
-        let due_at = match demand {
+        match demand {
             Demand::Idle(until) => {
                 next_at = earliest(next_at, until);
                 record_wait(volume, None, context, changes);
@@ -211,10 +211,10 @@ fn reconcile(
                 changes.update(context, rescheduled(volume, context));
                 continue;
             }
-            Demand::Due(due_at) => due_at,
-        };
+            Demand::Due => {}
+        }
 
-        let pending = PendingBackup { volume, due_at, waiting_since: volume.backup.waiting_since };
+        let pending = PendingBackup { volume, waiting_since: volume.backup.waiting_since };
         match pending.readiness(store, now) {
             Readiness::Ready => started.extend(start(store, volume, context, changes)),
             Readiness::Waiting(since) => {

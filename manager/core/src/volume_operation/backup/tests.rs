@@ -163,40 +163,25 @@ fn backup_is_repeated_after_a_host_shutdown() {
     assert!(after(&mut cluster, Duration::from_secs(5)).running_operation().is_some());
 }
 
-fn activate_features(cluster: &mut Cluster) {
-    let protocol = shoal_proto::PROTOCOL_VERSION;
-    let state = shoal_proto::v1::ClusterState { protocol, ..Default::default() };
-    cluster.put(crate::store::Cluster { meta: crate::store::Meta::default(), state });
-}
-
 #[test]
-fn replaced_backup_is_repeated_once_its_result_is_safe() {
-    for keeps_results in [false, true] {
-        let mut cluster = cluster();
-        if keeps_results {
-            activate_features(&mut cluster);
-        }
-        after(&mut cluster, HOUR);
-        let id = after(&mut cluster, HOUR).operation.unwrap().id;
-        cluster.commit(|store, context, changes| {
-            yield_backup(store, &id, "replaced by a restore", context, changes);
-        });
+fn replaced_backup_is_repeated_and_keeps_its_result() {
+    let mut cluster = cluster();
+    after(&mut cluster, HOUR);
+    let id = after(&mut cluster, HOUR).operation.unwrap().id;
+    cluster.commit(|store, context, changes| {
+        yield_backup(store, &id, "replaced by a restore", context, changes);
+    });
 
-        let volume = after(&mut cluster, Duration::ZERO);
-        assert_eq!(volume.running_operation().is_some(), keeps_results);
-        let status = crate::volume_operation::status(&cluster.store, &id).unwrap();
-        assert_eq!(status.operation.unwrap().error, "replaced by a restore");
-
-        let volume = after(&mut cluster, Duration::from_secs(5));
-        assert!(volume.running_operation().is_some() && volume.backup.error.is_empty());
-    }
+    let volume = after(&mut cluster, Duration::ZERO);
+    assert!(volume.running_operation().is_some() && volume.backup.error.is_empty());
+    let status = crate::volume_operation::status(&cluster.store, &id).unwrap();
+    assert_eq!(status.operation.unwrap().error, "replaced by a restore");
 }
 
 #[test]
 fn scheduled_wait_ends_with_a_skip_or_its_time_limit() {
     for is_skipped in [false, true] {
         let mut cluster = cluster();
-        activate_features(&mut cluster);
         let volume = after(&mut cluster, HOUR);
         let id = volume.id;
         let operation = Some(VolumeOperation {

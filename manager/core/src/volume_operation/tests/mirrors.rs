@@ -57,17 +57,6 @@ fn move_to_a_third_node_needs_consent() {
 }
 
 #[test]
-fn move_is_refused_while_either_node_is_too_old_to_compare_the_copies() {
-    for number in [SOURCE, TARGET] {
-        let mut world = World::mirrored(3);
-        world.edit_node(number, |node| node.description.protocol = 10);
-
-        let error = world.start_move().unwrap_err().to_string();
-        assert!(error.contains(&format!("the agent on node-{number} is too old")), "{error}");
-    }
-}
-
-#[test]
 fn disconnected_standby_is_not_chosen_while_the_services_write() {
     let mut world = World::mirrored(3);
     let mut data = world.data();

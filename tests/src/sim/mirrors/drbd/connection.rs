@@ -227,7 +227,7 @@ impl Resource {
         }
         if source.storage.bitmap != 0 {
             let block = source.storage.bitmap.trailing_zeros() as usize;
-            return self.resync_block(host, block, world);
+            return self.resync_block(host, block);
         }
 
         target.storage.generations = source.storage.generations;
@@ -236,7 +236,7 @@ impl Resource {
         (target.device.disk, target.device.has_event) = (UpToDate, true);
     }
 
-    fn resync_block(&mut self, host: usize, block: usize, world: &World) {
+    fn resync_block(&mut self, host: usize, block: usize) {
         let has_checksums = self.replicas[host].device.has_checksums;
         let is_readable =
             if has_checksums { self.read_on_both(host, block) } else { self.read(host, block) };
@@ -250,9 +250,6 @@ impl Resource {
             target.storage.blocks[block] = source.storage.blocks[block];
             source.device.transferred_kib += BLOCK_KIB;
             target.device.transferred_kib += BLOCK_KIB;
-        }
-        if !world.has_write_cache {
-            target.storage.flush();
         }
         source.storage.bitmap &= !(1 << block);
         target.storage.bitmap = source.storage.bitmap;

@@ -47,12 +47,7 @@ export function ApproveDialog({ stack, sync }: ReviewProps) {
     >
       <Commit commit={sync.commit} />
       {missing && <MissingInputFields missing={missing} uploads={uploads} />}
-      <Notices
-        tone="bad"
-        messages={sync.consequences.map(
-          (effect) => `This ${sync.checksRules ? "sync" : "commit"} ${effect}`,
-        )}
-      />
+      <Notices tone="bad" messages={sync.consequences.map((effect) => `This commit ${effect}`)} />
       <Loaded query={query}>
         {({ plan }) =>
           isCurrent ? (

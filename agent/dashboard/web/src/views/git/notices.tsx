@@ -13,14 +13,10 @@ import { ApproveDialog, RejectDialog } from "./dialogs";
 import { Commit, gitStatus } from "./summary";
 
 export function SourceNotices({ source }: { source: GitSource }) {
-  const { ruleDifferences, ineffectiveSettings, forge } = source;
+  const { ineffectiveSettings, forge } = source;
   return (
     <>
       <StateNotice source={source} />
-      <Warnings
-        title="The stack keeps the environment and files of release 0.2 until you approve a sync"
-        messages={ruleDifferences.map((difference) => `The sync ${difference}`)}
-      />
       <Warnings
         title="Some settings are unused or overridden"
         messages={ineffectiveSettings.map(({ description }) => capitalize(description))}

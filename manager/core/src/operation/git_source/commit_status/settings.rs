@@ -3,14 +3,12 @@
 //! Their token can often push to many repositories. Only admins therefore set it, its API, and the
 //! URL and the CA that it is used with.
 
-use shoal_proto::Feature;
 use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::{GitForge, GitForgeKind, GitForgeSettings, GitSourceSpec};
 
 use crate::access::Denied;
 use crate::operation::git_source::{Caller, SourceError};
-use crate::rules::version;
-use crate::store::{GitSource, Store};
+use crate::store::GitSource;
 
 const MAX_TOKEN_LEN: usize = 4096;
 
@@ -28,7 +26,6 @@ fn invalid(field: &str, expected: &'static str) -> SourceError {
 
 /// Applies `settings` to a source whose spec was `old_spec` before the same request.
 pub(in crate::operation::git_source) fn configure(
-    store: &Store,
     source: &mut GitSource,
     old_spec: &GitSourceSpec,
     settings: Option<&GitForgeSettings>,
@@ -55,7 +52,6 @@ pub(in crate::operation::git_source) fn configure(
         None => {}
         Some(settings) if settings.token.is_empty() => turn_off(source),
         Some(settings) => {
-            version::require(store, Feature::GitResults).map_err(SourceError::StatusesInactive)?;
             let old = source.status.forge.take().filter(|_| has_same_host);
             source.status.forge = Some(select_forge(&url, old, settings)?);
             source.secrets.status_token.clone_from(&settings.token);

@@ -1,23 +1,12 @@
-//! Domains, references between variables, and the sources from release 0.2.
+//! Domains, references between variables, and findings that need approval.
 
 use shoal_proto::api::git_source::GENERATED_FILE;
-use shoal_proto::v1::{ComposeProject, GitDomain, GitSyncFindings, ProjectFile, VariableTemplate};
+use shoal_proto::v1::{ComposeProject, GitDomain, ProjectFile, VariableTemplate};
 
 use super::*;
 
-const DIFFERENCE: &str = "changes KEY in service web";
-
 fn change() -> SetGitSourceRequest {
     SetGitSourceRequest { stack: "app".to_owned(), ..SetGitSourceRequest::default() }
-}
-
-/// Returns a running site whose source is as release 0.2 has left it.
-fn upgraded() -> Site {
-    let mut site = Site::new().running(&app("1"));
-    let mut source = GitSource::clone(&site.source());
-    source.status.has_current_rules = false;
-    site.cluster.commit(|_, context, changes| changes.update(context, source.clone()));
-    site
 }
 
 /// Syncs `commit` with a request that `edit` has completed.
@@ -34,40 +23,8 @@ fn sync_with(
     site.settle()
 }
 
-fn with_difference(request: &mut DeployStackRequest) {
-    let rule_differences = vec![DIFFERENCE.to_owned()];
-    request.git_findings = Some(GitSyncFindings { rule_differences, ..Default::default() });
-}
-
 fn with_project(project: ComposeProject) -> impl FnOnce(&mut DeployStackRequest) {
     move |request| request.source.get_or_insert_default().project = Some(project)
-}
-
-#[test]
-fn source_from_release_0_2_holds_its_differences_until_they_are_approved() {
-    let mut site = upgraded();
-    let revision = site.revision();
-    for commit in ["first", "second"] {
-        assert_eq!(sync_with(&mut site, commit, &app("2"), with_difference), AwaitingApproval);
-        assert_eq!(site.source().status.rule_differences, [DIFFERENCE]);
-        assert!(status_notes(&site.cluster.store)[0].contains(DIFFERENCE));
-    }
-    assert_eq!(site.revision(), revision);
-
-    site.review(ADMIN, site.sync().number, true).unwrap();
-    assert_eq!(sync_with(&mut site, "second", &app("2"), with_difference), Synced);
-    assert!(site.source().status.rule_differences.is_empty());
-    assert_eq!(sync_with(&mut site, "third", &app("3"), with_difference), Synced);
-}
-
-#[test]
-fn check_after_an_upgrade_runs_once_and_changes_nothing_by_itself() {
-    let mut site = upgraded();
-    assert_eq!(site.clone().push("first", &app("2")), AwaitingApproval);
-
-    assert_eq!(site.push("first", &app("1")), Synced);
-    assert!(site.source().status.has_current_rules);
-    assert_eq!(site.poll("first"), Synced);
 }
 
 #[test]

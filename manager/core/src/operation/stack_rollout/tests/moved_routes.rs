@@ -114,17 +114,14 @@ fn running_tasks_keep_their_port_until_they_are_replaced() {
 
 #[test]
 fn deploy_warns_if_the_running_tasks_cannot_keep_their_port() {
-    for (case, node_protocol, version, port, http2, warns) in [
-        ("new port", PROTOCOL_VERSION, 2, 81, false, false),
-        ("new port and HTTP/2", PROTOCOL_VERSION, 2, 81, true, true),
-        ("new port on an old node", 10, 2, 81, false, true),
-        ("same port", PROTOCOL_VERSION, 2, 80, true, false),
-        ("same tasks", PROTOCOL_VERSION, 1, 81, true, false),
+    for (case, version, port, http2, warns) in [
+        ("new port", 2, 81, false, false),
+        ("new port and HTTP/2", 2, 81, true, true),
+        ("same port", 2, 80, true, false),
+        ("same tasks", 1, 81, true, false),
     ] {
         let mut site = working_site();
-        let mut worker = node(1);
-        worker.description.protocol = node_protocol;
-        site.cluster.put(worker);
+        site.cluster.put(node(1));
 
         let warnings = site.cluster.with(|store, context| {
             let mut changes = Changes::default();

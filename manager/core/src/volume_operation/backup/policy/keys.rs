@@ -1,12 +1,10 @@
 //! Chooses the recovery key of a location. A key that has been replaced still opens its backups, but
 //! never becomes the key of new backups again.
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{ClusterRepository, ClusterState, SetBackupPolicyRequest};
 use shoal_proto::volume::recovery_key::RecoveryKey;
 
 use super::{PolicyError, config};
-use crate::rules::version;
 use crate::store::Store;
 
 /// The keys of a location.
@@ -70,9 +68,6 @@ pub(super) fn choose(
         (None, _) => Vec::new(),
     };
 
-    if same_key.is_none() && current.is_replacement() {
-        check_support(store)?;
-    }
     Ok(Keys { current, earlier })
 }
 
@@ -87,12 +82,4 @@ fn newest_successor<'a>(
 
 fn has_replaced(repository: &ClusterRepository, key: &str) -> bool {
     repository.earlier_keys.iter().any(|earlier| earlier == key)
-}
-
-fn check_support(store: &Store) -> Result<(), version::UpgradeRequired> {
-    // The other nodes of an isolated cluster are those of its original.
-    match store.is_isolated() {
-        true => version::require(store, Feature::KeyRotation),
-        false => version::require_on_all_nodes(store, Feature::KeyRotation),
-    }
 }

@@ -10,7 +10,6 @@ use shoal_proto::volume::recovery_key::RecoveryKeyError;
 
 use super::{all, schedule, secret_names};
 use crate::rules::cron_schedule::ScheduleError;
-use crate::rules::version::UpgradeRequired;
 use crate::store::Store;
 
 /// Maximum length of a repository's location, in bytes.
@@ -38,8 +37,6 @@ pub enum PolicyError {
          --recovery-key-file and unset SHOAL_RECOVERY_KEY"
     )]
     ReplacedKey,
-    #[error("cannot replace the recovery key: {0}")]
-    Upgrade(#[from] UpgradeRequired),
     #[error("{0}")]
     Invalid(&'static str),
     // The location is not quoted, because it may contain a password.

@@ -1,14 +1,13 @@
 //! Compares a repository with its record outside a backup.
 
+use shoal_proto::Timestamp;
 use shoal_proto::v1::{BackupRepository, BackupSource};
 use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, VOLUME_REPOSITORIES};
-use shoal_proto::{Feature, Timestamp};
 
 use super::compare::compare;
-use super::{Listing, is_active, write};
+use super::{Listing, write};
 use crate::clock_random::Context;
 use crate::rules::lookup;
-use crate::rules::version::require_on_node;
 use crate::store::{Changes, SnapshotRecord, Store};
 use crate::volume_operation::backup::{check, locate, policy, run};
 
@@ -26,7 +25,7 @@ pub struct Audit {
 /// after a failed backup, whose cause may be a replaced repository.
 #[must_use]
 pub fn pending_audits(store: &Store, repositories: &[check::Repository]) -> Vec<Audit> {
-    if !is_active(store) || store.is_paused() {
+    if store.is_paused() {
         return Vec::new();
     }
     repositories.iter().filter_map(|repository| pending_audit(store, &repository.name)).collect()
@@ -64,14 +63,11 @@ pub(crate) fn is_in_use(store: &Store, record: &SnapshotRecord) -> bool {
     current.is_some_and(|current| current.id == record.id)
 }
 
-/// Returns whether the repository `name` changes only in ways that its record follows.
+/// Returns whether the repositories change only in ways that their records follow.
 #[must_use]
-pub fn can_audit(store: &Store, name: &str) -> bool {
-    let holder = lookup::volume(store, name).ok().and_then(|volume| store.node(volume.node?));
-    let is_reported =
-        holder.is_none_or(|node| require_on_node(node, Feature::SnapshotRecords).is_ok());
+pub fn can_audit(store: &Store) -> bool {
     // The original of a paused cluster may still be using the repository.
-    is_active(store) && !store.is_paused() && is_reported
+    !store.is_paused()
 }
 
 /// Returns whether the recovery key determines the password at `location`. No user can then have
@@ -100,7 +96,7 @@ pub fn audit(
         return;
     }
 
-    if can_audit(store, listing.name) {
+    if can_audit(store) {
         write(store, compare(store, listing, None, context.now), context, changes);
     }
 }

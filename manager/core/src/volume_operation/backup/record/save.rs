@@ -2,16 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use shoal_proto::NodeId;
 use shoal_proto::v1::{BackupPolicy, ReportVolumeStepRequest, VolumeSnapshot};
 use shoal_proto::volume::snapshot::CLUSTER_REPOSITORY;
-use shoal_proto::{Feature, NodeId};
 
 use super::compare::compare;
 use super::trust::Judge;
 use super::{Listing, recorded_id, release_in, write};
 use crate::clock_random::Context;
-use crate::rules::version::require_on_node;
-use crate::store::{Changes, SnapshotRecord, Store, Volume};
+use crate::store::{Changes, SnapshotRecord, Store};
 use crate::volume_operation::backup::retention;
 
 /// Why a new snapshot is not recorded.
@@ -124,28 +123,4 @@ fn record(
 
 fn is_leftover(record: &SnapshotRecord, snapshot: &VolumeSnapshot) -> bool {
     record.state.leftovers.iter().any(|id| id == recorded_id(&snapshot.id))
-}
-
-/// Marks the record of the running backup of `volume` as outdated, if the agent on `node` is too old
-/// to report what it creates and deletes.
-pub(crate) fn distrust_old_node(
-    store: &Store,
-    node: NodeId,
-    volume: &Volume,
-    context: &Context<'_>,
-    changes: &mut Changes,
-) {
-    let is_old = store
-        .node(node)
-        .is_some_and(|node| require_on_node(node, Feature::SnapshotRecords).is_err());
-    let backup = volume.running_operation().filter(|operation| is_old && operation.is_backup());
-    let policy = backup.and_then(|operation| operation.job(&volume.name)?.policy.as_ref());
-    let stored =
-        policy.and_then(|policy| store.snapshot_record(&policy.repository.as_ref()?.location));
-
-    if let Some(stored) = stored {
-        let mut record = SnapshotRecord::clone(stored);
-        record.state.outdated = true;
-        write(store, record, context, changes);
-    }
 }

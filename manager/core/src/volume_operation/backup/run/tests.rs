@@ -439,7 +439,10 @@ fn expired_wait_fails_only_its_volume() {
     settle(&mut cluster);
     for name in ["b", "c"] {
         let volume = volume_named(&cluster, name);
-        send(&mut cluster, &volume, |report| report.outcome = "snapshot".into());
+        send(&mut cluster, &volume, |report| {
+            let result = v1::BackupResult { snapshot_id: "snapshot".into(), ..Default::default() };
+            report.results = ["b", "c"].map(|name| (name.to_owned(), result.clone())).into();
+        });
     }
     cluster.commit(volume_operation::reconcile);
     settle(&mut cluster);

@@ -184,7 +184,7 @@ pub(super) fn start_next(
         run.volumes.iter_mut().filter(|entry| entry.is_pending() && entry.operation_id.is_empty());
     for entry in waiting {
         let Some(volume) = record(store, entry) else { continue };
-        let pending = PendingBackup { volume, due_at, waiting_since: entry.waiting_since.take() };
+        let pending = PendingBackup { volume, waiting_since: entry.waiting_since.take() };
         let readiness = pending.readiness(store, now);
         if let Readiness::Waiting(since) = readiness {
             entry.waiting_since = since;

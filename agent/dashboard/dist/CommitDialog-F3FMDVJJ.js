@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-4RM3RSEA.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-ZRBXBR5U.js";import"/assets/chunk-OWZRVEW5.js";import"/assets/chunk-G64SJBET.js";import"/assets/chunk-B4EFRTLR.js";export{o as CommitDialog};

@@ -1,0 +1,1 @@
+import{e as o}from"/assets/chunk-FJFOAJYC.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-WD3LLH4M.js";import"/assets/chunk-27O6IXQ7.js";import"/assets/chunk-243RBQTI.js";import"/assets/chunk-IJAL4AA2.js";export{o as CommitDialog};
