@@ -4,8 +4,8 @@
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
-# Release 0.2.0. See "The first change after a release" in docs/internals/changing-formats.md.
-previous_release=66799ecc5d9ac6a520b86cb027a0499960a3f164
+# Release 0.3.0. See "The first change after a release" in docs/internals/changing-formats.md.
+previous_release=397ff31eb9e01564df62ff76633ac2c45a1c5f84
 
 if [ -n "${FROM:-}" ] && [ -f "$FROM/agent" ] && [ -f "$FROM/ctl" ]; then
     old=$(realpath "$FROM")

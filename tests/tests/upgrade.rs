@@ -10,10 +10,10 @@ mod rolling;
 mod stored_data;
 
 use prost::Message as _;
-use shoal_proto::{PROTOCOL_VERSION, v1};
+use shoal_proto::{OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION, v1};
 use shoal_rpc::newer_client::PROTOCOL_KEY;
 use shoal_tests::api_client::connect;
-use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
+use shoal_tests::{Agent, Output, TestCluster, serial_guard, skip, until};
 
 #[test]
 fn announced_restart_causes_no_failover() {
@@ -56,6 +56,55 @@ fn announced_restart_causes_no_failover() {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(check_newer_client(&cluster.managers[0]));
+    runtime.block_on(check_older_client(&cluster.managers[0]));
+}
+
+/// A client works unless it would erase a field, or deploy a stack without some of its files.
+async fn check_older_client(agent: &Agent) {
+    must(agent, "service create -d --name job --schedule @yearly --job-timeout 1h busybox true");
+    let transport = connect(agent).await.transport().with_metadata(PROTOCOL_KEY, "10");
+    let mut control = v1::control_client::ControlClient::new(transport.clone());
+    for (name, is_refused) in [("web", false), ("job", true)] {
+        let found = control.get_service(v1::GetServiceRequest { service: name.to_owned() }).await;
+        let service = found.unwrap().into_inner().service.unwrap();
+        let request = v1::UpdateServiceRequest {
+            service: name.to_owned(),
+            version: service.meta.unwrap().version,
+            spec: service.spec.map(|spec| v1::ServiceSpec { job_timeout: None, ..spec }),
+            ..Default::default()
+        };
+        let error = control.update_service(request).await.err();
+        assert_eq!(error.is_some(), is_refused, "{name}: {error:?}");
+        assert!(error.is_none_or(|error| error.message().contains("upgrade ctl")));
+    }
+
+    let mut stacks = v1::stacks_client::StacksClient::new(transport);
+    let error = stacks.get_deploy_state(v1::GetDeployStateRequest::default()).await.unwrap_err();
+    assert!(error.message().contains("upgrade ctl"), "{error}");
+}
+
+#[test]
+fn manager_with_peers_skips_a_release_only_as_a_new_cluster() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let mut cluster = TestCluster::start(2, 0);
+    must(&cluster.managers[0], "network create kept");
+    cluster.managers.iter_mut().for_each(|manager| manager.kill("-9"));
+    let manager = &mut cluster.managers[0];
+    let format = manager.dir().join("data/format");
+    let version = || std::fs::read_to_string(&format).unwrap().trim().parse::<u32>().unwrap();
+    std::fs::write(&format, (OLDEST_NODE_PROTOCOL - 1).to_string()).unwrap();
+
+    let refused = Output::of(&mut manager.command());
+    assert!(refused.code == 1 && refused.stderr.contains("cannot skip a release"), "{refused:?}");
+    assert_eq!(version(), OLDEST_NODE_PROTOCOL - 1);
+
+    manager.set_flags(&["--name", "m1", "--force-new-cluster"]);
+    manager.restart();
+    assert_eq!(version(), PROTOCOL_VERSION);
+    must(manager, "network rm kept");
 }
 
 /// A newer client works, unless it uses an option that the agent does not know.

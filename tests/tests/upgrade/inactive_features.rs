@@ -1,4 +1,5 @@
-//! The features of protocol version 11 in a cluster that still has nodes of version 10.
+//! Commands in a cluster that still has nodes of the previous release. Only those with a new key or
+//! flag wait for the upgrade.
 
 use shoal_tests::{Agent, serial_guard};
 
@@ -19,7 +20,7 @@ const DEPLOY: &str = r#"deploy() {
 #[ignore = "make test-upgrade"]
 fn every_feature_works_or_asks_for_an_upgrade() {
     let _turn = serial_guard();
-    if skip_unless_from(&["0.2"]) {
+    if skip_unless_from(&["0.3"]) {
         return;
     }
     let mut cluster = MixedCluster::start(3, 1);

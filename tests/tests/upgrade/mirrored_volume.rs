@@ -11,7 +11,7 @@ use super::mixed_cluster::skip_unless_from;
 #[ignore = "make test-upgrade"]
 fn mirror_keeps_serving_and_is_verified() {
     let _turn = serial_guard();
-    if skip_unless_from(&["0.2"]) || lacks("an x86-64 host", cfg!(target_arch = "x86_64")) {
+    if skip_unless_from(&["0.3"]) || lacks("an x86-64 host", cfg!(target_arch = "x86_64")) {
         return;
     }
 

@@ -52,7 +52,7 @@ impl Release {
     }
 }
 
-/// Returns whether `FROM` names a minor release, such as `0.2`.
+/// Returns whether `FROM` names a minor release, such as `0.3`.
 pub(super) fn is_from(release: &str) -> bool {
     let version = Output::of(Command::new(Release::Old.binary("agent")).arg("--version"));
     version.stdout.starts_with(&format!("agent {release}."))

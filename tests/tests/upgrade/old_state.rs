@@ -43,7 +43,7 @@ fn expect_output(agent: &Agent, line: &str, expected: &str) {
 #[ignore = "make test-upgrade"]
 fn stacks_tokens_and_contexts_keep_working() {
     let _turn = serial_guard();
-    if skip_unless_from(&["0.2"]) {
+    if skip_unless_from(&["0.3"]) {
         return;
     }
     let mut cluster = MixedCluster::start(1, 1);
@@ -91,7 +91,7 @@ fn stacks_tokens_and_contexts_keep_working() {
 fn snapshots_and_cluster_backups_can_be_restored() {
     let _turn = serial_guard();
     // A single node may skip a release.
-    if skip_unless_from(&["0.1", "0.2"]) {
+    if skip_unless_from(&["0.1", "0.2", "0.3"]) {
         return;
     }
     let mut cluster = MixedCluster::start(1, 0);
