@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # cross.sh TARGET...: builds for Rust targets into target/cross/build/TARGET/PROFILE, and checks that
 # the binaries can load there. Only the glibc targets have an agent. PROFILE: Cargo profile
-# (release). Zig is the C compiler and linker (docs/internals/decisions/0101).
+# (release). Zig is the C compiler and linker (docs/internals/compiling.md#release-builds).
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 

@@ -1,4 +1,4 @@
-//! BuildKit's API, translated to Shoal's builder (decision 0110).
+//! BuildKit's API, translated to Shoal's builder (docs/internals/docker-api.md#buildkits-api).
 //!
 //! A client keeps two connections. On one it calls the services in `grpc`, or else the
 //! `build_endpoint`. On the other, the `session`, it serves its files and credentials. Both kinds

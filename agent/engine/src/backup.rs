@@ -1,4 +1,4 @@
-//! Backs up and restores volumes with restic (docs/internals/decisions/0044 and 0092).
+//! Backs up and restores volumes with restic (docs/internals/backups.md).
 //!
 //! Every function may be cancelled by dropping its future, and may be repeated. A snapshot holds
 //! either the volume's files in `/data`, or the file `/dump/dump`.

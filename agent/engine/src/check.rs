@@ -1,4 +1,4 @@
-//! Checks the host (docs/internals/decisions/0100).
+//! Checks the host (docs/internals/host.md#findings).
 //!
 //! Detecting missing features is cheap, and runs in the background. The other checks start processes and
 //! containers, and run only on request.

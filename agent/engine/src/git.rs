@@ -1,4 +1,5 @@
-//! Reads untrusted Git repositories with `git` in helper containers (decision 0128).
+//! Reads untrusted Git repositories with `git` in helper containers
+//! (docs/internals/git-sources.md#fetching-a-commit).
 //!
 //! A commit is never checked out. Its files arrive as one tar archive, so no name or symlink of the
 //! repository reaches the host's filesystem.

@@ -1,4 +1,5 @@
-//! Runs a host program, such as restic, in a temporary container (docs/internals/decisions/0070).
+//! Runs a host program, such as restic, in a temporary container
+//! (docs/internals/runtime.md#helper-containers).
 //!
 //! The container has the runtime's usual confinement. Its read-only root holds the named programs,
 //! their libraries and the caller's mounts, so there is nothing else to execute. It inherits nothing

@@ -2,7 +2,7 @@
 //!
 //! Containers only ever write to their local log. One task per container follows that log from a
 //! saved cursor, so a collector can block nothing else. The task ends once the container has
-//! stopped and its log is delivered. See decision 0056.
+//! stopped and its log is delivered. See docs/internals/logs.md#shipping.
 
 mod collector;
 mod fluentd;

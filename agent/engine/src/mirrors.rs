@@ -1,4 +1,4 @@
-//! Runs the devices of this node's mirrored volumes (decision 0123).
+//! Runs the devices of this node's mirrored volumes (docs/internals/mirrors.md).
 //!
 //! One task turns the assignments into a goal for each device. A thread per device pursues the goal,
 //! so that a slow disk delays no other mirror. Neither accesses a mirror's filesystem, because they
@@ -195,6 +195,14 @@ impl Mirrors {
                 return tracing::error!("timed out waiting for the mirrors to stop");
             }
             sleep(STOP_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Converts the files of the mirrors in `data_dir` from the format of an earlier release.
+    pub fn migrate(data_dir: &Path) {
+        let dirs = fs::read_dir(data_dir.join("volumes").join(DEVICES_DIR)).into_iter().flatten();
+        for dir in dirs.flatten() {
+            shoal_mirror::drbd::create_position_file(&dir.path());
         }
     }
 

@@ -1,7 +1,8 @@
 //! Indexes the logs of service tasks, and retains them after their tasks are removed.
 //!
 //! A log never moves, so readers are unaffected when its task is removed. A record in the log's
-//! directory names its service. Only the logs of removed tasks are evicted. See decision 0086.
+//! directory names its service. Only the logs of removed tasks are evicted. See
+//! docs/internals/logs.md#logs-of-removed-tasks.
 
 mod budget;
 mod eviction;

@@ -1,4 +1,4 @@
-//! A node's half of the protocol for mirrored volumes (decision 0123).
+//! A node's half of the protocol for mirrored volumes (docs/internals/mirrors.md).
 //!
 //! [`reconcile`] makes one DRBD device follow its volume's record and returns the report for the
 //! leader. It does all I/O through a [`Driver`], and may be killed between any two calls.

@@ -1,4 +1,4 @@
-//! Floating addresses on one node (decision 0122).
+//! Floating addresses on one node (docs/internals/ingress.md#floating-addresses).
 //!
 //! The keeper is a process that adds, announces and releases the addresses. It outlives the agent,
 //! so that an address neither disappears with the agent nor stays after another node has taken it.

@@ -1,4 +1,4 @@
-//! The WireGuard tunnel that encrypts the overlay (decision 0065).
+//! The WireGuard tunnel that encrypts the overlay (docs/internals/networking.md#encryption).
 //!
 //! The tunnel interface and the VXLAN socket are in a private network namespace that has no other
 //! link. VXLAN packets therefore cannot enter or leave it unencrypted, regardless of the host's

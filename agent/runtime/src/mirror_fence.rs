@@ -1,4 +1,5 @@
-//! Keeps a container from serving stale data of a mirrored volume (decision 0124).
+//! Keeps a container from serving stale data of a mirrored volume
+//! (docs/internals/mirrors.md#fencing).
 //!
 //! A DRBD primary that loses its peer suspends I/O, but the container can still answer from memory
 //! while the peer takes over. A watchdog process therefore polls the devices and freezes the

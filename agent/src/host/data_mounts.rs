@@ -1,7 +1,8 @@
 //! Waits for the mounts of the data directory, and orders the agent before them at shutdown.
 //!
 //! `RequiresMountsFor=` cannot do that: the unit file does not know the configured path, systemd
-//! does not follow symlinks, and a failed dependency is never retried (decision 0097).
+//! does not follow symlinks, and a failed dependency is never retried
+//! (docs/internals/host.md#the-data-directory).
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 //! Records outside the data directory that it was initialized, so that an empty mount point never
-//! becomes a new node (decision 0097).
+//! becomes a new node (docs/internals/host.md#the-data-directory).
 //!
 //! The host's own directory is recorded in [`RECORDS_DIR`]. A directory from the command line is
 //! recorded in a sibling file, which is deleted together with a scratch tree. If that sibling can

@@ -1,4 +1,4 @@
-//! Builds and deploys a commit of a Git source (decision 0128).
+//! Builds and deploys a commit of a Git source (docs/internals/git-sources.md).
 //!
 //! The repository is untrusted. Its paths only select among the entries of one archive, and it has
 //! the same limits and the same trial parse as an [`upload`](crate::upload).

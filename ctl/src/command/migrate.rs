@@ -1,7 +1,7 @@
 //! Implements `ctl migrate`, which moves a Compose project from the Docker on this host.
 //!
 //! [`survey`] gathers the facts, [`plan`] judges them, [`machine`] orders the steps, and [`steps`]
-//! performs them. See decision 0115.
+//! performs them. See docs/internals/stacks.md#migration-from-docker.
 
 mod autostart;
 mod container;

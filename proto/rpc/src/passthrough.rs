@@ -1,5 +1,5 @@
 //! The exchange with which an ingress proxy hands a client's TLS connection to a manager's node port
-//! (decision 0130).
+//! (docs/internals/ingress.md#the-dashboards-domain).
 //!
 //! The proxy sends a [`Header`]. The manager responds with [`READY`] or [`NO_LEADER`], or closes the
 //! connection. All further bytes are the client's.

@@ -2,7 +2,7 @@
 //!
 //! To prove that a future is `Send`, the compiler walks every type reachable from it, once per gRPC
 //! method. For futures that hold a node, this took a third of the engine's build time
-//! (docs/internals/decisions/0016). With this pointer it is proved once, in
+//! (docs/internals/compiling.md#generic-code). With this pointer it is proved once, in
 //! [`OpaqueArc::new`].
 
 use std::borrow::Borrow;

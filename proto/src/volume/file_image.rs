@@ -1,4 +1,5 @@
-//! The format of the images that hold large project paths (decision 0083).
+//! The format of the images that hold large project paths
+//! (docs/internals/project-files.md#large-paths).
 //!
 //! Each version of a path adds one layer. The layer of version `N` has the file `changes/N`, a
 //! sequence of length-delimited [`VolumeFile`] messages, and `contents/DIGEST` for each content that

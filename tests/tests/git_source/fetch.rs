@@ -1,4 +1,4 @@
-//! How the leader fetches and builds the commits of a Git source (decision 0128).
+//! How the leader fetches and builds the commits of a Git source (docs/internals/git-sources.md).
 
 mod build_nodes;
 mod hostile;

@@ -1,4 +1,5 @@
-//! The committed files of mounted paths reach the tasks (decision 0083).
+//! The committed files of mounted paths reach the tasks
+//! (docs/internals/project-files.md#delivery-to-volumes).
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};

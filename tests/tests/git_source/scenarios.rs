@@ -1,4 +1,5 @@
-//! Git sources together with roles, data, rollbacks and leader changes (decision 0127).
+//! Git sources together with roles, data, rollbacks and leader changes
+//! (docs/internals/git-sources.md).
 
 use shoal_tests::{
     Agent, GitFixture, GitRepository, GitServer, Laptop, Output, TestCluster, until,

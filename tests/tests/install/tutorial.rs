@@ -182,8 +182,6 @@ fn readme_and_tutorial_work_as_written() {
     }
     Tutorial::new().follow("README.md");
     let mut tutorial = Tutorial::new();
-    for page in ["first-stack", "three-nodes", "update-and-roll-back"] {
-        tutorial.follow(&format!("docs/getting-started/{page}.md"));
-    }
+    tutorial.follow("docs/getting-started/tutorial.md");
     assert_eq!(tutorial.agents.len(), 3);
 }

@@ -1,4 +1,4 @@
-//! Loads a dump into the new copy of a volume (docs/internals/decisions/0094).
+//! Loads a dump into the new copy of a volume (docs/internals/backups.md#loading-dumps).
 //!
 //! The database runs in a temporary container that has no network and can write to no current data.
 //! A load that fails or is canceled therefore changes nothing.

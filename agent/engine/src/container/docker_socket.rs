@@ -1,5 +1,5 @@
 //! Gives a container that mounts the Docker socket a socket of its own
-//! (docs/internals/decisions/0064).
+//! (docs/internals/runtime.md#docker-socket-mounts).
 
 use std::path::Path;
 

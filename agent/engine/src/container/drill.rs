@@ -1,5 +1,6 @@
 //! Keeps the containers of a drill off the host's network and off storage that the original cluster
-//! may use (decision 0096). The firewall confines their other traffic.
+//! may use (docs/internals/backups.md#restoring-the-cluster). The firewall confines their other
+//! traffic.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileTypeExt as _;

@@ -1,4 +1,5 @@
-//! Ties a container to the DRBD devices of its mirrored volumes (decision 0124).
+//! Ties a container to the DRBD devices of its mirrored volumes
+//! (docs/internals/mirrors.md#fencing).
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -1,5 +1,5 @@
 //! Chooses the SELinux labels of a container. Only a `label` option confines a container, and only on
-//! a host with SELinux (decision 0103).
+//! a host with SELinux (docs/internals/runtime.md#selinux).
 
 mod policy;
 

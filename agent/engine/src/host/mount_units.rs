@@ -1,4 +1,5 @@
-//! Queries systemd's mount units, and orders the agent before them at shutdown (decision 0097).
+//! Queries systemd's mount units, and orders the agent before them at shutdown
+//! (docs/internals/host.md#the-data-directory).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
 //! Backups and restores of data outside the volume store: host paths, and volumes with driver
-//! options (docs/internals/decisions/0093).
+//! options (docs/internals/backups.md#data-outside-the-volume-store).
 //!
 //! Containers and local users may rename parts of a host path at any time. The path is therefore
 //! opened without following symlinks, and mounted in the operation's directory, where the steps use

@@ -1,4 +1,5 @@
-//! Fills a new volume from a directory of the host that is still in use (decision 0115).
+//! Fills a new volume from a directory of the host that is still in use
+//! (docs/internals/stacks.md#the-cutover).
 //!
 //! The copy is hidden until its last pass, so no container can start on a part of the data.
 

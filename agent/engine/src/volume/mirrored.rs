@@ -1,4 +1,4 @@
-//! Volumes whose data is on a mirror's block device (decision 0123).
+//! Volumes whose data is on a mirror's block device (docs/internals/mirrors.md).
 //!
 //! A device has the directory `.mirrors/ID`, which is never renamed. The data directory of its
 //! volume is a symlink into the device's filesystem, so it is missing rather than empty while that

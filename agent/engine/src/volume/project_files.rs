@@ -1,4 +1,5 @@
-//! Three-way delivery of project files into a volume (decision 0083).
+//! Three-way delivery of project files into a volume
+//! (docs/internals/project-files.md#delivery-to-volumes).
 //!
 //! A record next to the volume's data has the version of each file that was last delivered. It
 //! outlives the stack and moves with the volume. A file is examined only if the project's version

@@ -1,4 +1,4 @@
-//! Copies volumes as of one instant (docs/internals/decisions/0091).
+//! Copies volumes as of one instant (docs/internals/backups.md#capture).
 //!
 //! [`approach`] copies most of the data while the volumes are in use. [`complete`] then copies the
 //! difference while their users are stopped, and [`complete_paused`] while they are paused. All

@@ -1,5 +1,5 @@
 //! The owners of an image, which decide whether a deployer may read it
-//! (docs/internals/decisions/0070).
+//! (docs/internals/images.md#image-owners).
 //!
 //! Owners are recorded when an image is created, and are copied with it to other nodes. They never
 //! come from the name under which a deployer asks for the image.

@@ -1,5 +1,5 @@
 //! Passes the TLS connections for the dashboard's domain to a manager, without decrypting them
-//! (decision 0130).
+//! (docs/internals/ingress.md#the-dashboards-domain).
 
 use std::fmt;
 use std::io::{self, ErrorKind};

@@ -1,7 +1,7 @@
 //! Path prefix matching.
 //!
 //! Paths are routed and forwarded exactly as received. Servers disagree on which paths are equal,
-//! so [`readings`] computes what they could see (decision 0121).
+//! so [`readings`] computes what they could see (docs/internals/ingress.md#matching-paths).
 
 use percent_encoding::percent_decode_str;
 

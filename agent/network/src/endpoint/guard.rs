@@ -1,4 +1,5 @@
-//! Stops forwarding to and from containers while the firewall rules are missing (decision 0071).
+//! Stops forwarding to and from containers while the firewall rules are missing
+//! (docs/internals/firewall.md#forwarding-fails-closed).
 //!
 //! Any program can flush the firewall, and the agent may not be running to restore it. Every veth
 //! and the overlay interface therefore have two filters that depend on the firewall's cooperation:

@@ -1,5 +1,5 @@
 //! Delivers the frames that the host must not route: broadcast, multicast, and packets that pass
-//! through a gateway container (decision 0048).
+//! through a gateway container (docs/internals/networking.md#layer-2).
 //!
 //! Every neighbor resolves to a MAC address that is derived from its IP address ([`neighbor`]), so
 //! each frame names its next hop. A filter on the sender's veth ([`classify`]) marks these frames

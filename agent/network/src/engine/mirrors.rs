@@ -1,4 +1,5 @@
-//! Keeps the replication of mirrored volumes inside the overlay (decision 0124).
+//! Keeps the replication of mirrored volumes inside the overlay
+//! (docs/internals/mirrors.md#confining-the-replication).
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,5 @@
-//! Speeds up the receive path of wireguard-go (decision 0109). The kernel's WireGuard needs neither
+//! Speeds up the receive path of wireguard-go
+//! (docs/internals/networking.md#cost-of-the-packet-path). The kernel's WireGuard needs neither
 //! setting: it has no socket buffer, and delivers packets in batches.
 
 use std::os::unix::net::UnixStream;

@@ -1,7 +1,7 @@
 //! Moves the processes that outlive the agent, such as shims and proxies, out of its systemd unit.
 //!
-//! A move takes the kernel's global cgroup lock (decision 0007), so it happens once the agent has
-//! exited and not when a container starts.
+//! A move takes the kernel's global cgroup lock (docs/internals/runtime.md#joining-cgroups), so it
+//! happens once the agent has exited and not when a container starts.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 //! Serves the connections to the dashboard's domain, which ingress proxies pass through to the node
-//! port (decision 0130).
+//! port (docs/internals/ingress.md#the-dashboards-domain).
 
 use std::io::Write as _;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! Stores the project paths that do not fit in a payload as images (decision 0083).
+//! Stores the project paths that do not fit in a payload as images
+//! (docs/internals/project-files.md#large-paths).
 //!
 //! The agent's builder adds a layer with the changes to the deployed image of a path. The cluster then
 //! distributes, replicates, backs up and expires the result like any other built image.

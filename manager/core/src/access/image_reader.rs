@@ -1,4 +1,5 @@
-//! Describes a deployer to the node that resolves an image name (docs/internals/decisions/0070).
+//! Describes a deployer to the node that resolves an image name
+//! (docs/internals/images.md#image-owners).
 //!
 //! A request carries the [`ImageReader`]. A task starts later, so its service stores a reader for
 //! each image name that a deployer has introduced. Other names were chosen by an admin, or before

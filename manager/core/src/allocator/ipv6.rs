@@ -1,4 +1,4 @@
-//! Assigns IPv6 addresses (decision 0114).
+//! Assigns IPv6 addresses (docs/internals/networking.md#ipv6).
 //!
 //! The holder of an IPv4 address normally gets the IPv6 address at the same offset. Any other
 //! address is a lease, which the network stores. Unused leases are dropped only when the leases

@@ -1,4 +1,4 @@
-//! The overrides that keep a clone apart from its original (decision 0095).
+//! The overrides that keep a clone apart from its original (docs/internals/stacks.md#clones).
 //!
 //! They are a function of the spec and are applied to every deploy of a clone, so they also cover
 //! what its compose files gain later. Applying them twice changes nothing.

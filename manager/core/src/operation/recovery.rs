@@ -1,4 +1,5 @@
-//! Takes a cluster from a backup to a drill or back into service (decision 0096).
+//! Takes a cluster from a backup to a drill or back into service
+//! (docs/internals/backups.md#restoring-the-cluster).
 //!
 //! [`begin`] marks the state before a manager first runs it. The operator's choice becomes a
 //! [`plan`], which [`start`] stores and [`advance`] carries out. Every plan starts from the nodes

@@ -1,4 +1,5 @@
-//! Creates a clone of a stack and starts copying its data, in one change set (decision 0095).
+//! Creates a clone of a stack and starts copying its data, in one change set
+//! (docs/internals/stacks.md#clones).
 //!
 //! This module only renames the stack and fills its volumes. The overrides that keep the clone apart
 //! from its original are part of every deploy; see [`crate::deploy::isolate_clone`].

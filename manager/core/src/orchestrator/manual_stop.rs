@@ -1,4 +1,5 @@
-//! Keeps a manually stopped container stopped when its task is replaced (decision 0113).
+//! Keeps a manually stopped container stopped when its task is replaced
+//! (docs/internals/orchestration.md#manual-stops).
 //!
 //! The node carries out the stop and reports it. A drain, a volume operation or a lost node passes
 //! the stop on to the next task. A deploy, a new spec or a start of the service ends it.

@@ -1,4 +1,5 @@
-//! Keeps a stack that takes over from another engine closed until it is healthy (decision 0115).
+//! Keeps a stack that takes over from another engine closed until it is healthy
+//! (docs/internals/stacks.md#the-cutover).
 //!
 //! A closed stack holds its ports and routes, but they forward nothing, and its tasks run on the node
 //! that has the copied data. The state is in no spec, so opening creates no revision.

@@ -1,5 +1,6 @@
 //! Edge nodes: the nodes that open ingress-mode ports and run the HTTP(S) ingress. By default, these
-//! are all nodes. With constraints, the other nodes are private (decision 0108).
+//! are all nodes. With constraints, the other nodes are private
+//! (docs/internals/networking.md#edge-nodes).
 //!
 //! Edge nodes receive the keys of all certificates, so only attributes that an operator controls
 //! can select them.

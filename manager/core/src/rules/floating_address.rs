@@ -1,5 +1,5 @@
 //! Floating addresses: IP addresses of the cluster that one healthy edge node holds at a time
-//! (decision 0122).
+//! (docs/internals/ingress.md#floating-addresses).
 //!
 //! Every edge node reports whether it can hold each address. [`reconcile`] chooses among them.
 

@@ -1,5 +1,6 @@
 //! The rules for a service that follows its image tag: when it may be updated, and which digests it
-//! must not return to. [`crate::operation::image_update`] acts on them. See decision 0129.
+//! must not return to. [`crate::operation::image_update`] acts on them. See
+//! docs/internals/stacks.md#image-updates.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

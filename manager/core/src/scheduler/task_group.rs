@@ -50,7 +50,8 @@ pub(super) struct TaskGroup {
     /// The node that accepts the current task although its disk is full.
     pub(super) full_node: Option<NodeId>,
     pub(super) needs_encryption: bool,
-    pub(super) agent_features: Vec<(shoal_proto::Feature, &'static str)>,
+    /// The protocol version that a node needs for the tasks.
+    pub(super) protocol: u32,
     pub(super) host_features: std::collections::BTreeSet<shoal_proto::v1::HostFeature>,
     pub(super) max_per_node: Option<u64>,
     /// Where the current task finds its data.
@@ -136,7 +137,7 @@ impl TaskGroup {
             last_resorts: last_resorts.collect(),
             full_node: None,
             needs_encryption: crate::rules::encryption::is_needed_by(store, &task.spec),
-            agent_features: crate::rules::version::task_features(&task.spec),
+            protocol: crate::rules::version::task_protocol(&task.spec),
             max_per_node: match placement.max_replicas_per_node {
                 0 => None,
                 bound => Some(bound),

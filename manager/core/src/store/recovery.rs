@@ -1,4 +1,5 @@
-//! The restrictions on a cluster that was restored from a backup (decision 0096).
+//! The restrictions on a cluster that was restored from a backup
+//! (docs/internals/backups.md#restoring-the-cluster).
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::ClusterRecovery;

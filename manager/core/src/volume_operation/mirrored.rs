@@ -1,4 +1,5 @@
-//! The rules that all operations follow for mirrored volumes (decision 0125).
+//! The rules that all operations follow for mirrored volumes
+//! (docs/internals/mirrors.md#operations).
 //!
 //! A new copy is staged on a new device, and the old device keeps serving until the commit. A
 //! failover or switch never waits for an operation, but ends it.

@@ -1,5 +1,5 @@
 //! Records a container's mounts in the node's list of container-writable directories
-//! (docs/internals/decisions/0034).
+//! (docs/internals/runtime.md#container-writable-directories).
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! Stops, starts and pauses the container of a task with Compose semantics (decision 0113).
+//! Stops, starts and pauses the container of a task with Compose semantics
+//! (docs/internals/orchestration.md#manual-stops).
 //!
 //! The task stays in the running state, so it keeps its ID, addresses, storage and log. Its saved
 //! [`ManualState`] is the authority, and no command needs a manager.

@@ -42,7 +42,7 @@ fn an_unfinished_copy_leaves_nothing() {
     assert!(host.volumes.all().unwrap().is_empty());
     let reopened = Volumes::open(host.volumes.dir.clone()).unwrap();
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    while let [left, ..] = &reopened.entries().unwrap()[..] {
+    while let Some(left) = reopened.entries().unwrap().pop_first() {
         assert!(std::time::Instant::now() < deadline, "{left} was not deleted");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }

@@ -1,4 +1,5 @@
-//! Compares a commit's files with a checkout on this node, and never writes there (decision 0083).
+//! Compares a commit's files with a checkout on this node, and never writes there
+//! (docs/internals/project-files.md#delivery-to-volumes).
 //!
 //! A record outside the checkout lists the files of the last deployed commit. Only that list tells a
 //! file that a commit has deleted from one that a task has created.

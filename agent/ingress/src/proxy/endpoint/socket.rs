@@ -1,7 +1,8 @@
 //! The TCP socket of a connection to a task, and the detection of a lost node.
 //!
 //! The kernel of a live node acknowledges data and keepalive probes even if the task is busy or
-//! paused. Missing acknowledgments therefore tell a lost node from a slow task (decision 0117).
+//! paused. Missing acknowledgments therefore tell a lost node from a slow task
+//! (docs/internals/ingress.md#connections-to-tasks).
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;

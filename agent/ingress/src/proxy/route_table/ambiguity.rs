@@ -1,4 +1,5 @@
-//! Decides whether a task could read a path as one that its route must not serve (decision 0121).
+//! Decides whether a task could read a path as one that its route must not serve
+//! (docs/internals/ingress.md#matching-paths).
 
 use std::cell::LazyCell;
 

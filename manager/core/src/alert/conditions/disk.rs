@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use shoal_proto::advice;
 use shoal_proto::v1::AlertCondition::{DiskFull, DiskNearlyFull};
 use shoal_proto::v1::{NodeCondition, NodeWarnings};
-use shoal_proto::{Feature, advice};
 
 use super::{Scan, subject};
 use crate::alert::next_step::disk::DiskUsers;
@@ -61,8 +61,7 @@ impl Scan<'_> {
         let problem =
             self.report(condition, subject("node", node.id, &node.spec.name), &text, step);
         problem.news = vec![LARGEST.to_owned()];
-        let will_report = Feature::DiskReports.is_in(node.description.protocol) && !has_space;
-        if will_report && warnings.disk_report.is_none() {
+        if !has_space && warnings.disk_report.is_none() {
             problem.grace_period = REPORT_TIMEOUT;
         }
     }

@@ -1,5 +1,5 @@
-//! Diagnoses why a URL does not work (decision 0121). This module decides what to probe and judges
-//! the observations; the manager performs the I/O.
+//! Diagnoses why a URL does not work (docs/internals/ingress.md#diagnosing-a-route). This module
+//! decides what to probe and judges the observations; the manager performs the I/O.
 
 mod network;
 mod site;

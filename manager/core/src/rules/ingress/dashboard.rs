@@ -1,4 +1,4 @@
-//! The domain of the dashboard and the API (decision 0130).
+//! The domain of the dashboard and the API (docs/internals/ingress.md#the-dashboards-domain).
 //!
 //! Only managers may hold a key that is valid for this host. It therefore excludes every route and
 //! every wildcard certificate that matches it.

@@ -1,7 +1,7 @@
 //! The platforms of the images that services run, which keep tasks off nodes that cannot run them.
 //!
 //! They are stored with the service but outside its spec, so recording them replaces no task. They
-//! are looked up only while the nodes' platforms differ. See decision 0102.
+//! are looked up only while the nodes' platforms differ. See docs/internals/images.md#platforms.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

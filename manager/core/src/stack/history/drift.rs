@@ -2,7 +2,7 @@
 //!
 //! The latest revision lists each field that was changed by hand or by an upload, with a hash of
 //! the value that it had before. An edit counts only while the field differs from that value, so an
-//! update that was rolled back needs no bookkeeping. See decision 0084.
+//! update that was rolled back needs no bookkeeping. See docs/internals/stacks.md#drift.
 
 mod report;
 #[cfg(test)]

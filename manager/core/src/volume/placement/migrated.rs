@@ -1,5 +1,6 @@
-//! Placement for the anonymous volumes that a migration has copied (decision 0115). Each waits on its
-//! node as `SERVICE.SLOT-HASH`, and the next task of that slot on the node takes it over.
+//! Placement for the anonymous volumes that a migration has copied
+//! (docs/internals/stacks.md#the-cutover). Each waits on its node as `SERVICE.SLOT-HASH`, and the
+//! next task of that slot on the node takes it over.
 
 use shoal_proto::v1::NodeRole;
 

@@ -1,5 +1,5 @@
 //! Decides how each volume is backed up: by the cluster's policy, overridden key by key by the
-//! volume's `x-shoal-backup`. See decision 0089.
+//! volume's `x-shoal-backup`. See docs/internals/backups.md#policy-and-keys.
 
 mod cluster;
 mod coverage;

@@ -1,4 +1,5 @@
-//! The iptables rules that confine the replication of mirrored volumes (decision 0124).
+//! The iptables rules that confine the replication of mirrored volumes
+//! (docs/internals/mirrors.md#confining-the-replication).
 
 use shoal_proto::net::NODE_SUBNET;
 

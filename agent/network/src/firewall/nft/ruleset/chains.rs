@@ -2,7 +2,7 @@
 //!
 //! Every packet traverses the base chains of type `filter` and `route`, so there are few of them,
 //! and frequent traffic leaves them early. Chains of type `nat` see only the first packet of a
-//! flow (decision 0109).
+//! flow (docs/internals/networking.md#cost-of-the-packet-path).
 
 /// Drops all IPv6 from containers and the overlay when no network uses IPv6, including link-local
 /// traffic to the host. External clients can still reach published ports over IPv6.

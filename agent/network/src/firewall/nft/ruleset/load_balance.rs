@@ -1,4 +1,5 @@
-//! Load balancing for service VIPs and published ports (decision 0104).
+//! Load balancing for service VIPs and published ports
+//! (docs/internals/firewall.md#load-balancing-with-shared-maps).
 //!
 //! The first packet of a connection takes three steps, and carries each result in its priority:
 //!

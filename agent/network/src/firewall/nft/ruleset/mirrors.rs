@@ -1,4 +1,5 @@
-//! The nftables chains that confine the replication of mirrored volumes (decision 0124).
+//! The nftables chains that confine the replication of mirrored volumes
+//! (docs/internals/mirrors.md#confining-the-replication).
 
 use std::fmt::Write as _;
 
