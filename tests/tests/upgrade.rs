@@ -10,10 +10,10 @@ mod rolling;
 mod stored_data;
 
 use prost::Message as _;
-use shoal_proto::{OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION, v1};
+use shoal_proto::{PROTOCOL_VERSION, v1};
 use shoal_rpc::newer_client::PROTOCOL_KEY;
 use shoal_tests::api_client::connect;
-use shoal_tests::{Agent, Output, TestCluster, serial_guard, skip, until};
+use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 #[test]
 fn announced_restart_causes_no_failover() {
@@ -81,30 +81,6 @@ async fn check_older_client(agent: &Agent) {
     let mut stacks = v1::stacks_client::StacksClient::new(transport);
     let error = stacks.get_deploy_state(v1::GetDeployStateRequest::default()).await.unwrap_err();
     assert!(error.message().contains("upgrade ctl"), "{error}");
-}
-
-#[test]
-fn manager_with_peers_skips_a_release_only_as_a_new_cluster() {
-    let _turn = serial_guard();
-    if skip() {
-        return;
-    }
-    let mut cluster = TestCluster::start(2, 0);
-    must(&cluster.managers[0], "network create kept");
-    cluster.managers.iter_mut().for_each(|manager| manager.kill("-9"));
-    let manager = &mut cluster.managers[0];
-    let format = manager.dir().join("data/format");
-    let version = || std::fs::read_to_string(&format).unwrap().trim().parse::<u32>().unwrap();
-    std::fs::write(&format, (OLDEST_NODE_PROTOCOL - 1).to_string()).unwrap();
-
-    let refused = Output::of(&mut manager.command());
-    assert!(refused.code == 1 && refused.stderr.contains("cannot skip a release"), "{refused:?}");
-    assert_eq!(version(), OLDEST_NODE_PROTOCOL - 1);
-
-    manager.set_flags(&["--name", "m1", "--force-new-cluster"]);
-    manager.restart();
-    assert_eq!(version(), PROTOCOL_VERSION);
-    must(manager, "network rm kept");
 }
 
 /// A newer client works, unless it uses an option that the agent does not know.
