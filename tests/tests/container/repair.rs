@@ -149,6 +149,13 @@ fn debug_container_ends_with_its_session(manager: &Agent, worker: &mut Agent) {
     worker.restart_worker();
     client.wait().unwrap();
     until("the new agent removes it", || is_listed(worker), |listed| !*listed);
+
+    // A worker serves other nodes only once it has reached a manager.
+    until(
+        "the worker is back",
+        || manager.ctl(&["exec", "app_web", "true"]),
+        |exec| exec.code == 0,
+    );
 }
 
 fn like_needs_no_task(manager: &Agent) {
