@@ -149,7 +149,9 @@ fn node_problems_wait_for_their_grace_period_and_outlast_an_outage() {
     let mut fixture = Fixture::new();
     let mut node = node(1);
     node.raft_id = NonZeroU64::new(7);
-    node.status.warnings = Some(NodeWarnings { disk: "full".to_owned(), ..Default::default() });
+    let warnings = node.status.warnings.insert(NodeWarnings::default());
+    warnings.disk = "full".to_owned();
+    warnings.disk_report = Some(Default::default());
     fixture.cluster.put(node.clone());
     fixture.unreachable.insert(7);
     assert_eq!(fixture.after(0), ["disk_nearly_full"]);

@@ -153,9 +153,7 @@ fn full_disk_is_critical() {
         let mut node = node(1);
         node.status.unschedulable_reason = Some(condition.with_message(String::new()));
         fixture.cluster.put(node);
-        // The alert waits briefly for the node to name the largest users.
-        assert!(fixture.after(1).is_empty());
-        assert_eq!(fixture.after(5).len(), count);
+        assert_eq!(fixture.after(1).len(), count);
     }
     assert_eq!(fixture.cluster.store.alerts().next().unwrap().severity, AlertSeverity::Critical);
 }
