@@ -11,9 +11,6 @@ rm -rf "$source"
 trap 'rm -rf "$source"' EXIT
 install -s -D -t "$source/target/debug" "$binaries"/{agent,ctl}
 git archive "$1" | tar -x -C "$source"
-# The scripts of 0.1.0 always build, and pack an archive only for a release.
-sed -i '/^cargo build/d; /^scripts\/licenses.py/d' "$source/scripts/stage.sh"
-sed -i '/= release \] || exit 0$/d' "$source/scripts/package.sh"
 BINARIES=target/debug PROFILE=dev "$source/scripts/package.sh" >/dev/null
 mv "$source"/target/package/*.deb "$out/shoal.deb"
 mv "$source"/target/package/*.tar.gz "$out/shoal.tar.gz"

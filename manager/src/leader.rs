@@ -146,9 +146,10 @@ async fn lead(leader: &Leader, bootstrap: &mut Option<(Bootstrap, watch::Sender<
         leader.announce_crashes(&env).await;
     }
 
-    if let Err(error) = migrate(&leader.raft).await {
-        tracing::error!(%error, "cannot migrate the cluster state; retrying");
-        return tokio::time::sleep(RETRY_INTERVAL).await;
+    // Starting over would create the loops again, and end the nodes' sessions each time.
+    while let Err(error) = migrate(&leader.raft).await {
+        tracing::warn!(%error, "cannot migrate the cluster state; retrying");
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 
     // Each loop has its own task, so that a long step delays no other loop.

@@ -87,6 +87,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn migration_creates_a_missing_file_and_keeps_an_existing_one() {
+        let dir = tempfile::tempdir().unwrap();
+        create_position_file(dir.path());
+        assert!(dir.path().join("position").exists());
+
+        let position = Position { epoch: 3, transferred_kib: 10 };
+        PositionFile::new(dir.path()).save(position, Instant::now()).unwrap();
+        create_position_file(dir.path());
+        assert_eq!(PositionFile::new(dir.path()).read().unwrap().position, position);
+    }
+
+    #[test]
     fn saves_a_new_epoch_at_once_and_progress_once_per_second() {
         let (dir, start) = (tempfile::tempdir().unwrap(), Instant::now());
         let mut file = PositionFile::new(dir.path());

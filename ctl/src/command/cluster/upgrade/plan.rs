@@ -48,7 +48,7 @@ pub(super) fn check_versions(
         );
         ensure!(
             protocol >= OLDEST_NODE_PROTOCOL,
-            "node {name} runs {version}, which this ctl cannot upgrade to {target}; upgrade one minor release at a time, each with its own ctl, or in a cluster of one node, install the package of {target} on it"
+            "node {name} runs {version}, which this ctl cannot upgrade to {target}; upgrade one minor release at a time, each with its own ctl, or in a cluster of one node, install the package of {target} on it; remove a lost node with \"ctl node rm\""
         );
     }
     Ok(())

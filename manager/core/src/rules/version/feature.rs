@@ -109,7 +109,10 @@ impl Feature {
         if !includes(cluster_protocol(store), self.since) {
             return Err(UpgradeRequired::Managers(self.name));
         }
-        match store.nodes().find(|node| !supports(node, self.since)) {
+
+        // The nodes of the cluster that an isolated copy was restored from never connect to it.
+        let mut nodes = store.nodes().filter(|node| !store.is_isolated_from(node.id));
+        match nodes.find(|node| !supports(node, self.since)) {
             Some(node) => {
                 Err(UpgradeRequired::Node { feature: self.name, node: node.spec.name.clone() })
             }

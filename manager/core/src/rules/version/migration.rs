@@ -59,7 +59,7 @@ fn convert_source(store: &Store, old: &GitSource) -> Option<GitSource> {
     source.inputs.deployed.clear();
     if !source.spec.require_approval && store.stack_by_name(&source.status.stack).is_some() {
         source.spec.require_approval = true;
-        // No admin has asked for approvals, so whoever may change the source can turn them off.
+        // No admin has asked for approvals, so any user who may change the source can turn them off.
         source.status.approval_required_by_deployer = true;
     }
 
