@@ -21,7 +21,7 @@ pub(crate) fn dir_size(dir: &Path, is_wanted: impl Fn() -> bool) -> u64 {
     bytes
 }
 
-/// What a directory tree takes from its filesystem.
+/// The space that a directory tree takes from its filesystem.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Allocation {
     /// Allocated bytes, which exclude the holes of sparse files.

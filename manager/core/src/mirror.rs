@@ -54,13 +54,13 @@ pub fn is_protected(store: &Store, volume: &Volume) -> bool {
 #[must_use]
 pub fn may_have_better_standby(store: &Store, volume: &Volume, now: SystemTime) -> bool {
     let Some(pair) = Pair::new(store, volume) else { return false };
-    let can_compare = pair.is_protected();
+    let is_protected = pair.is_protected();
     if !pair.trusts(pair.primary) {
-        return can_compare || pair.differs() || pair.is_standby_unproven();
+        return is_protected || pair.differs() || pair.is_standby_unproven();
     }
 
     let has_errors = pair.primary.seems(|report| !report.filesystem_problem.is_empty());
-    can_compare && has_errors && !verification::is_recent(pair.mirror, now)
+    is_protected && has_errors && !verification::is_recent(pair.mirror, now)
 }
 
 /// Returns whether the primary serves, and its writes reach a standby that is to stay connected.

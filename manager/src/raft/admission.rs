@@ -28,14 +28,14 @@ const FILE_OVERHEAD: u64 = 1024;
 /// Election timeouts between two attempts to leave the leadership to a manager with free space.
 const HANDOVER_TIMEOUTS: usize = 30;
 
-/// Whose disk has no room for an entry.
+/// The managers whose disk has no room for an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FullDisk {
     Leader,
     Followers,
 }
 
-/// What the leader has admitted so far.
+/// The state of the leader's admission decisions.
 pub(super) struct Admission {
     /// Bytes of the admitted entries that are not written yet. They go into one record.
     queued_bytes: u64,

@@ -112,7 +112,7 @@ impl Member {
     }
 
     /// Returns the store if it is current without any write or message: nothing commits without the
-    /// only voter, which applies an entry before anybody learns of it.
+    /// only voter, which applies an entry before a client learns of it.
     fn current_store(&self) -> Option<&Store> {
         self.is_sole_voter().then_some(&self.store)
     }

@@ -393,7 +393,7 @@ pub struct VolumeSnapshot {
     /// Name of the node that created it.
     #[prost(string, tag = "4")]
     pub node: ::prost::alloc::string::String,
-    /// The cluster instance that created it. Empty for a snapshot of Shoal 0.1.
+    /// The cluster instance that created it. Empty if the snapshot records none.
     #[prost(string, tag = "5")]
     pub instance: ::prost::alloc::string::String,
     /// See BackupJob for these four fields.
@@ -1753,8 +1753,8 @@ pub struct MirrorStandby {
     #[prost(bool, tag = "136")]
     pub comparing: bool,
     /// Whether the standby returned without a seal before the mirror's first verification. Either copy
-    /// may have holes from a time without checks, so a verification takes the place of the comparison, and the
-    /// standby is not promoted until then.
+    /// may have holes, so a verification takes the place of the comparison, and the standby is not
+    /// promoted until then.
     #[prost(bool, tag = "137")]
     pub unproven: bool,
 }
@@ -6987,7 +6987,7 @@ pub struct VolumeOperation {
     /// Operations with the same batch ID pass their phases together, and all or none of them commit.
     #[prost(string, tag = "45")]
     pub batch: ::prost::alloc::string::String,
-    /// Never set. Stored data of release 0.1 has it instead of `jobs`, and is converted before it is used.
+    /// Never set. A stored operation that has it instead of `jobs` is converted before it is used.
     #[prost(message, optional, tag = "11")]
     pub backup: ::core::option::Option<BackupJob>,
     /// The parameters for each volume of a backup or restore, by name. The outcome of both is a
@@ -17204,7 +17204,7 @@ pub struct VolumeFile {
     /// Permission bits.
     #[prost(uint32, tag = "3")]
     pub mode: u32,
-    /// The contents, unless an image has them. A stored payload of release 0.2 may lack large contents;
+    /// The contents, unless an image has them. A stored payload may lack large contents;
     /// the file can then only be compared.
     #[prost(bytes = "vec", optional, tag = "4")]
     pub content: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
@@ -17434,7 +17434,7 @@ pub struct GitSource {
     /// such edits.
     #[prost(string, repeated, tag = "21")]
     pub edited_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Always set. Only stored data of release 0.2 lacks it, and is converted before it is used.
+    /// Always set. A stored source without it is converted before it is used.
     #[prost(bool, tag = "60")]
     pub has_current_rules: bool,
     /// The settings that had no effect, or not everywhere, when a sync last deployed or asked for approval.

@@ -56,7 +56,7 @@ pub(super) fn options(snapshot: &VolumeSnapshot) -> Vec<String> {
     // A comma would start another tag.
     let tags = tags.map(|(key, value)| format!("--tag={key}={value}").replace(',', "_"));
 
-    // restic compares files with the host's last snapshot. Shoal 0.1 expires those of "shoal".
+    // restic compares files with the host's last snapshot.
     let host = match snapshot.instance.as_str() {
         "" => "--host=shoal".to_owned(),
         instance => format!("--host=shoal-{instance}"),

@@ -86,7 +86,7 @@ fn attribute(name: &str, value: &[u8]) -> Vec<u8> {
     [(body.len() + digits).to_string().as_bytes(), &body].concat()
 }
 
-/// Regression test for memory amplification: 1.6 MB of headers used to take 1.5 GB.
+/// Checks that 1.6 MB of headers are not amplified to gigabytes of memory.
 #[test]
 #[allow(clippy::print_stdout)]
 fn no_archive_makes_its_reader_hold_much_or_work_long() {

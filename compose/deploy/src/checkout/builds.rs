@@ -310,7 +310,7 @@ impl ListedJob {
         requests: &mpsc::Sender<BuildRequest>,
         responses: &Receiver<CachedFiles>,
     ) -> io::Result<()> {
-        // The flag is not among the inputs, whose hash must equal that of earlier releases.
+        // The flag is not among the inputs, whose hash must equal the stored hash.
         let spec = BuildSpec { for_deploy: true, ..self.job.spec };
         let spec = BuildRequest { request: Some(Request::Spec(spec)) };
         requests.blocking_send(spec).map_err(|_| io::ErrorKind::BrokenPipe)?;
