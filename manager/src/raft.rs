@@ -13,6 +13,7 @@ mod compaction;
 mod conf_change;
 mod disk;
 mod driver;
+mod live_files;
 mod log_files;
 mod log_integrity;
 mod member;

@@ -8,9 +8,11 @@ use prost::Message;
 use protobuf::well_known_types::BytesValue;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, StorageError};
+use raft_engine::internals::LogQueue;
 use raft_engine::{Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
 use super::disk::is_full;
+use super::live_files::LiveFiles;
 use super::log_files::LogFiles;
 use super::reserve::Reserve;
 use super::term_cache::TermIndex;
@@ -71,6 +73,7 @@ pub(super) struct LogStorage {
     last_compacted: LogPosition,
     /// Terms of the entries that have not been compacted.
     terms: TermIndex,
+    live_files: LiveFiles,
 }
 
 /// The index and term of a log entry.
@@ -132,6 +135,12 @@ impl LogStorage {
         let is_empty = conf_state.is_none() && engine.is_empty();
         let is_new = snapshot.is_none() && is_empty;
 
+        // Committed entries may be in any file. The others come from the last writes.
+        let mut live_files = LiveFiles::default();
+        let (first_file, active_file) = engine.file_span(LogQueue::Append);
+        live_files.note_entries(first_file, hard_state.as_ref().map_or(0, |state| state.commit));
+        live_files.note_entries(active_file, engine.last_index(GROUP).unwrap_or(0));
+
         let mut storage = Self {
             engine,
             dir: dir.to_owned(),
@@ -142,6 +151,7 @@ impl LogStorage {
             conf_state: conf_state.unwrap_or_default(),
             last_compacted: LogPosition::default(),
             terms: TermIndex::default(),
+            live_files,
         };
         if is_new {
             if let Some(voter) = voter {
@@ -191,9 +201,9 @@ impl LogStorage {
             // Safe after the check above.
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             // Use small files so that a new cluster's log takes a few kilobytes instead of 128 MiB.
-            target_file_size: ReadableSize::mb(8),
-            // Purge at each compaction, so that the files return to the reserve.
-            purge_threshold: ReadableSize::mb(8),
+            target_file_size: ReadableSize::mb(4),
+            // `LiveFiles` decides when to purge.
+            purge_threshold: ReadableSize::mb(4),
             enable_log_recycle: false,
             ..raft_engine::Config::default()
         };
@@ -311,6 +321,7 @@ impl LogStorage {
         self.conf_state = conf_state;
         self.last_compacted = mark;
         self.terms = TermIndex::default();
+        self.live_files = LiveFiles::default();
         self.set_snapshot(mark, members.clone());
         Ok(())
     }
@@ -369,6 +380,10 @@ impl LogStorage {
         for entry in entries {
             self.terms.append(LogPosition { index: entry.index, term: entry.term });
         }
+        if let Some(last) = entries.last() {
+            let (_, active_file) = self.engine.file_span(LogQueue::Append);
+            self.live_files.note_entries(active_file, last.index);
+        }
         Ok(())
     }
 
@@ -393,7 +408,11 @@ impl LogStorage {
             .map_err(|source| log_error(&self.dir, source))?;
         self.last_compacted = mark;
         self.terms.compact(mark.index);
-        self.engine.purge_expired_files().map_err(|source| log_error(&self.dir, source))?;
+        self.live_files.compact(mark.index);
+
+        if self.live_files.can_purge(self.engine.file_span(LogQueue::Append)) {
+            self.engine.purge_expired_files().map_err(|source| log_error(&self.dir, source))?;
+        }
         Ok(())
     }
 }

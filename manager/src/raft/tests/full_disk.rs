@@ -269,9 +269,11 @@ fn log_is_bounded_by_bytes() {
     // A start compacts a log that is too long, and later writes keep it short.
     let bounded = RaftConfig { snapshot_every_bytes: 4 << 20, ..unbounded };
     let mut manager = Manager::open(&bounded).unwrap();
-    for number in 0..30 {
+    for number in 0..70 {
         manager.put(0, 900_000, true).unwrap();
         let bytes = log_bytes(&scratch);
-        assert!(bytes < 30 << 20, "{bytes} bytes after {number} changes");
+        assert!(bytes < 40 << 20, "{bytes} bytes after {number} changes");
     }
+    let moved = scratch.files("log", "rewrite");
+    assert!(moved.iter().all(|file| fs::metadata(file).unwrap().len() < 1000), "{moved:?}");
 }
