@@ -17,6 +17,8 @@ use crate::store::{Node, Service, Store, Task};
 const MAX_NAMED: usize = 3;
 /// Fewest bytes for which a prune is recommended.
 const MIN_RECLAIMABLE_BYTES: u64 = 8 << 20;
+/// A volume with less than this fraction of the used space is left alone until the disk is full.
+const VOLUME_SHARE_DIVISOR: u64 = 5;
 
 /// A node's report, with the store that knows its tasks.
 pub(in crate::alert) struct DiskUsers<'a> {
@@ -109,7 +111,10 @@ impl<'a> DiskUsers<'a> {
                     None => self.discard(holder, "its logs and the files outside its volumes"),
                 }
             }
-            DiskUserKind::Volume if !user.name.is_empty() => Some(self.volume(user)),
+            DiskUserKind::Volume if !user.name.is_empty() => {
+                let is_worth_it = condition == AlertCondition::DiskFull || self.is_major(user);
+                is_worth_it.then(|| self.volume(user))
+            }
             DiskUserKind::StaleVolume => Some(
                 format!(
                     "`ctl volume prune --node {node} --filter stale=true` deletes the data that \
@@ -123,6 +128,12 @@ impl<'a> DiskUsers<'a> {
             )),
             _ => None,
         }
+    }
+
+    fn is_major(&self, user: &DiskUser) -> bool {
+        let size = |user: &DiskUser| self.report.map_or(0, |report| report.size_of(user));
+        let used = self.users.iter().map(size).fold(0, u64::saturating_add);
+        size(user) >= used / VOLUME_SHARE_DIVISOR
     }
 
     /// Returns the command that replaces or removes a container, and says that it deletes `what`.

@@ -74,6 +74,23 @@ fn full_disk_alert_names_the_largest_users_and_their_commands() {
 }
 
 #[test]
+fn warning_advises_no_deletion_from_a_minor_volume() {
+    for (mebibytes, is_advised) in [(40, false), (200, true)] {
+        let images = disk_user(Kind::Images, "", 350, &[]);
+        let volume = disk_user(Kind::Volume, "data", mebibytes, &[]);
+        let mut node = with_full_disk(node(1), vec![images, volume]);
+        node.status.unschedulable_reason = None;
+        node.status.warnings.get_or_insert_default().disk = "has used 90%".to_owned();
+
+        let mut fixture = Fixture::new();
+        fixture.cluster.put(node);
+        assert_eq!(fixture.after(0), ["disk_nearly_full"]);
+        let step = &fixture.cluster.store.alerts().next().unwrap().next_step;
+        assert_eq!(step.contains("ctl volume rm"), is_advised, "{step}");
+    }
+}
+
+#[test]
 fn names_that_arrive_late_are_announced_once() {
     let mut fixture = Fixture::new();
     let mut report = |mebibytes: Option<u64>| {
