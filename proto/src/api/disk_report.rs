@@ -4,7 +4,7 @@ use crate::v1::{DiskReport, DiskUser, DiskUserKind};
 
 /// Bytes that the replacement of a task must free to be worth stopping the task for.
 const MIN_FREED_BYTES: u64 = 8 << 20;
-/// The same limit in files, for a disk that lacks inodes.
+/// Files that the replacement must free instead, on a disk that lacks inodes.
 const MIN_FREED_FILES: u64 = 256;
 /// Multiple of those limits from which a task frees enough, whatever else uses the disk.
 const AMPLE_FACTOR: u64 = 32;
