@@ -7,6 +7,7 @@
 mod backend_tls;
 mod config;
 mod control;
+mod http_limits;
 mod monitor;
 mod process;
 pub mod proxy;
@@ -14,6 +15,7 @@ mod supervisor;
 
 pub use backend_tls::{TlsClient, TlsFailure, probe_tls};
 pub use config::{IngressConfig, RoutedService};
+pub use http_limits::{http1_client, http2_client};
 pub use process::run_if_proxy;
 pub use shoal_proxy_process::kill_all;
 pub use supervisor::{Ingress, IngressOptions};

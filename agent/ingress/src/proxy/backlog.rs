@@ -16,7 +16,8 @@ use tokio::net::TcpStream;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::budget::Charge;
-use super::listener::{Connection, MAX_BUFFER_BYTES, WINDOW_BYTES};
+use super::listener::{Connection, WINDOW_BYTES};
+use crate::http_limits::MAX_BUFFER_BYTES;
 
 /// Charges change in steps of this size, so that small requests do not change them at all.
 const STEP_BYTES: usize = 16 << 10;

@@ -14,7 +14,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tokio::net::TcpStream;
@@ -24,8 +24,8 @@ use self::socket::{FAILOVER_TIMEOUT, Socket, SocketHandle};
 use self::stream::Stream;
 use super::Route;
 use super::body::RequestBody;
-use super::listener::MAX_BUFFER_BYTES;
 use crate::backend_tls::{TlsClient, TlsFailure};
+use crate::http_limits::{http1_client, http2_client};
 
 /// Maximum number of idle connections per pool.
 const MAX_IDLE_CONNECTIONS: usize = 256;
@@ -232,14 +232,14 @@ impl Sender {
     async fn start(stream: Stream, is_http2: bool) -> hyper::Result<Self> {
         let stream = TokioIo::new(stream);
         if is_http2 {
-            let mut builder = http2::Builder::new(TokioExecutor::new());
-            builder.initial_stream_window_size(WINDOW_BYTES).max_send_buf_size(MAX_BUFFER_BYTES);
+            let mut builder = http2_client();
+            builder.initial_stream_window_size(WINDOW_BYTES);
             let (sender, connection) = builder.handshake(stream).await?;
             tokio::spawn(connection);
             return Ok(Self::Http2(sender));
         }
-        let mut builder = http1::Builder::new();
-        builder.max_buf_size(MAX_BUFFER_BYTES).title_case_headers(true);
+        let mut builder = http1_client();
+        builder.title_case_headers(true);
         let (sender, connection) = builder.handshake(stream).await?;
         tokio::spawn(connection.with_upgrades());
         Ok(Self::Http1(sender))

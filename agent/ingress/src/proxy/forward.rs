@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::request::Parts;
 use http::{Request, Response, Version, header};
 use hyper::body::{Body, Incoming};
 use parking_lot::Mutex;
@@ -16,10 +17,11 @@ use super::balancer::Balancer;
 use super::body::{RequestBody, Upload};
 use super::endpoint::socket::{FAILOVER_TIMEOUT, SILENCE_TIMEOUT, SocketHandle};
 use super::endpoint::{ConnectError, Endpoint, Lease, Targets};
+use super::headers::is_grpc;
 use super::rejection::Rejection;
 
-const DEFAULT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The default of a route's response timeout and idle timeout.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const DEFAULT_HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before the next attempt once every task has refused a connection.
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,6 +41,13 @@ const POOL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pool timeout for requests that cannot be repeated. It is shorter than the keep-alive timeout
 /// of common servers, so a server does not close the connection just as the request arrives.
 const SHORT_POOL_TIMEOUT: Duration = Duration::from_millis(900);
+
+/// Returns how long either side may be silent before the response, unless the route says otherwise.
+/// A gRPC server may send its headers only with a stream's first message, and a gRPC client sets its
+/// own deadline.
+fn default_timeout(head: &Parts) -> Duration {
+    if is_grpc(head) { Duration::MAX } else { DEFAULT_TIMEOUT }
+}
 
 /// Where to send a request.
 pub(super) struct Destination<'a> {
@@ -87,12 +96,15 @@ impl Destination<'_> {
             let _pending = lease.endpoint.pending.clone();
 
             let (head, body) = request.into_parts();
+            let default_timeout = default_timeout(&head);
             let copy =
                 is_repeatable.then(|| Request::from_parts(head.clone(), RequestBody::default()));
             let result = tokio::select! {
                 biased;
                 result = lease.send(Request::from_parts(head, body)) => result,
-                rejection = self.expire(upload.as_ref(), watched) => return Err(rejection),
+                rejection = self.expire(upload.as_ref(), watched, default_timeout) => {
+                    return Err(rejection);
+                }
             };
             let retry = match result {
                 Ok(response) => {
@@ -125,7 +137,7 @@ impl Destination<'_> {
     }
 
     fn response_timeout(&self) -> Duration {
-        self.route.response_timeout.unwrap_or(DEFAULT_RESPONSE_TIMEOUT)
+        self.route.response_timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
     /// Opens a connection to `chosen` or to another task. Keeps trying during the first
@@ -190,9 +202,10 @@ impl Destination<'_> {
         &self,
         upload: Option<&Arc<Mutex<Upload>>>,
         watched: Option<SocketHandle>,
+        default_timeout: Duration,
     ) -> Rejection {
-        let response_timeout = self.response_timeout();
-        let idle_timeout = self.route.idle_timeout.unwrap_or(DEFAULT_IDLE_TIMEOUT);
+        let response_timeout = self.route.response_timeout.unwrap_or(default_timeout);
+        let idle_timeout = self.route.idle_timeout.unwrap_or(default_timeout);
         let started = Instant::now();
         if let Some(socket) = watched {
             sleep_until(started + FAILOVER_DELAY.min(response_timeout)).await;

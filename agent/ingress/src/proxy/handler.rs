@@ -26,10 +26,11 @@ use super::forward::Destination;
 use super::headers::{self, Origin};
 use super::health_check::HEALTH_PATH;
 use super::https_redirect;
-use super::listener::{Connection, MAX_BUFFER_BYTES, until_evicted};
+use super::listener::{Connection, until_evicted};
 use super::rejection::Rejection;
 use super::route_table::{ActiveRoute, RouteMatch};
 use super::{RateLimit, Redirect};
+use crate::http_limits::{MAX_BUFFER_BYTES, release_spare_capacity};
 
 const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 /// Maximum number of characters of a path or user agent in the access log.
@@ -103,6 +104,7 @@ async fn answer(
     connection.backlog.settle();
 
     let mut response = outcome.unwrap_or_else(Rejection::into_response);
+    release_spare_capacity(response.headers_mut());
     let task_version = std::mem::replace(response.version_mut(), version);
     if is_head && let Content::Text(text) = response.body_mut() {
         *text = None;

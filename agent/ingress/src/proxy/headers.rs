@@ -66,12 +66,11 @@ pub(super) fn validate_and_set_host(head: &mut Parts) -> Result<Authority, Rejec
         (None, Some(host)) => Authority::try_from(host.as_bytes()).or(Err(Rejection::Malformed))?,
         (None, None) => return Err(Rejection::Malformed),
     };
-    // Only a numeric port may accompany the host.
+    // Only a numeric or empty port may accompany the host (RFC 3986, section 3.2.3).
+    let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
     match authority.as_str().strip_prefix(authority.host()) {
         Some("") => Ok(authority),
-        Some(rest) if rest.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok()) => {
-            Ok(authority)
-        }
+        Some(rest) if rest.strip_prefix(':').is_some_and(is_port) => Ok(authority),
         _ => Err(Rejection::Malformed),
     }
 }

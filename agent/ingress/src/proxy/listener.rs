@@ -30,9 +30,8 @@ use super::proxy_protocol::ProxyHeader;
 use super::start_queue::StartQueue;
 use super::wakeup::poll_when_woken;
 use super::{Scheme, Shared, handler};
+use crate::http_limits::{MAX_BUFFER_BYTES, MAX_HEADERS};
 
-/// Maximum size of a message's headers, and of each read or write buffer.
-pub(super) const MAX_BUFFER_BYTES: usize = 64 << 10;
 /// HTTP/2 flow control window of a client connection. It limits buffered request bodies.
 pub(super) const WINDOW_BYTES: u32 = 1 << 20;
 const MAX_STREAMS: u32 = 128;
@@ -252,7 +251,11 @@ async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) {
     let mut builder = auto::Builder::new(StreamExecutor(connection.clone()));
-    builder.http1().max_buf_size(MAX_BUFFER_BYTES).title_case_headers(true);
+    builder
+        .http1()
+        .max_buf_size(MAX_BUFFER_BYTES)
+        .max_headers(MAX_HEADERS)
+        .title_case_headers(true);
     // The h2 crate's defaults end connections that flood the server with resets or empty frames.
     builder
         .http2()

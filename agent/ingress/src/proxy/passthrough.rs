@@ -15,7 +15,8 @@ use tokio::time::timeout;
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
 use super::backlog::MeteredStream;
-use super::listener::{Connection, MAX_BUFFER_BYTES, configure_socket};
+use super::listener::{Connection, configure_socket};
+use crate::http_limits::MAX_BUFFER_BYTES;
 
 /// Time for a manager to respond while there is an alternative. It allows one retransmission.
 const FAILOVER_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -4,6 +4,7 @@ mod admission;
 mod backends;
 mod forward_auth;
 mod load_balancer;
+mod unusual_messages;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -98,7 +99,8 @@ impl Fixture {
             });
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
-                    let builder = auto::Builder::new(TokioExecutor::new());
+                    let mut builder = auto::Builder::new(TokioExecutor::new());
+                    builder.http1().max_headers(crate::http_limits::MAX_HEADERS);
                     tokio::spawn(
                         builder
                             .serve_connection_with_upgrades(TokioIo::new(stream), service.clone())

@@ -13,10 +13,9 @@ use bytes::Bytes;
 use http::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use nix::errno::Errno;
-use shoal_ingress::TlsClient;
+use shoal_ingress::{TlsClient, http1_client, http2_client};
 use shoal_proto::spec::http_check::HttpTarget;
 use shoal_proto::v1::{BackendTls, HttpRoute};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -119,11 +118,11 @@ impl HttpProbe {
         let request = self.request()?;
 
         let (response, _connection) = if self.is_http2 {
-            let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+            let (mut sender, connection) = http2_client().handshake(stream).await?;
             let connection = AbortOnDropHandle::new(shoal_spawn::task(connection));
             (sender.send_request(request).await, connection)
         } else {
-            let (mut sender, connection) = http1::handshake(stream).await?;
+            let (mut sender, connection) = http1_client().handshake(stream).await?;
             let connection = AbortOnDropHandle::new(shoal_spawn::task(connection));
             (sender.send_request(request).await, connection)
         };
