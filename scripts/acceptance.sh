@@ -55,6 +55,9 @@ fi
 [ -e target/test-images/minio/bin/minio ] ||
     micromamba create -q -y -p "$PWD/target/test-images/minio" --override-channels -c conda-forge \
         minio-server minio-client rclone 'restic>=0.18'
+# The Pebble of Debian 12 has no renewal information.
+[ -e target/test-images/pebble/usr/bin/pebble ] || unpack_testing "$PWD/target/test-images/pebble" pebble
+need journalctl systemd
 install -Dm644 -t target/test-images/oidc-provider tests/tests/ingress/single_sign_on/{.npmrc,package*.json}
 npm_install target/test-images/oidc-provider
 examples/images/pack.sh target/test-images django etcd router

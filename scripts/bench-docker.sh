@@ -10,25 +10,6 @@ cd "$(dirname "$0")/.."
 home=$(realpath -m "${1:-target/bench-docker}")
 min_version=28
 
-# unpack_testing DIR PACKAGE...: unpacks packages of Debian testing, with package lists of its own.
-unpack_testing() {
-    local dir=$1 mirror package
-    shift
-    read -r mirror _ < <(debian_mirror)
-    say "unpacking $* from Debian testing"
-    mkdir -p "$dir"/apt/{lists/partial,debs}
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror testing main" >"$dir/apt/sources.list"
-
-    local apt=(apt-get -q -o APT::Sandbox::User=root -o Acquire::Languages=none -o Dir::Cache="$dir/apt"
-        -o Dir::Etc::SourceList="$dir/apt/sources.list" -o Dir::Etc::SourceParts=-
-        -o Dir::State::Lists="$dir/apt/lists")
-    (cd "$dir/apt/debs" && "${apt[@]}" update >/dev/null && "${apt[@]}" download "$@" >/dev/null) ||
-        fail "cannot download these packages from Debian testing (see above): $*"
-
-    for package in "$dir"/apt/debs/*.deb; do dpkg-deb -x "$package" "$dir"; done
-    rm -rf "$dir/apt"
-}
-
 if [ -e "$home/complete" ]; then exit 0; fi
 rm -rf "$home"
 unpack "$home/stable" runc tini docker-registry

@@ -281,6 +281,25 @@ debian_mirror() {
         sed -n 's/^\(.*\) main$/\1/p' | grep -v -e '-security' -e '-updates' | head -1
 }
 
+# unpack_testing DIR PACKAGE...: unpacks packages of Debian testing, with package lists of its own.
+unpack_testing() {
+    local dir=$1 mirror package
+    shift
+    read -r mirror _ < <(debian_mirror)
+    say "unpacking $* from Debian testing"
+    mkdir -p "$dir"/apt/{lists/partial,debs}
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror testing main" >"$dir/apt/sources.list"
+
+    local apt=(apt-get -q -o APT::Sandbox::User=root -o Acquire::Languages=none -o Dir::Cache="$dir/apt"
+        -o Dir::Etc::SourceList="$dir/apt/sources.list" -o Dir::Etc::SourceParts=-
+        -o Dir::State::Lists="$dir/apt/lists")
+    (cd "$dir/apt/debs" && "${apt[@]}" update >/dev/null && "${apt[@]}" download "$@" >/dev/null) ||
+        fail "cannot download these packages from Debian testing (see above): $*"
+
+    for package in "$dir"/apt/debs/*.deb; do dpkg-deb -x "$package" "$dir"; done
+    rm -rf "$dir/apt"
+}
+
 # debian ROOT OPTION...: bootstraps a minimal system with this host's mirror and release.
 debian() {
     local mirror release log

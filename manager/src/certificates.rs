@@ -2,12 +2,14 @@
 //! module only does I/O and cryptography; `shoal_core::rules::ingress::certificates` decides what
 //! is due.
 
+mod account;
 pub(crate) mod acme;
 mod acme_http;
 pub(crate) mod dns;
 mod error;
 mod internal_ca;
 mod load_balancer;
+mod renewal_info;
 mod verify;
 
 use std::collections::BTreeMap;
@@ -17,14 +19,16 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use shoal_core::clock_random::Context;
+use shoal_core::rules::ingress::certificates::renewal_info::{Suggestion, follow};
 use shoal_core::rules::ingress::certificates::{self, Attempt, Failure, IssuedCertificate, Source};
 use shoal_core::rules::ingress::dns::challenges::{self, Cleanup};
 use shoal_core::store::{Change, Changes, Event, Object, Service, Store};
 use shoal_proto::v1::KeyPairPem;
 use shoal_spawn::sync::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::error::IssueError;
+use self::renewal_info::{Check, CheckSchedule};
 use crate::dispatcher::Dispatcher;
 use crate::loops::{Environment, Jobs, Loop, Now, Step};
 use crate::raft::{Commit, ProposeError, Raft};
@@ -45,12 +49,14 @@ pub(crate) struct CertificateLoop {
     /// The hosts whose challenge records are being deleted, with their providers. A cleanup and an
     /// order of one host exclude each other, because the CA may ask for the same record again.
     cleaning: BTreeMap<String, String>,
+    checks: CheckSchedule,
     jobs: Jobs<Outcome>,
 }
 
 enum Outcome {
     Attempt(Attempt, Result<IssuedCertificate, Failure>),
     Cleanup(Cleanup, Vec<Result<(), Failure>>),
+    Check(Check, Suggestion),
 }
 
 impl CertificateLoop {
@@ -59,6 +65,7 @@ impl CertificateLoop {
             env: Arc::clone(env),
             running: Vec::new(),
             cleaning: BTreeMap::new(),
+            checks: CheckSchedule::default(),
             jobs: Jobs::new(),
         }
     }
@@ -71,6 +78,7 @@ impl CertificateLoop {
             let of_same_provider =
                 self.cleaning.values().filter(|name| **name == cleanup.provider).count();
             let is_busy = self.cleaning.contains_key(&cleanup.host)
+                || self.checks.is_running(&cleanup.host)
                 || self.running.iter().any(|attempt| attempt.host == cleanup.host);
             if of_same_provider < MAX_ATTEMPTS && !is_busy {
                 self.cleaning.insert(cleanup.host.clone(), cleanup.provider.clone());
@@ -78,6 +86,20 @@ impl CertificateLoop {
             }
         }
         later.iter().map(|cleanup| cleanup.due_at).min()
+    }
+
+    /// Asks the CA about the next certificate that is due for a check. A check and a cleanup of one
+    /// host exclude each other, because both update its record.
+    fn start_check(&mut self, store: &Store, now: &Now<'_>) {
+        let is_free = |host: &str| !self.cleaning.contains_key(host);
+        let Some(check) = self.checks.start(store, (now.context.now, now.uptime), is_free) else {
+            return;
+        };
+        let env = Arc::clone(&self.env);
+        self.jobs.start(async move {
+            let suggestion = env.renewal_info(&check.chain).await;
+            Outcome::Check(check, suggestion)
+        });
     }
 
     fn can_start(&self, attempt: &Attempt) -> bool {
@@ -105,6 +127,11 @@ impl Loop for CertificateLoop {
                     Outcome::Cleanup(cleanup, results) => {
                         cleanup.finish(store, results, &now.context, &mut changes);
                     }
+                    Outcome::Check(Check { host, chain }, suggestion) => {
+                        if let Some(window) = &suggestion.window {
+                            follow(store, (host, chain), window, &now.context, &mut changes);
+                        }
+                    }
                 }
             }
             return Step::new(changes, Some(now.uptime));
@@ -123,8 +150,11 @@ impl Loop for CertificateLoop {
             }
         }
 
-        let wake_at = plan.wake_at.into_iter().chain(next_cleanup).min();
-        Step::new(changes, wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)))
+        self.start_check(store, now);
+
+        let deadlines = plan.wake_at.into_iter().chain(next_cleanup);
+        let uptimes = deadlines.map(|at| now.uptime_at(at, MAX_SLEEP));
+        Step::new(changes, uptimes.chain(self.checks.next_at()).min())
     }
 
     fn observe(&mut self, commit: &Commit) -> bool {
@@ -136,6 +166,9 @@ impl Loop for CertificateLoop {
             match outcome {
                 Outcome::Attempt(attempt, _) => self.running.retain(|other| *other != attempt),
                 Outcome::Cleanup(cleanup, _) => _ = self.cleaning.remove(&cleanup.host),
+                Outcome::Check(_, suggestion) => {
+                    self.checks.finish(self.env.uptime() + suggestion.check_interval());
+                }
             }
         }
     }
@@ -201,11 +234,14 @@ pub(crate) struct Issuer {
     dispatcher: Dispatcher,
     /// Keeps concurrent orders from each registering an ACME account.
     registration: Mutex<()>,
+    /// The earliest start of the next order or check.
+    next_start: Mutex<Instant>,
 }
 
 impl Issuer {
     pub(crate) fn new(raft: Raft, dispatcher: Dispatcher) -> Self {
-        Self { raft, dispatcher, registration: Mutex::default() }
+        let next_start = Mutex::new(Instant::now());
+        Self { raft, dispatcher, registration: Mutex::default(), next_start }
     }
 
     /// Commits the changes of `decide`. It retries until it succeeds, because a lost result would

@@ -2,6 +2,7 @@
 
 mod abuse;
 mod acme;
+mod acme_faults;
 mod addresses;
 mod availability;
 mod backend_faults;
@@ -21,6 +22,7 @@ mod http_health_checks;
 mod isolation;
 mod load_balancer;
 mod load_balancer_faults;
+mod nginx_parity;
 mod readiness;
 mod repeated_updates;
 mod routing;

@@ -3,20 +3,23 @@
 use std::time::Duration;
 
 use instant_acme::{
-    Account, AccountCredentials, AuthorizationStatus, ChallengeType, Identifier, NewAccount,
-    NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
+    RetryPolicy,
 };
 use shoal_core::rules::ingress::{self, certificates::Attempt};
 use shoal_proto::v1::{AcmeSettings, KeyPairPem};
+use tokio::time::{Instant, sleep_until};
 
 use super::Issuer;
-use super::acme_http::account_builder;
-use super::error::{IssueError, is_validation, kind};
+use super::acme_http::Busy;
+use super::error::{IssueError, is_validation};
+use super::renewal_info::certificate_id;
 
 /// How long to wait for all nodes to serve a challenge. A slow node must not block every order.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for the validation, and then for the certificate.
 const POLL_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CA_BYTES: usize = 64 << 10;
 
 /// Invalid ACME settings.
@@ -103,27 +106,51 @@ impl Issuer {
     ) -> Result<KeyPairPem, IssueError> {
         let settings = ingress::acme_settings(&self.raft.store());
         let account = self.account(&settings).await?;
-        let names = [Identifier::Dns(attempt.host.clone())];
-        let order = account.new_order(&NewOrder::new(&names)).await.map_err(IssueError::from);
-        if matches!(&order, Err(IssueError::Problem(why)) if kind(why) == "accountDoesNotExist") {
-            // Clear the stored account, so that the next order registers a new one.
-            self.save_account(&settings, "").await;
-        }
-        let mut order = order?;
+        let mut order = match self.new_order(&account, attempt).await.map_err(IssueError::from) {
+            Ok(order) => order,
+            Err(IssueError::Problem(problem)) => {
+                if self.forget_if_gone(&account, &settings, &problem).await {
+                    return Err(IssueError::AccountGone);
+                }
+                // No challenge has been tried yet, so advice about DNS and ports would mislead.
+                let is_misleading = is_validation(&problem);
+                return Err(if is_misleading {
+                    IssueError::OrderRefused(problem)
+                } else {
+                    IssueError::Problem(problem)
+                });
+            }
+            Err(error) => return Err(error),
+        };
 
         self.start_validation(attempt, provider, &mut order).await?;
-        let polling = RetryPolicy::new().timeout(POLL_TIMEOUT);
-        match order.poll_ready(&polling).await {
-            Ok(OrderStatus::Ready) => {}
-            failed => {
-                // The challenge explains a failure better than the order does.
-                check_challenges(&mut order).await?;
-                return Err(IssueError::Incomplete(format!("its status is {:?}", failed?)));
-            }
-        }
+        await_validation(&mut order).await?;
 
         let key = order.finalize().await?;
-        Ok(KeyPairPem { chain: order.poll_certificate(&polling).await?, key })
+        Ok(KeyPairPem { chain: await_certificate(&mut order).await?, key })
+    }
+
+    /// Creates an order. A renewal names the certificate that it replaces, which exempts it from
+    /// rate limits (RFC 9773, section 5).
+    async fn new_order(
+        &self,
+        account: &Account,
+        attempt: &Attempt,
+    ) -> Result<Order, instant_acme::Error> {
+        let names = [Identifier::Dns(attempt.host.clone())];
+        let replaced = attempt.replaced_chain(&self.raft.store()).and_then(certificate_id);
+        self.await_turn().await;
+
+        if let Some(replaced) = replaced {
+            match account.new_order(&NewOrder::new(&names).replaces(replaced)).await {
+                // The CA may lack the extension, or the certificate may be from another CA or account.
+                Err(error) if Busy::of(&error).is_none() => {
+                    tracing::debug!(attempt.host, %error, "cannot order a replacement");
+                }
+                result => return result,
+            }
+        }
+        account.new_order(&NewOrder::new(&names)).await
     }
 
     async fn start_validation(
@@ -170,40 +197,55 @@ impl Issuer {
             super::load_balancer::await_forwarding(&attempt.host, token).await;
         }
     }
+}
 
-    /// Returns the cluster's account, and registers it on first use.
-    async fn account(&self, settings: &AcmeSettings) -> Result<Account, instant_acme::Error> {
-        let builder = account_builder(settings)?;
-        let registration = self.registration.lock().await;
-        let saved = ingress::state(&self.raft.store())
-            .and_then(|state| serde_json::from_str::<AccountCredentials>(&state.acme_account).ok());
-        if let Some(credentials) = saved {
-            drop(registration);
-            return builder.from_credentials(credentials).await;
-        }
+/// The wait for one step of an order.
+struct Polling {
+    deadline: Instant,
+}
 
-        let mailto = format!("mailto:{}", settings.email);
-        let contact = (!settings.email.is_empty()).then_some(mailto.as_str());
-        let new = NewAccount {
-            contact: contact.as_slice(),
-            terms_of_service_agreed: true,
-            only_return_existing: false,
-        };
-        let (account, credentials) = builder.create(&new, settings.directory.clone(), None).await?;
-        self.save_account(settings, &serde_json::to_string(&credentials)?).await;
-        Ok(account)
+impl Polling {
+    fn start() -> Self {
+        Self { deadline: Instant::now() + POLL_TIMEOUT }
     }
 
-    /// Stores the account's credentials, unless the settings have changed in the meantime.
-    async fn save_account(&self, settings: &AcmeSettings, credentials: &str) {
-        self.commit(|store, context, changes| {
-            if ingress::acme_settings(store) == *settings {
-                ingress::edit_state(store, context, changes, |state| {
-                    credentials.clone_into(&mut state.acme_account);
-                });
-            }
-        })
-        .await;
+    /// Returns a fixed interval. The library's default doubles, and so skips most of the timeout.
+    fn policy(&self) -> RetryPolicy {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        RetryPolicy::new().initial_delay(POLL_INTERVAL).backoff(1.0).timeout(remaining)
+    }
+
+    /// Returns when to resume after a poll has failed with a temporary error. Giving up would
+    /// discard a validation, or the key of a certificate that the CA has issued.
+    fn resume_at<T>(&self, result: &Result<T, instant_acme::Error>) -> Option<Instant> {
+        let error @ instant_acme::Error::Other(_) = result.as_ref().err()? else { return None };
+        let delay = Busy::of(error).and_then(|busy| busy.retry_after).unwrap_or(POLL_INTERVAL);
+        Some(Instant::now() + delay).filter(|at| *at < self.deadline)
+    }
+}
+
+async fn await_validation(order: &mut Order) -> Result<(), IssueError> {
+    let polling = Polling::start();
+    let status = loop {
+        let result = order.poll_ready(&polling.policy()).await;
+        let Some(at) = polling.resume_at(&result) else { break result };
+        sleep_until(at).await;
+    };
+    if matches!(status, Ok(OrderStatus::Ready)) {
+        return Ok(());
+    }
+
+    // The challenge explains a failure better than the order does.
+    check_challenges(order).await?;
+    Err(IssueError::Incomplete(format!("its status is {:?}", status?)))
+}
+
+async fn await_certificate(order: &mut Order) -> Result<String, IssueError> {
+    let polling = Polling::start();
+    loop {
+        let result = order.poll_certificate(&polling.policy()).await;
+        let Some(at) = polling.resume_at(&result) else { return Ok(result?) };
+        sleep_until(at).await;
     }
 }
 

@@ -47,8 +47,7 @@ fn writer<'a>(
 
 /// Deletes one value, and leaves the other values of the name in place.
 pub(crate) async fn delete(challenge: &DnsChallenge) -> Result<(), Failure> {
-    let failure =
-        |error: ProviderError| Failure { message: error.to_string(), is_rejection: false };
+    let failure = |error: ProviderError| Failure::temporary(error.to_string());
     let provider =
         Provider::new(&challenge.account.clone().unwrap_or_default()).map_err(failure)?;
     provider.apply(Action::Delete, &challenge.name, &challenge.value).await.map_err(failure)

@@ -1,8 +1,12 @@
 //! The reasons why a certificate cannot be obtained, each with its remedy.
 
+use std::time::Duration;
+
+use http::StatusCode;
 use instant_acme::Problem;
 use shoal_core::rules::ingress::certificates::Failure;
 
+use super::acme_http::Busy;
 use super::dns::ProviderError;
 use super::verify::VerifyError;
 
@@ -17,6 +21,15 @@ pub(super) enum IssueError {
     Incomplete(String),
     #[error("the ACME server reports: {}{}", .0.detail.as_deref().unwrap_or(kind(.0)), remedy(.0))]
     Problem(Box<Problem>),
+    #[error("the ACME server asks to try again later: {0}")]
+    Busy(Busy),
+    #[error(
+        "the ACME server refuses the order: {}; check which names the CA allows",
+        .0.detail.as_deref().unwrap_or(kind(.0))
+    )]
+    OrderRefused(Box<Problem>),
+    #[error("the ACME account is deactivated or unknown; the next attempt registers a new one")]
+    AccountGone,
     #[error("DNS provider {0}: {1}")]
     Provider(String, ProviderError),
     #[error("the DNS provider was changed during the order")]
@@ -63,6 +76,9 @@ fn remedy(problem: &Problem) -> &'static str {
 
 impl From<instant_acme::Error> for IssueError {
     fn from(error: instant_acme::Error) -> Self {
+        if let Some(busy) = Busy::of(&error) {
+            return Self::Busy(busy.clone());
+        }
         match error {
             instant_acme::Error::Api(problem) => Self::Problem(Box::new(problem)),
             instant_acme::Error::Other(error) => {
@@ -87,19 +103,40 @@ impl IssueError {
         }
     }
 
-    fn is_rejection(&self) -> bool {
+    /// Counts the orders that may count against the CA's rate limits.
+    fn rejections(&self) -> u32 {
         match self {
-            Self::Problem(problem) => !matches!(kind(problem), "badNonce" | "accountDoesNotExist"),
-            Self::Both(first, second) => first.is_rejection() || second.is_rejection(),
-            Self::Incomplete(_) | Self::Unusable(_) | Self::DnsValidation(_) => true,
-            Self::Unreachable(_) | Self::Secret(_) | Self::Internal(_) => false,
-            Self::Provider(..) | Self::ProviderChanged | Self::NoProvider => false,
+            Self::Problem(problem) => {
+                let is_temporary = matches!(kind(problem), "badNonce" | "accountDoesNotExist");
+                u32::from(!is_temporary)
+            }
+            // A rate limit that names no end gets the slow backoff.
+            Self::Busy(busy) => u32::from(
+                busy.status == StatusCode::TOO_MANY_REQUESTS && busy.retry_after.is_none(),
+            ),
+            Self::Both(first, second) => first.rejections() + second.rejections(),
+            Self::Incomplete(_) | Self::Unusable(_) => 1,
+            Self::DnsValidation(_) | Self::OrderRefused(_) => 1,
+            Self::Unreachable(_) | Self::AccountGone | Self::Secret(_) | Self::Internal(_) => 0,
+            Self::Provider(..) | Self::ProviderChanged | Self::NoProvider => 0,
+        }
+    }
+
+    fn retry_after(&self) -> Duration {
+        match self {
+            Self::Busy(busy) => busy.retry_after.unwrap_or_default(),
+            Self::Both(first, second) => first.retry_after().max(second.retry_after()),
+            _ => Duration::ZERO,
         }
     }
 }
 
 impl From<IssueError> for Failure {
     fn from(error: IssueError) -> Self {
-        Self { message: error.to_string(), is_rejection: error.is_rejection() }
+        Self {
+            message: error.to_string(),
+            rejections: error.rejections(),
+            retry_after: error.retry_after(),
+        }
     }
 }

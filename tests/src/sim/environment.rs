@@ -221,13 +221,13 @@ impl Environment for SimEnvironment {
     }
 
     async fn delete_dns_record(&self, _: &DnsChallenge) -> Result<(), Failure> {
-        let failure = Failure { message: "the provider is down".to_owned(), is_rejection: false };
+        let failure = Failure::temporary("the provider is down");
         if self.call_server().await { Ok(()) } else { Err(failure) }
     }
 
     async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, Failure> {
         if !self.call_server().await {
-            return Err(Failure { message: "the CA is down".to_owned(), is_rejection: false });
+            return Err(Failure::temporary("the CA is down"));
         }
         let pem = KeyPairPem { chain: attempt.host.clone(), key: self.random().to_string() };
         let not_after = self.now() + CERTIFICATE_VALIDITY;

@@ -27,6 +27,16 @@ pub(crate) fn pebble(
     port: u16,
     seconds: u32,
 ) -> (BackgroundProcess, String) {
+    start_pebble("pebble", host, agent, port, seconds)
+}
+
+pub(super) fn start_pebble(
+    program: &str,
+    host: &Host,
+    agent: &Agent,
+    port: u16,
+    seconds: u32,
+) -> (BackgroundProcess, String) {
     let config = json!({"pebble": {
         "listenAddress": format!(":{port}"),
         "managementListenAddress": format!(":{}", port + 1),
@@ -40,13 +50,13 @@ pub(crate) fn pebble(
     let config = agent.file(&format!("pebble-{port}.json"), &config.to_string());
     let script = format!(
         "exec env -i PEBBLE_VA_NOSLEEP=1 PEBBLE_AUTHZREUSE=0 PEBBLE_WFE_NONCEREJECT=0 \
-         pebble -config {config} -dnsserver 127.0.0.1:8053 >{config}.log"
+         {program} -config {config} -dnsserver 127.0.0.1:8053 >{config}.log"
     );
     (host.start("sh", &["-c", &script]), format!("{config}.log"))
 }
 
 /// Returns the certificates that the agents serve. A failed handshake yields an empty text.
-fn served(from: &Host, agents: &[Agent]) -> BTreeSet<String> {
+pub(super) fn served(from: &Host, agents: &[Agent]) -> BTreeSet<String> {
     let certificate = |agent: &Agent| {
         let address = format!("{}:443", agent.host.address());
         let args = ["s_client", "-connect", &address, "-servername", "shop.example.com"];

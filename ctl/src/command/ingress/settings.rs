@@ -35,7 +35,7 @@ pub(crate) struct Update {
     /// Order certificates from this ACME directory; "" selects Let's Encrypt
     #[arg(long, value_name = "URL")]
     acme_directory: Option<String>,
-    /// Register this contact address with the CA; "" removes it
+    /// Register this contact address with the CA; "" removes it. Let's Encrypt sends no mail to it
     #[arg(long, value_name = "ADDRESS")]
     acme_email: Option<String>,
     /// Trust these PEM certificates when connecting to the ACME directory; "" removes them

@@ -1,6 +1,8 @@
 //! Decides which certificates to obtain and when. The leader performs the attempts and records
 //! their results here. All timers are stored, so a new leader continues the same backoff.
 
+pub mod renewal_info;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -17,10 +19,12 @@ use crate::store::{Certificate, Changes, Meta, Object, Store};
 /// Delay after the first failure that did not involve a decision of the CA. It then doubles.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
-/// Delay after the first rejection. It then quadruples, which stays below Let's Encrypt's limit of
-/// five failed validations per hour.
+/// Delay after the first rejection. Each further one quadruples it, which stays below Let's Encrypt's
+/// limit of five failed validations per hour.
 const MIN_REJECTION_DELAY: Duration = Duration::from_secs(60);
 const MAX_REJECTION_DELAY: Duration = Duration::from_secs(4 * 3600);
+/// The longest `Retry-After` to honor. Let's Encrypt's limits refill within a week.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long before its expiry a certificate from a secret is reported.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 /// How far the clock of an earlier leader may have been ahead without causing a new attempt.
@@ -119,15 +123,23 @@ pub struct IssuedCertificate {
 }
 
 /// A failed attempt.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Failure {
     /// The reason and the remedy.
     pub message: String,
-    /// Whether the attempt may count against the CA's rate limits.
-    pub is_rejection: bool,
+    /// Number of the attempt's orders that may count against the CA's rate limits.
+    pub rejections: u32,
+    /// How long the CA has asked to wait before the next attempt.
+    pub retry_after: Duration,
 }
 
 impl Failure {
+    /// Creates a failure that did not involve a decision of the CA.
+    #[must_use]
+    pub fn temporary(message: impl Into<String>) -> Self {
+        Self { message: message.into(), ..Self::default() }
+    }
+
     /// Returns the message as one line of limited length.
     pub(super) fn printable(&self) -> String {
         let printable = self.message.chars().map(|c| if c.is_control() { ' ' } else { c });
@@ -356,6 +368,12 @@ impl Attempt {
             .is_some_and(|old| old.pem.is_some() && old.status.dns_provider.is_empty())
     }
 
+    /// Returns the chain of the certificate that the attempt replaces, if the host has one.
+    #[must_use]
+    pub fn replaced_chain<'a>(&self, store: &'a Store) -> Option<&'a str> {
+        Some(&self.record(store)?.pem.as_ref()?.chain)
+    }
+
     /// Returns whether this is a first order behind a load balancer. The nodes open their ports
     /// with the first route, so the balancer may still consider them down.
     #[must_use]
@@ -413,7 +431,7 @@ fn install(record: &mut Certificate, issued: &IssuedCertificate, now: SystemTime
     status.not_after = Some(timestamp(issued.not_after));
     let lifetime = issued.not_after.duration_since(now).unwrap_or_default();
     if status.tls() != RouteTls::Secret {
-        // Renew after two thirds of the remaining lifetime.
+        // Renew after two thirds of the remaining lifetime, unless the CA suggests another time.
         return (lifetime / 3 * 2).max(MIN_RETRY_DELAY);
     }
     // Only the user can renew a certificate from a secret, so warn before it expires.
@@ -428,14 +446,14 @@ fn install(record: &mut Certificate, issued: &IssuedCertificate, now: SystemTime
 fn back_off(record: &mut Certificate, failure: &Failure) -> Option<Duration> {
     let status = &mut record.status;
     status.error = failure.printable();
-    let delay = match failure.is_rejection {
-        true => {
-            (MIN_REJECTION_DELAY * 4_u32.saturating_pow(record.rejections)).min(MAX_REJECTION_DELAY)
-        }
-        false => (MIN_RETRY_DELAY * 2_u32.saturating_pow(status.failures)).min(MAX_RETRY_DELAY),
+    record.rejections = record.rejections.saturating_add(failure.rejections);
+    let delay = if failure.rejections > 0 {
+        (MIN_REJECTION_DELAY * 4_u32.saturating_pow(record.rejections - 1)).min(MAX_REJECTION_DELAY)
+    } else {
+        (MIN_RETRY_DELAY * 2_u32.saturating_pow(status.failures)).min(MAX_RETRY_DELAY)
     };
+    let delay = delay.max(failure.retry_after.min(MAX_RETRY_AFTER));
     status.failures = status.failures.saturating_add(1);
-    record.rejections = record.rejections.saturating_add(failure.is_rejection.into());
     // A version of a secret never changes, so a retry would fail too.
     (status.tls() != RouteTls::Secret).then_some(delay)
 }

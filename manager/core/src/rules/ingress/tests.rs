@@ -2,6 +2,7 @@ mod maintenance_pages;
 
 mod dashboard;
 mod dns;
+mod renewal;
 
 use std::time::Duration;
 
@@ -143,7 +144,7 @@ fn certificate_outlives_its_route_and_a_failed_renewal() {
 
     cluster.now = start + HOUR * 60;
     while cluster.now < start + HOUR * 61 {
-        finish(cluster, &Err(Failure { message: "no DNS record".to_owned(), is_rejection: true }));
+        finish(cluster, &Err(Failure { rejections: 1, ..Failure::temporary("no DNS record") }));
         // A new leader has only the stored state.
         cluster.store = Store::restore(cluster.store.snapshot()).unwrap();
         cluster.now = plan(cluster).wake_at.unwrap();
@@ -176,7 +177,7 @@ fn results_from_a_clock_that_was_ahead_are_obtained_again() {
             not_after: cluster.now + HOUR * 90,
             dns_provider: None,
         };
-        let failure = Failure { message: "expired".to_owned(), is_rejection: true };
+        let failure = Failure { rejections: 1, ..Failure::temporary("expired") };
         let result = if is_issued { Ok(issued) } else { Err(failure) };
         finish(cluster, &result);
 

@@ -37,7 +37,7 @@ pub(super) fn remove(cluster: &mut Cluster, force: bool) -> Result<(), DnsError>
 }
 
 fn failure() -> Failure {
-    Failure { message: "down".to_owned(), is_rejection: false }
+    Failure::temporary("down")
 }
 
 /// Finishes all orders that are due, and returns their hosts.
