@@ -13,6 +13,7 @@ use shoal_core::alert::outbox::{self, Batch};
 use shoal_core::store::{Changes, Notifier, Object, Store};
 use shoal_proto::NotifierId;
 
+use super::email::EmailError;
 use crate::loops::{Environment, Jobs, Loop, NotifyError, Now, Step};
 use crate::raft::Commit;
 
@@ -20,6 +21,8 @@ use crate::raft::Commit;
 const GROUP_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum delay between attempts. The delay doubles after each failure.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// That maximum after a mail server's permanent refusal. Frequent failed logins lock an account.
+const MAX_REFUSAL_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
 pub(crate) struct DeliveryLoop {
     env: Arc<dyn Environment>,
@@ -46,15 +49,35 @@ impl DeliveryLoop {
         for (id, batch, result) in &self.messages.finished {
             let Some(old) = store.notifier(*id) else { continue };
             let mut new = Notifier::clone(old);
-            match result {
-                Ok(()) => outbox::acknowledge(&mut new.outbox, batch, now.context.now),
-                Err(error) => new.outbox.error = error.to_string(),
+            if is_delivered(result) {
+                outbox::acknowledge(&mut new.outbox, batch, now.context.now);
+            }
+            if let Err(error) = result {
+                new.outbox.error = error.to_string();
             }
             if new != **old {
                 changes.update(&now.context, new);
             }
         }
         Step::new(changes, Some(now.uptime))
+    }
+}
+
+/// Returns whether anyone has received the message. Repeating it for the recipients that an email
+/// has missed would flood the others.
+fn is_delivered(result: &Result<(), NotifyError>) -> bool {
+    let Err(error) = result else { return true };
+    matches!(error.downcast_ref(), Some(EmailError::Partial { .. }))
+}
+
+/// Returns the delay before the attempt that follows one with this `result` and `delay`.
+fn next_delay(result: &Result<(), NotifyError>, delay: Duration) -> Duration {
+    match result {
+        Err(error) if error.downcast_ref().is_some_and(EmailError::is_permanent) => {
+            (delay * 4).min(MAX_REFUSAL_INTERVAL)
+        }
+        _ if is_delivered(result) => GROUP_INTERVAL,
+        _ => (delay * 2).min(MAX_RETRY_INTERVAL),
     }
 }
 
@@ -109,10 +132,7 @@ impl Loop for DeliveryLoop {
     fn committed(&mut self, _: Option<&Commit>) {
         for (id, _, result) in self.messages.finished.drain(..) {
             let Some(queue) = self.queues.get_mut(&id) else { continue };
-            queue.delay = match result {
-                Ok(()) => GROUP_INTERVAL,
-                Err(_) => MAX_RETRY_INTERVAL.min(queue.delay * 2),
-            };
+            queue.delay = next_delay(&result, queue.delay);
             let pause = match queue.heartbeat_interval {
                 Some(interval) if result.is_ok() => interval,
                 Some(interval) => interval.min(queue.delay),

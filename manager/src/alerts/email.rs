@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use lettre::address::Envelope;
 use lettre::message::header::ContentType;
 use lettre::message::{Mailbox, MessageBuilder};
 use lettre::transport::smtp;
@@ -49,6 +50,23 @@ pub(crate) enum EmailError {
         "the mail server did not respond within {SESSION_TIMEOUT:?}; check the port and scheme"
     )]
     Timeout,
+    #[error("the other recipients got the email, but not {}: {cause}", .missed.join(", "))]
+    Partial { missed: Vec<String>, cause: Box<EmailError> },
+}
+
+impl EmailError {
+    /// Returns whether the server has refused the message with a 5xx reply.
+    pub(super) fn is_permanent(&self) -> bool {
+        matches!(self, Self::Smtp(error) if error.is_permanent())
+    }
+
+    /// Returns whether this is a reply that may concern only one recipient. The replies to a failed
+    /// login (RFC 4954, section 6) and to an unavailable service (421) concern all.
+    fn may_concern_one_recipient(&self) -> bool {
+        let Self::Smtp(error) = self else { return false };
+        let code = error.status().map(u16::from);
+        code.is_some_and(|code| !matches!(code, 421 | 432 | 454 | 530 | 534 | 535 | 538))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -139,7 +157,7 @@ pub(crate) fn check(url: &str, options: &NotifierOptions) -> Result<(), EmailErr
     Ok(())
 }
 
-/// Sends `batch` as one email.
+/// Sends `batch` as one email. A recipient that the server refuses does not affect the others.
 pub(super) async fn send(
     sender: &Sender,
     notifier: &Notifier,
@@ -150,9 +168,54 @@ pub(super) async fn send(
         .subject(message::email_subject(sender, batch))
         .body(message::text(sender, batch, MAX_BODY_LEN))?;
     let transport = server.into_transport()?;
-    let sent = tokio::time::timeout(SESSION_TIMEOUT, transport.send(email)).await;
+    let (envelope, content) = (email.envelope(), email.formatted());
+
+    // A refused recipient ends the session before the content is sent.
+    match submit(&transport, envelope, &content).await {
+        Err(error) if envelope.to().len() > 1 && error.may_concern_one_recipient() => {
+            submit_to_each(&transport, envelope, &content).await
+        }
+        result => result,
+    }
+}
+
+/// Sends `content` in one session.
+async fn submit(
+    transport: &Transport,
+    envelope: &Envelope,
+    content: &[u8],
+) -> Result<(), EmailError> {
+    let sent = tokio::time::timeout(SESSION_TIMEOUT, transport.send_raw(envelope, content)).await;
     sent.map_err(|_| EmailError::Timeout)??;
     Ok(())
+}
+
+/// Sends `content` in one session per recipient. Unlike lettre's `allow_partial_recipients`, this
+/// reveals which addresses the server refuses.
+async fn submit_to_each(
+    transport: &Transport,
+    envelope: &Envelope,
+    content: &[u8],
+) -> Result<(), EmailError> {
+    let mut missed = Vec::new();
+    let mut last_error: Option<EmailError> = None;
+    for recipient in envelope.to() {
+        // Once the server itself fails, each further session could cost a timeout.
+        if last_error.as_ref().is_none_or(EmailError::may_concern_one_recipient) {
+            let single = Envelope::new(envelope.from().cloned(), vec![recipient.clone()])?;
+            match submit(transport, &single, content).await {
+                Ok(()) => continue,
+                Err(error) => last_error = Some(error),
+            }
+        }
+        missed.push(recipient.to_string());
+    }
+
+    match last_error {
+        None => Ok(()),
+        Some(error) if missed.len() == envelope.to().len() => Err(error),
+        Some(error) => Err(EmailError::Partial { missed, cause: Box::new(error) }),
+    }
 }
 
 #[cfg(test)]

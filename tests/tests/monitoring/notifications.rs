@@ -51,7 +51,6 @@ fn mail_server_receives_an_alert_and_its_recovery() {
     ctl("notify add hook http://127.0.0.1:9000/hook --stack app --deploys");
     for (name, url) in [
         ("stalled", "smtp://127.0.0.1:26"),
-        ("plain", "smtp://127.0.0.1"),
         ("tls", "smtps://127.0.0.1"),
         ("login", "smtp://shoal@example.com:hunter2%2F%40@127.0.0.1?tls=required"),
         ("denied", "smtp://other:hunter2@127.0.0.1?tls=required"),
@@ -60,6 +59,9 @@ fn mail_server_receives_an_alert_and_its_recovery() {
     ] {
         ctl(&format!("notify add {name} {url} --to {name}@example.com --stack app"));
     }
+    ctl(
+        "notify add plain smtp://127.0.0.1 --to deleted@example.com --to plain@example.com --stack app",
+    );
     let errors = agent.expect_exit(1, &words("notify test denied downgraded untrusted")).stderr;
     assert!(
         ["535", "STARTTLS", "certificate"].iter().all(|word| errors.contains(word)),
@@ -77,6 +79,9 @@ fn mail_server_receives_an_alert_and_its_recovery() {
     let received = expect("WARNING: service app_job failed its last run");
     assert!(received.contains("shoal@example.com login@example.com Shoal prod: "), "{received}");
     assert!(received.contains(" https://shoal.example.com/alerts"), "{received}");
+    let missed = "got the email, but not deleted@example.com";
+    let listed = || ctl("notify ls --format json");
+    until("the refused recipient is named", listed, |list| list.contains(missed));
     let list = ctl("notify ls");
     assert!(!list.contains("did not respond"), "the stalled server was not awaited: {list}");
     assert!(!(list + &errors + &agent.log()).contains("hunter2"));

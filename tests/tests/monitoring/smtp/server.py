@@ -1,7 +1,7 @@
 """server.py PACKAGES DIR: runs aiosmtpd on loopback, and appends each decoded message to DIR/mail.
 
 Port 25 is unencrypted, 465 uses TLS, and 587 requires STARTTLS and a login. DIR has the certificate
-and key. DIR/mail is created when the ports are open.
+and key. DIR/mail is created when the ports are open. The mailbox "deleted" does not exist.
 """
 
 import asyncio
@@ -16,6 +16,12 @@ from aiosmtpd.smtp import SMTP, AuthResult
 
 
 class Handler:
+    async def handle_RCPT(self, server, session, envelope, address, options):
+        if address.startswith("deleted@"):
+            return "550 5.1.1 User unknown"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
+
     async def handle_DATA(self, server, session, envelope):
         message = email.message_from_bytes(envelope.content, policy=email.policy.default)
         with open("mail", "a") as mail:
