@@ -3,6 +3,7 @@
 //! Anyone who can read the repository sees a status, and an error can quote a secret. Descriptions are
 //! therefore fixed texts.
 
+mod gitlab;
 #[cfg(test)]
 mod tests;
 
@@ -37,8 +38,10 @@ fn advice(status: StatusCode) -> &'static str {
 #[derive(Clone, PartialEq)]
 pub(super) struct ForgeApi {
     kind: GitForgeKind,
-    /// The URL that a commit's ID is appended to.
-    statuses_url: String,
+    /// The repository's URL in the API.
+    repository_url: String,
+    /// The source's branch or tag. Empty for the default branch.
+    reference: String,
     token: String,
     ca_pem: String,
     /// The name of the status. Stacks that share a repository each have their own.
@@ -55,7 +58,8 @@ impl ForgeApi {
         let repository = source.spec.url.parse().ok()?;
         Some(Self {
             kind: forge.kind(),
-            statuses_url: statuses_url(forge.kind(), &forge.api_url, &repository),
+            repository_url: repository_url(forge.kind(), &forge.api_url, &repository),
+            reference: source.spec.reference.clone(),
             token: source.secrets.status_token.clone(),
             ca_pem: source.spec.ca_pem.clone(),
             context: format!("shoal/{stack}"),
@@ -66,8 +70,13 @@ impl ForgeApi {
     /// Posts `status`. Follows no redirect, which could take the token elsewhere.
     pub(super) async fn post(&self, status: &CommitStatus) -> Result<(), PostError> {
         let client = crate::oidc::client(&self.ca_pem).map_err(|_| PostError::Ca)?;
-        let request = client.post(format!("{}/{}", self.statuses_url, status.commit));
-        let sent = request.bearer_auth(&self.token).json(&self.body(status.result())).send().await;
+        let mut body = self.body(status.result());
+        if self.kind == GitForgeKind::Gitlab {
+            self.gitlab_pipeline(&client, &status.commit).await?.add_to(&mut body);
+        }
+
+        let request = client.post(format!("{}/statuses/{}", self.repository_url, status.commit));
+        let sent = request.bearer_auth(&self.token).json(&body).send().await;
         let code = sent.map_err(|_| PostError::Unreachable)?.status();
 
         // GitLab refuses to move a status from pending to pending.
@@ -90,21 +99,21 @@ impl ForgeApi {
     }
 }
 
-fn statuses_url(kind: GitForgeKind, api_url: &str, repository: &GitUrl) -> String {
+fn repository_url(kind: GitForgeKind, api_url: &str, repository: &GitUrl) -> String {
     let path = repository.path.trim_matches('/');
     let path = path.strip_suffix(".git").unwrap_or(path);
     let mut segments: Vec<&str> = path.split('/').collect();
 
     if kind != GitForgeKind::Gitlab {
         let owner_and_name = segments.split_off(segments.len().saturating_sub(2));
-        return format!("{api_url}/repos/{}/statuses", owner_and_name.join("/"));
+        return format!("{api_url}/repos/{}", owner_and_name.join("/"));
     }
 
     // A project can be in nested groups. The path below which GitLab is installed is not part of it.
     let root = api_url.split('/').skip(3).take_while(|segment| *segment != "api");
     let root: Vec<&str> = root.filter(|_| repository.scheme != GitScheme::Ssh).collect();
     let project = segments.strip_prefix(root.as_slice()).unwrap_or(&segments);
-    format!("{api_url}/projects/{}/statuses", project.join("%2F"))
+    format!("{api_url}/projects/{}", project.join("%2F"))
 }
 
 /// Returns the server's name for the state of a commit with `result`.

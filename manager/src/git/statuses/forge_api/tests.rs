@@ -1,5 +1,9 @@
 //! The stand-ins answer as Gitea 1.25.5 did, and as GitHub and GitLab are reported to.
 
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
 use super::*;
 use crate::alerts::webhook::stand_in::{Request, serve};
 
@@ -7,7 +11,8 @@ fn api(kind: GitForgeKind, origin: &str, token: &str) -> ForgeApi {
     let repository = "https://git.example.com/acme/shop.git".parse().unwrap();
     ForgeApi {
         kind,
-        statuses_url: statuses_url(kind, origin, &repository),
+        repository_url: repository_url(kind, origin, &repository),
+        reference: String::new(),
         token: token.to_owned(),
         ca_pem: String::new(),
         context: "shoal/shop".to_owned(),
@@ -24,6 +29,9 @@ fn status(result: CommitResult) -> CommitStatus {
 async fn forge(path: &'static str, states: &'static str, is_gitlab: bool) -> String {
     let mut previous = String::new();
     let respond = move |request: &Request| {
+        if is_gitlab && request.method == "GET" {
+            return (200, "[]".to_owned());
+        }
         let body: Value = serde_json::from_str(&request.body).unwrap();
         assert_eq!(body["context"], "shoal/shop");
         assert_eq!(body["target_url"], "https://shoal.example.com/stacks/shop/git");
@@ -60,6 +68,72 @@ async fn every_result_is_accepted_by_every_forge() {
     }
 }
 
+/// The pipelines of one commit, oldest first: the branch or tag, and the state of Shoal's job.
+type Pipelines = Arc<Mutex<Vec<(String, String)>>>;
+
+/// Starts a server that selects a pipeline as GitLab's `CreateCommitStatusService` does, for a commit
+/// that is on no branch. A pipeline's ID is its index.
+async fn gitlab(pipelines: Pipelines) -> String {
+    serve(move |request: &Request| {
+        let mut pipelines = pipelines.lock();
+        match (request.method.as_str(), request.url.path()) {
+            ("GET", "/projects/acme%2Fshop") => (200, r#"{"default_branch":"main"}"#.to_owned()),
+            ("GET", "/projects/acme%2Fshop/repository/commits/3f2a/statuses") => {
+                assert_eq!(request.parameter("name"), "shoal/shop");
+                let jobs = pipelines.iter().enumerate().filter(|(_, (_, state))| !state.is_empty());
+                let jobs = jobs.map(
+                    |(id, (name, state))| json!({"pipeline_id": id, "ref": name, "status": state}),
+                );
+                (200, Value::from_iter(jobs).to_string())
+            }
+            _ => {
+                let body: Value = serde_json::from_str(&request.body).unwrap();
+                let state = body["state"].as_str().unwrap().to_owned();
+                let reference = body["ref"].as_str();
+                let newest = pipelines.iter().enumerate().rposition(|(id, (name, _))| {
+                    reference.is_none_or(|wanted| wanted == name)
+                        && body.get("pipeline_id").is_none_or(|wanted| *wanted == id)
+                });
+                match (newest, reference) {
+                    (Some(id), _) => pipelines[id].1 = state,
+                    (None, Some(name)) => pipelines.push((name.to_owned(), state)),
+                    (None, None) => return (404, String::new()),
+                }
+                (201, String::new())
+            }
+        }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn gitlab_result_goes_to_the_pipeline_that_is_pending() {
+    // The source's reference, the pipelines before and during the deploy, and the outcome.
+    for (reference, before, during, expected) in [
+        ("", "main", "main", "main=success main="),
+        ("main", "main deploy", "v1", "main=success deploy= v1="),
+        ("refs/heads/deploy", "main", "", "main= deploy=success"),
+        ("refs/tags/v1", "", "", "v1=success"),
+    ] {
+        let pipelines = Pipelines::default();
+        let origin = gitlab(pipelines.clone()).await;
+        let reference = reference.to_owned();
+        let api = ForgeApi { reference, ..api(GitForgeKind::Gitlab, &origin, "write") };
+
+        for (started, result) in
+            [(before, CommitResult::InProgress), (during, CommitResult::Deployed)]
+        {
+            let started = started.split_whitespace().map(|name| (name.to_owned(), String::new()));
+            pipelines.lock().extend(started);
+            api.post(&status(result)).await.unwrap();
+        }
+        let pipelines = pipelines.lock();
+        let found: Vec<_> =
+            pipelines.iter().map(|(name, state)| format!("{name}={state}")).collect();
+        assert_eq!(found.join(" "), expected);
+    }
+}
+
 #[tokio::test]
 async fn refusal_has_advice_and_nothing_of_the_response() {
     let origin = forge("/elsewhere", "success", false).await;
@@ -85,7 +159,7 @@ fn repository_is_named_without_the_path_of_the_installation() {
         (Gitlab, "https://x/lab/api/v4", "https://x/lab/a/shop.git", "projects/a%2Fshop"),
         (Gitlab, "https://x/lab/api/v4", "ssh://git@x/lab/shop.git", "projects/lab%2Fshop"),
     ] {
-        let found = statuses_url(kind, api_url, &url.parse().unwrap());
-        assert_eq!(found, format!("{api_url}/{expected}/statuses"));
+        let found = repository_url(kind, api_url, &url.parse().unwrap());
+        assert_eq!(found, format!("{api_url}/{expected}"));
     }
 }
