@@ -6,8 +6,6 @@ mod scripts;
 use std::time::Duration;
 
 use clap::{Arg, Args, Command, CommandFactory};
-use shoal_proto::v1::alerts_client::AlertsClient;
-use shoal_proto::v1::tokens_client::TokensClient;
 use shoal_proto::v1::{
     self, ListConfigsRequest, ListContainersRequest, ListImagesRequest, ListNetworksRequest,
     ListNodesRequest, ListSecretsRequest, ListServicesRequest, ListStacksRequest,
@@ -343,17 +341,17 @@ pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Resul
             cancelable.map(|operation| operation.id).collect()
         }
         "TOKEN" => {
-            let mut tokens = TokensClient::new(client.transport());
+            let mut tokens = client.tokens.clone();
             let found = tokens.list_tokens(v1::ListTokensRequest {}).await?.into_inner();
             found.tokens.into_iter().map(|token| token.name).collect()
         }
         "USER" => {
-            let mut users = v1::users_client::UsersClient::new(client.transport());
+            let mut users = client.users.clone();
             let found = users.list_users(v1::ListUsersRequest {}).await?.into_inner();
             found.users.into_iter().map(|user| user.name).collect()
         }
         "NOTIFIER" => {
-            let mut alerts = AlertsClient::new(client.transport());
+            let mut alerts = client.alerts.clone();
             let found = alerts.list_notifiers(v1::ListNotifiersRequest {}).await?.into_inner();
             found.notifiers.into_iter().map(|notifier| notifier.name).collect()
         }

@@ -8,7 +8,6 @@ use clap::Args;
 use shoal_docker::object;
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::system_time;
-use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{Alert, ArchiveFilter, JobRun, ListAlertsRequest, ListJobRunsRequest};
 
 use crate::cli::known_names;
@@ -93,7 +92,7 @@ pub(super) async fn alerts(client: &Client, args: Alerts) -> anyhow::Result<Exit
     resolve_names(client, &mut filter).await?;
 
     let request = ListAlertsRequest { filter: Some(filter) };
-    let listed = AlertsClient::new(client.transport()).list_alerts(request).await?.into_inner();
+    let listed = client.alerts.clone().list_alerts(request).await?.into_inner();
     let rows: Vec<Row> = listed.alerts.iter().map(alert_row).collect();
     args.list.print(ALERTS, &rows, &listed.alerts)?;
     note_omitted(listed.omitted);
@@ -144,14 +143,14 @@ async fn is_known_stack(client: &Client, name: &str) -> anyhow::Result<bool> {
 
 async fn has_alerts(client: &Client, filter: ArchiveFilter) -> anyhow::Result<bool> {
     let request = ListAlertsRequest { filter: Some(ArchiveFilter { limit: 1, ..filter }) };
-    let listed = AlertsClient::new(client.transport()).list_alerts(request).await?.into_inner();
+    let listed = client.alerts.clone().list_alerts(request).await?.into_inner();
     Ok(!listed.alerts.is_empty())
 }
 
 async fn has_runs(client: &Client, stack: &str) -> anyhow::Result<bool> {
     let filter = ArchiveFilter { stack: stack.to_owned(), limit: 1, ..ArchiveFilter::default() };
     let request = ListJobRunsRequest { filter: Some(filter), failed: false };
-    let listed = AlertsClient::new(client.transport()).list_job_runs(request).await?.into_inner();
+    let listed = client.alerts.clone().list_job_runs(request).await?.into_inner();
     Ok(!listed.runs.is_empty())
 }
 
@@ -162,7 +161,7 @@ pub(super) async fn runs(client: &Client, args: Runs) -> anyhow::Result<ExitCode
     }
 
     let request = ListJobRunsRequest { filter: Some(filter), failed: args.failed };
-    let listed = AlertsClient::new(client.transport()).list_job_runs(request).await?.into_inner();
+    let listed = client.alerts.clone().list_job_runs(request).await?.into_inner();
     let rows: Vec<Row> = listed.runs.iter().map(run_row).collect();
     args.list.print(RUNS, &rows, &listed.runs)?;
     note_omitted(listed.omitted);

@@ -9,7 +9,6 @@ use anyhow::Context;
 use clap::{Args, Subcommand, ValueEnum};
 use shoal_docker::object;
 use shoal_proto::ProtoDuration;
-use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
     AlertSeverity, CreateNotifierRequest, GetClusterStatusRequest, ListNotifiersRequest, Notifier,
     NotifierKind, NotifierOptions, RemoveNotifierRequest, RemoveSilenceRequest,
@@ -118,7 +117,7 @@ pub(crate) struct Names {
 }
 
 pub(super) async fn run(client: &Client, command: Command) -> anyhow::Result<ExitCode> {
-    let mut alerts = AlertsClient::new(client.transport());
+    let mut alerts = client.alerts.clone();
     let mut outcome = Batch::new();
 
     match command {

@@ -133,7 +133,7 @@ impl Settings {
 }
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
-    let mut users = UsersClient::new(client.transport());
+    let mut users = client.users.clone();
     let current = users.get_oidc_provider(v1::GetOidcProviderRequest {}).await?.into_inner();
     let connected = || {
         let provider = current.provider.clone();

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use clap::Args;
 use shoal_proto::PROTOCOL_VERSION;
-use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
     Alert, ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount,
     MirrorStatus, Operation, VolumeProtection,
@@ -24,7 +23,7 @@ pub(crate) struct Status {
 }
 
 pub(super) async fn run(client: &Client, args: &Status) -> anyhow::Result<ExitCode> {
-    let mut alerts = AlertsClient::new(client.transport());
+    let mut alerts = client.alerts.clone();
     let status = alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
     let operations =
         if status.leader.is_empty() { Vec::new() } else { operation::for_status(client).await };

@@ -17,6 +17,7 @@ use std::ops::ControlFlow;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::consequence::{ACCEPT_KEY, Consent};
 use shoal_proto::api::operation::WAIT_KEY;
+use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::builds_client::BuildsClient;
 use shoal_proto::v1::configs_client::ConfigsClient;
 use shoal_proto::v1::containers_client::ContainersClient;
@@ -27,6 +28,8 @@ use shoal_proto::v1::lock_client::LockClient;
 use shoal_proto::v1::secrets_client::SecretsClient;
 use shoal_proto::v1::stacks_client::StacksClient;
 use shoal_proto::v1::stats_client::StatsClient;
+use shoal_proto::v1::tokens_client::TokensClient;
+use shoal_proto::v1::users_client::UsersClient;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use tonic::{Request, Status};
 
@@ -87,6 +90,12 @@ pub struct Client {
     pub stats: StatsClient<Transport>,
     /// The gRPC service for builds on this node.
     pub builds: BuildsClient<Transport>,
+    /// The cluster's status, its notifiers, and past alerts and runs.
+    pub alerts: AlertsClient<Transport>,
+    /// API tokens.
+    pub tokens: TokensClient<Transport>,
+    /// Users, their sessions and single sign-on.
+    pub users: UsersClient<Transport>,
 }
 
 impl Client {
@@ -113,6 +122,9 @@ impl Client {
             volumes: client!(VolumesClient),
             stats: client!(StatsClient),
             builds: client!(BuildsClient),
+            alerts: client!(AlertsClient),
+            tokens: client!(TokensClient),
+            users: client!(UsersClient),
             transport,
         }
     }
@@ -169,7 +181,8 @@ impl Client {
         Some(self.images.clone().inspect_image(request).await.ok()?.into_inner().config)
     }
 
-    /// Returns the transport, for building clients of other services.
+    /// Returns the transport, for building clients of other services. Such a client accepts responses
+    /// of only 4 MiB, unless it is given [`MAX_MESSAGE`].
     #[must_use]
     pub fn transport(&self) -> Transport {
         self.transport.clone()

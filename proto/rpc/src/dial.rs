@@ -10,10 +10,19 @@ use tonic::transport::{ClientTlsConfig, Error};
 pub use self::channel::{Channel, Endpoint};
 use crate::identity::node_name;
 
+/// Minimum timeout for the TLS handshake. tonic's connect timeout ends with the TCP handshake, which
+/// the kernel of a frozen node still completes, and pings only begin afterwards.
+const MIN_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Flow control window of a connection whose streams may stay unread, as behind a pager. The window
+/// of each stream still limits the buffered data. With the default of a few megabytes, unread streams
+/// block the other calls, and h2 ends the connection once about 10,000 small frames are unread.
+pub const LARGE_WINDOW_BYTES: u32 = 64 << 20;
+
 /// Timeouts that determine how quickly a connection detects an unreachable node.
 #[derive(Debug, Clone, Copy)]
 pub struct Dialer {
-    /// Timeout for establishing the connection.
+    /// Timeout for establishing the TCP connection.
     pub connect_timeout: Duration,
     /// Interval between HTTP/2 pings.
     pub ping_interval: Duration,
@@ -41,7 +50,10 @@ impl Dialer {
     /// Fails if `address` is not `HOST:PORT` or `tls` is invalid.
     pub fn endpoint(&self, address: &str, tls: ClientTlsConfig) -> Result<Endpoint, Error> {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{address}"))?
-            .tls_config(tls)?
+            .tls_config(tls.timeout(self.connect_timeout.max(MIN_HANDSHAKE_TIMEOUT)))?
+            .initial_connection_window_size(LARGE_WINDOW_BYTES)
+            // Late frames of canceled calls count as errors, over the connection's whole lifetime.
+            .http2_max_local_error_reset_streams(None)
             .http2_max_header_list_size(MAX_HEADER_BYTES)
             .connect_timeout(self.connect_timeout)
             .http2_keep_alive_interval(self.ping_interval)

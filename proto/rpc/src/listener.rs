@@ -60,6 +60,9 @@ pub struct Limits {
     /// Maximum size in bytes of an HTTP/1.1 connection's buffers and of an HTTP/2 stream's send
     /// buffer. The default is about 400 KiB.
     pub max_buffer_bytes: Option<usize>,
+    /// Maximum unread bytes of all requests of an HTTP/2 connection. One request can have 1 MiB. The
+    /// default is twice that, so that a request that is not read does not block the others.
+    pub window_bytes: u32,
 }
 
 impl Limits {
@@ -75,6 +78,7 @@ impl Limits {
             max_streams: None,
             max_frame_bytes: None,
             max_buffer_bytes: None,
+            window_bytes: 2 << 20,
         }
     }
 
@@ -89,6 +93,7 @@ impl Limits {
             .http2()
             .timer(TokioTimer::new())
             .max_concurrent_streams(self.max_streams)
+            .initial_connection_window_size(self.window_bytes)
             .max_frame_size(self.max_frame_bytes);
         if let Some((interval, timeout)) = self.ping {
             builder.http2().keep_alive_interval(interval).keep_alive_timeout(timeout);

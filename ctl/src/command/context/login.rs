@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use shoal_proto::v1::WhoAmIRequest;
-use shoal_proto::v1::tokens_client::TokensClient;
 use shoal_rpc::auth::BearerToken;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -75,7 +74,7 @@ pub(super) async fn run(args: &Login, connection: &ConnectionArgs) -> anyhow::Re
     let target =
         Target { hosts: dashboard, token: context.token.clone(), ca_file: context.ca_file.clone() };
     let client = target.connect(ReadConsistency { stale: false }).await?;
-    let user = TokensClient::new(client.transport()).who_am_i(WhoAmIRequest {}).await?.into_inner();
+    let user = client.tokens.clone().who_am_i(WhoAmIRequest {}).await?.into_inner();
     contexts::save(&name, &context)?;
 
     let role = user.access.unwrap_or_default().role();

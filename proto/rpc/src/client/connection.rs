@@ -20,7 +20,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::{ConnectError, Host, SshTarget};
-use crate::dial::root_cause;
+use crate::dial::{LARGE_WINDOW_BYTES, root_cause};
 use crate::sanitize::sanitize_response;
 
 /// Timeout for name resolution and the TCP and TLS handshakes together.
@@ -122,6 +122,7 @@ impl Connection {
         builder
             .timer(TokioTimer::new())
             .max_header_list_size(MAX_HEADER_BYTES)
+            .initial_connection_window_size(LARGE_WINDOW_BYTES)
             .keep_alive_interval((!matches!(host, Host::Unix(_))).then_some(PING_INTERVAL))
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true);
@@ -172,4 +173,89 @@ pub async fn open_socket(path: &str) -> Result<UnixStream, ConnectError> {
         ErrorKind::PermissionDenied => ConnectError::PermissionDenied { host },
         _ => ConnectError::Io { host, cause },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::Arc;
+
+    use futures_util::stream;
+    use http_body::Frame;
+    use http_body_util::{Full, StreamBody};
+    use prost::bytes::Bytes;
+    use tokio::sync::Notify;
+
+    use super::*;
+    use crate::client::Transport;
+    use crate::listener::{self, Limits, Protocol};
+
+    const LINE: &[u8] = b"a short line of a log";
+    const LINES: usize = 40_000;
+
+    /// Connects to a server that sends a log for /log, never reads the request for /stall, and echoes
+    /// other requests. It notifies `sent` at the end of a log.
+    async fn connect(sent: Arc<Notify>) -> Connection {
+        const LIMITS: Limits = Limits::new(Protocol::Grpc);
+        let handler = Transport::from_fn(move |request| {
+            let sent = sent.clone();
+            let lines = (1..=LINES).map(move |number| {
+                if number == LINES {
+                    sent.notify_one();
+                }
+                Ok::<_, Infallible>(Frame::data(Bytes::from_static(LINE)))
+            });
+            async move {
+                Ok(Response::new(match request.uri().path() {
+                    "/log" => Body::new(StreamBody::new(stream::iter(lines))),
+                    "/stall" => return Ok(Response::new(Body::new(Unread(request.into_body())))),
+                    _ => request.into_body(),
+                }))
+            }
+        });
+
+        let (client, server) = tokio::io::duplex(4096);
+        tokio::spawn(listener::serve(listener::Connection::new(server), &LIMITS, handler, None));
+        Connection::start(&Host::Unix(String::new()), client, None).await.unwrap()
+    }
+
+    /// A response that never ends, and keeps its request's body open.
+    struct Unread(#[expect(dead_code)] Body);
+
+    impl http_body::Body for Unread {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(
+            self: std::pin::Pin<&mut Self>,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Option<Result<Frame<Bytes>, Status>>> {
+            std::task::Poll::Pending
+        }
+    }
+
+    async fn call(connection: &Connection, path: &str, bytes: usize) -> Body {
+        let request = Request::post(path).body(Body::new(Full::<Bytes>::from(vec![0; bytes])));
+        connection.clone().send(request.unwrap()).await.unwrap().into_body()
+    }
+
+    #[tokio::test]
+    async fn paused_reader_of_short_lines_keeps_its_connection() {
+        let sent = Arc::new(Notify::new());
+        let connection = connect(sent.clone()).await;
+
+        let log = call(&connection, "/log", 0).await;
+        tokio::time::timeout(Duration::from_secs(60), sent.notified()).await.unwrap();
+        assert_eq!(log.collect().await.unwrap().to_bytes().len(), LINES * LINE.len());
+    }
+
+    #[tokio::test]
+    async fn unread_request_does_not_block_other_calls() {
+        let connection = connect(Arc::default()).await;
+        let _stalled = call(&connection, "/stall", 4 << 20).await;
+
+        let echoed = call(&connection, "/echo", 4 << 20).await.collect();
+        let echoed = tokio::time::timeout(Duration::from_secs(60), echoed).await.unwrap();
+        assert_eq!(echoed.unwrap().to_bytes().len(), 4 << 20);
+    }
 }

@@ -27,7 +27,8 @@ impl Endpoint {
         Ok(Self(endpoint.connect_timeout(connect_timeout)))
     }
 
-    /// Limits the time until the response of each call begins.
+    /// Limits the time until the response of each call begins, not counting a reconnect. A call that
+    /// exceeds it fails with the code `Cancelled`.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self(self.0.timeout(timeout))

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
-use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
     GetClusterStatusRequest, ListNodesRequest, ListServicesRequest, ListTasksRequest, Node, Task,
 };
@@ -25,7 +24,7 @@ const REPORT_DELAY: Duration = Duration::from_secs(5);
 
 impl Snapshot {
     pub(super) async fn load(client: &Client) -> Result<Self, Status> {
-        let mut alerts = AlertsClient::new(client.transport());
+        let mut alerts = client.alerts.clone();
         let load = async {
             let status = alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
             let operations = if status.leader.is_empty() {

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::v1::tokens_client::TokensClient;
-use shoal_proto::v1::users_client::UsersClient;
 use shoal_proto::v1::{
     Access, ListStackRevisionsRequest, ListTokensRequest, ListUsersRequest, UserRole,
 };
@@ -40,14 +38,14 @@ async fn admins(client: &Client) -> BTreeSet<String> {
     };
     let mut names = BTreeSet::new();
 
-    let tokens = TokensClient::new(client.transport()).list_tokens(ListTokensRequest {}).await;
+    let tokens = client.tokens.clone().list_tokens(ListTokensRequest {}).await;
     for token in tokens.map(|response| response.into_inner().tokens).unwrap_or_default() {
         if is_admin(&token.access) {
             names.insert(format!("token:{}", token.name));
         }
     }
 
-    let users = UsersClient::new(client.transport()).list_users(ListUsersRequest {}).await;
+    let users = client.users.clone().list_users(ListUsersRequest {}).await;
     for user in users.map(|response| response.into_inner().users).unwrap_or_default() {
         if is_admin(&user.access) {
             names.insert(format!("user:{}", user.name));

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 
 use anyhow::{Context, bail, ensure};
 use shoal_proto::StatusExt as _;
-use shoal_proto::v1::tokens_client::TokensClient;
+use shoal_proto::text::secret::is_secret_name;
 use shoal_proto::v1::{
     ErrorReason, GitMissingInputs, GitSource, MissingVariable, ReviewGitSyncRequest, UserRole,
     WhoAmIRequest,
@@ -15,9 +15,6 @@ use super::{get, review, settings, show, sources};
 use crate::client::Client;
 use crate::command::login;
 use crate::ui::{confirm, output};
-
-/// Parts of the names of variables whose values are not echoed.
-const SECRET_WORDS: [&str; 7] = ["AUTH", "CREDENTIAL", "KEY", "PASS", "SALT", "SECRET", "TOKEN"];
 
 /// Returns whether a user can see questions and answer them.
 pub(super) fn can_ask() -> bool {
@@ -67,7 +64,7 @@ pub(super) async fn ask(
 }
 
 async fn is_admin(client: &Client) -> anyhow::Result<bool> {
-    let user = TokensClient::new(client.transport()).who_am_i(WhoAmIRequest {}).await?;
+    let user = client.tokens.clone().who_am_i(WhoAmIRequest {}).await?;
     Ok(user.into_inner().access.is_some_and(|access| access.role() == UserRole::Admin))
 }
 
@@ -137,17 +134,13 @@ fn read_value(variable: &MissingVariable) -> anyhow::Result<String> {
         false => format!("{name} (Enter leaves it unset): "),
     };
 
-    let value = if is_secret(name) { login::read_hidden(&prompt)? } else { read_line(&prompt)? };
+    let value =
+        if is_secret_name(name) { login::read_hidden(&prompt)? } else { read_line(&prompt)? };
     ensure!(
         !value.is_empty() || !variable.required,
         "canceled: the commit needs a value for {name}"
     );
     Ok(value)
-}
-
-fn is_secret(name: &str) -> bool {
-    let name = name.to_ascii_uppercase();
-    SECRET_WORDS.iter().any(|word| name.contains(word))
 }
 
 fn read_line(prompt: &str) -> anyhow::Result<String> {
