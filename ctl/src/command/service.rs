@@ -40,6 +40,8 @@ pub(crate) enum Command {
     /// Replace all tasks of one or more services with a rolling update, or start them if stopped
     Restart(update::Restart),
     /// Run one or more jobs now (same as "ctl service restart", but only for jobs)
+    ///
+    /// A run that is still in progress is canceled, unless the schedule has "concurrency: allow".
     Run(update::Restart),
     /// Revert a service to its previous revision and wait for it to converge
     Rollback(rollback::Rollback),

@@ -148,6 +148,7 @@ async fn submit(
     consent: &mut Consent,
 ) -> anyhow::Result<UpdateServiceResponse> {
     let service = get(client, &args.service).await?;
+    output::warnings(canceled_run(&service).filter(|_| args.force).as_slice());
     let old = service.spec.unwrap_or_default();
     let mut spec = old.clone();
     args.apply(&mut spec, networks)?;
@@ -240,6 +241,7 @@ async fn restart_one(client: &mut Client, name: String, wait: &Wait) -> anyhow::
 
 async fn force_update(client: &mut Client, name: &str) -> anyhow::Result<Service> {
     let service = get(client, name).await?;
+    let cancellation = canceled_run(&service);
     let mut spec = service.spec.unwrap_or_default();
     spec.task.get_or_insert_default().force_update += 1;
 
@@ -249,7 +251,22 @@ async fn force_update(client: &mut Client, name: &str) -> anyhow::Result<Service
         spec: Some(spec),
         registry_auth: None,
     };
-    Ok(client.control.update_service(request).await?.into_inner().service.unwrap_or_default())
+    let updated = client.control.update_service(request).await?.into_inner();
+    output::warnings(cancellation.as_slice());
+    Ok(updated.service.unwrap_or_default())
+}
+
+/// Describes the run of a job that a forced update of `service` cancels, if there is one.
+fn canceled_run(service: &Service) -> Option<String> {
+    let run = service.job.as_ref().filter(|job| job.iteration > 0 && job.ended_at.is_none())?;
+    let spec = service.spec();
+    let policy = spec.schedule.as_ref().map(|schedule| schedule.concurrency());
+    (policy != Some(shoal_proto::v1::ConcurrencyPolicy::Allow)).then(|| {
+        format!(
+            "run {} of {} is still in progress; the new run cancels it",
+            run.iteration, spec.name
+        )
+    })
 }
 
 async fn get(client: &mut Client, name: &str) -> anyhow::Result<Service> {

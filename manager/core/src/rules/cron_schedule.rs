@@ -90,6 +90,13 @@ impl Schedule {
         Some(next.timestamp().into())
     }
 
+    /// Formats the first occurrence after `at` as the local time and the name of its zone.
+    #[must_use]
+    pub fn describe_next(&self, at: SystemTime) -> Option<String> {
+        let next = self.zoned(self.after(at)?)?;
+        Some(next.strftime("%Y-%m-%d %H:%M %Q").to_string())
+    }
+
     /// Returns the last occurrence at or before `at`.
     #[must_use]
     pub fn until(&self, at: SystemTime) -> Option<SystemTime> {
