@@ -555,6 +555,22 @@ mod tests {
         }
     }
 
+    #[test]
+    fn flags_of_scripts_for_compose_are_accepted() {
+        for line in [
+            "ctl exec -T shop_db psql",
+            "ctl exec --no-TTY -i shop_db psql",
+            "ctl run --rm -T --no-deps --quiet-pull --like shop_web true",
+            "ctl stack config -q",
+            "ctl stack up -d --wait --wait-timeout 60 --quiet-pull --remove-orphans",
+            "ctl stack rm --remove-orphans shop",
+            "ctl stack ps -a shop",
+            "ctl stack logs --no-log-prefix --no-color shop",
+        ] {
+            assert!(Cli::try_parse_from(line.split(' ')).is_ok(), "{line}");
+        }
+    }
+
     /// `--host` normally selects the agent socket, but in `service create` it adds an /etc/hosts
     /// entry.
     #[test]

@@ -37,7 +37,7 @@ pub(crate) struct LogArgs {
     #[arg(long, value_parser = time::parse)]
     until: Option<Timestamp>,
     /// Do not prefix lines with the task name
-    #[arg(long, visible_alias = "raw")]
+    #[arg(long, visible_alias = "raw", alias = "no-log-prefix")]
     no_task: bool,
     /// Disable colored output
     #[arg(long)]

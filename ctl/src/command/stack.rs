@@ -62,6 +62,9 @@ pub(crate) enum Command {
         /// Show what would change, without changing anything (same as "ctl stack plan")
         #[arg(long, conflicts_with = "git")]
         dry_run: bool,
+        /// As in Compose; a deploy shows no layers of a pull anyway
+        #[arg(long, hide = true)]
+        quiet_pull: bool,
     },
     /// Deploy the newest commit of a stack's Git source now, even if it has failed before
     Sync(git::SyncArgs),
@@ -204,7 +207,7 @@ pub(super) async fn run(
             Ok(ExitCode::SUCCESS)
         }
         Command::Build(args) => args.run(client, &require_loaded(loaded)?).await,
-        Command::Push(args) => args.run(client, &require_loaded(loaded)?.stack).await,
+        Command::Push(args) => args.run(client, &require_loaded(loaded)?).await,
         // Already handled before connecting to the agent.
         Command::Config(_) => Ok(ExitCode::SUCCESS),
         Command::Ls(list_args) => ls(client, &list_args).await,

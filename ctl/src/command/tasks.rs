@@ -46,6 +46,9 @@ pub(crate) struct TaskListing {
     /// Do not map service and node IDs to names
     #[arg(long)]
     no_resolve: bool,
+    /// As in Compose; past tasks are listed anyway
+    #[arg(short, long, hide = true)]
+    all: bool,
 }
 
 /// Width to which errors are truncated.

@@ -44,6 +44,9 @@ pub(crate) struct Exec {
     /// Allocate a pseudo-TTY
     #[arg(short, long)]
     tty: bool,
+    /// Pass standard input without a pseudo-TTY, as in Compose
+    #[arg(short = 'T', long, alias = "no-TTY", conflicts_with = "tty")]
+    no_tty: bool,
     /// Username or UID (format: USER[:GROUP])
     #[arg(short, long, default_value = "", hide_default_value = true)]
     user: String,
@@ -80,8 +83,10 @@ pub(super) async fn run(client: &mut Client, mut args: Exec) -> anyhow::Result<E
         );
         args.words.push(DEFAULT_SHELL.to_owned());
         args.interactive = true;
-        args.tty |= io::stdin().is_terminal() && io::stdout().is_terminal();
+        args.tty |= !args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal();
     }
+    // Compose always passes the input, and scripts rely on it: `exec -T db psql <dump.sql`.
+    args.interactive |= args.no_tty && !args.detach;
     if !args.detach {
         attach_stdio::check_terminal(args.interactive, args.tty)?;
     }

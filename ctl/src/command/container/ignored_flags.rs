@@ -11,6 +11,11 @@ pub(super) struct IgnoredFlags {
     runtime: Option<String>,
     #[arg(long, hide = true)]
     disable_content_trust: bool,
+    /// As in Compose; no dependency is started anyway
+    #[arg(long, hide = true)]
+    no_deps: bool,
+    #[arg(long, hide = true)]
+    quiet_pull: bool,
     #[arg(long, hide = true, value_name = "SIZE")]
     kernel_memory: Option<String>,
     #[arg(long, hide = true, value_name = "MICROSECONDS")]

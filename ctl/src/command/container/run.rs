@@ -53,6 +53,9 @@ pub(crate) struct Run {
     /// Proxy received signals to the container's process
     #[arg(long, value_name = "YES", default_value = "true", num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     sig_proxy: bool,
+    /// Pass standard input without a pseudo-TTY, as in Compose
+    #[arg(short = 'T', long, alias = "no-TTY", conflicts_with = "tty")]
+    no_tty: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -105,7 +108,8 @@ pub(super) async fn run(client: &mut Client, args: Run) -> anyhow::Result<ExitCo
 }
 
 async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
-    let Run { detach, attach, detach_keys, sig_proxy, options } = args;
+    let Run { detach, attach, detach_keys, sig_proxy, no_tty, mut options } = args;
+    options.interactive |= no_tty && !detach;
     let wants = |stream: Stream| attach.is_empty() || attach.contains(&stream);
     let shown = [wants(Stream::Stdout), wants(Stream::Stderr)];
     // As in Docker, `-i` attaches stdin regardless of `--attach`. Otherwise the command would wait

@@ -44,6 +44,9 @@ pub(crate) struct Config {
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 struct Selection {
+    /// Only validate the files
+    #[arg(short, long)]
+    quiet: bool,
     /// Print the service names, one per line
     #[arg(long)]
     services: bool,
@@ -88,6 +91,7 @@ impl Config {
         let project = &loaded.project;
         let names = |names: Vec<&str>| names.into_iter().try_for_each(output::line);
         match &self.selection {
+            Selection { quiet: true, .. } => Ok(()),
             Selection { services: true, .. } => names(project.names("services")),
             Selection { volumes: true, .. } => names(project.names("volumes")),
             Selection { networks: true, .. } => names(project.names("networks")),

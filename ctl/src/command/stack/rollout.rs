@@ -29,7 +29,15 @@ const DEFAULT_MONITOR: Duration = Duration::from_secs(1);
 pub(super) struct WaitArgs {
     /// Exit immediately instead of waiting for the services to converge
     #[arg(short, long)]
-    pub(super) detach: bool,
+    detach: bool,
+
+    /// Wait despite --detach, as in Compose
+    #[arg(long, hide = true)]
+    wait: bool,
+
+    /// Compose's form of --timeout
+    #[arg(long, hide = true, value_name = "SECONDS", conflicts_with = "timeout")]
+    wait_timeout: Option<u32>,
 
     /// Suppress progress output
     #[arg(short, long)]
@@ -37,7 +45,7 @@ pub(super) struct WaitArgs {
 
     /// Maximum time to wait; 0 waits indefinitely [default: 5m]
     #[arg(long, value_parser = duration::parse)]
-    pub(super) timeout: Option<Duration>,
+    timeout: Option<Duration>,
 
     /// Time that all tasks must stay running for the deploy to succeed [default: 1s]
     #[arg(long, value_parser = duration::parse)]
@@ -45,8 +53,16 @@ pub(super) struct WaitArgs {
 }
 
 impl WaitArgs {
+    pub(super) fn is_detached(&self) -> bool {
+        self.detach && !self.wait
+    }
+
+    pub(super) fn given_timeout(&self) -> Option<Duration> {
+        self.timeout.or(self.wait_timeout.map(|seconds| Duration::from_secs(seconds.into())))
+    }
+
     fn timeout(&self) -> Duration {
-        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
+        self.given_timeout().unwrap_or(DEFAULT_TIMEOUT)
     }
 
     fn monitor(&self) -> Duration {
@@ -67,7 +83,7 @@ impl WaitArgs {
         client: &mut Client,
         deployed: &DeployStackResponse,
     ) -> anyhow::Result<ExitCode> {
-        if self.detach {
+        if self.is_detached() {
             return Ok(ExitCode::SUCCESS);
         }
 
@@ -133,7 +149,7 @@ impl WaitArgs {
         print_changes(&deployed)?;
 
         let code = self.wait(client, &deployed).await?;
-        if code == ExitCode::SUCCESS && !self.detach && !deployed.urls.is_empty() {
+        if code == ExitCode::SUCCESS && !self.is_detached() && !deployed.urls.is_empty() {
             crate::command::ingress::report_routes(client, name).await;
         }
         Ok(code)

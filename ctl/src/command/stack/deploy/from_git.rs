@@ -9,7 +9,6 @@ use shoal_proto::v1::VolumeReplicas;
 use super::{Deploy, ResolvePolicy};
 use crate::client::Client;
 use crate::command::stack::git::{self, FollowArgs, RolloutSettings, SourceSettings};
-use crate::command::stack::rollout::WaitArgs;
 
 impl Deploy {
     pub(crate) async fn run_from_git(
@@ -33,7 +32,7 @@ impl Deploy {
             expected_revision,
             // Every sync rolls back on failure.
             rollback_on_failure: _,
-            wait: WaitArgs { detach, quiet, timeout, monitor },
+            wait,
         } = self;
 
         let builds = "a sync builds the images that changed; set pull_policy in the compose file";
@@ -41,9 +40,9 @@ impl Deploy {
         let unsupported = [
             (with_registry_auth, "--with-registry-auth", "run \"ctl login --cluster REGISTRY\""),
             (
-                resolve_image.is_some_and(|policy| policy != ResolvePolicy::Changed),
+                resolve_image.is_some_and(|policy| policy != ResolvePolicy::Auto),
                 "--resolve-image",
-                "a sync resolves only the image names that changed",
+                "store the choice with --var SHOAL_RESOLVE_IMAGE=WHEN",
             ),
             (build, "--build", builds),
             (no_build, "--no-build", builds),
@@ -67,8 +66,9 @@ impl Deploy {
 
         let files = files.in_repository()?;
         let stack = name.context("--git needs a stack name: ctl stack deploy --git URL NAME")?;
-        let rollout = RolloutSettings { prune, timeout, monitor };
-        let follow = FollowArgs { detach, quiet };
+        let rollout =
+            RolloutSettings { prune, timeout: wait.given_timeout(), monitor: wait.monitor };
+        let follow = FollowArgs { detach: wait.is_detached(), quiet: wait.quiet };
         git::deploy(client, &stack, settings, files, rollout, choices.for_sync(), follow).await
     }
 }
