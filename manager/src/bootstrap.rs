@@ -6,7 +6,9 @@ use std::time::SystemTime;
 use shoal_core::clock_random::Context;
 use shoal_core::rules::encryption;
 use shoal_core::store::{Changes, Cluster, Meta, Node, Store};
-use shoal_proto::v1::{ClusterState, EncryptionMode, NodeRole, NodeSpec, NodeState, NodeStatus};
+use shoal_proto::v1::{
+    ClusterSpec, ClusterState, EncryptionMode, NodeRole, NodeSpec, NodeState, NodeStatus,
+};
 use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
 use crate::ca::ClusterCa;
@@ -24,8 +26,6 @@ pub struct BootstrapNode {
     pub address: String,
     /// The Raft member ID.
     pub raft_id: NonZeroU64,
-    /// Whether the kernel has WireGuard, in which case a new cluster starts with encryption on.
-    pub has_kernel_wireguard: bool,
 }
 
 /// The initial writes of a manager that has started a single-member Raft group.
@@ -79,10 +79,8 @@ impl Bootstrap {
             worker_secret: secret(context.bits()),
             manager_secret: secret(context.bits()),
             root: Some(ca.root().clone()),
-            encryption: self
-                .node
-                .has_kernel_wireguard
-                .then(|| encryption::new_setting(EncryptionMode::On, 1)),
+            spec: Some(ClusterSpec { block_cloud_metadata: true, ..ClusterSpec::default() }),
+            encryption: Some(encryption::new_setting(EncryptionMode::On, 1)),
             protocol: PROTOCOL_VERSION,
             ..ClusterState::default()
         };
@@ -91,7 +89,7 @@ impl Bootstrap {
 
     /// Creates or updates this node's record, so that it is a manager with its current Raft ID.
     fn write_own_node(&self, store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
-        let BootstrapNode { node, name, address, raft_id, .. } = &self.node;
+        let BootstrapNode { node, name, address, raft_id } = &self.node;
         match store.node(*node) {
             None => {
                 // Any other nodes in the store come from a backup.

@@ -1,6 +1,6 @@
 //! Converts each `pre_start:` hook to a one-shot service that its owner waits for.
 
-use shoal_proto::spec::label::CLONE_HOST_ACCESS_LABEL;
+use shoal_proto::spec::label::{CLONE_HOST_ACCESS_LABEL, CLONE_OUTBOUND_LABEL};
 use shoal_proto::spec::pre_start;
 use shoal_proto::v1::{
     ContainerSpec, Dependency, DependencyCondition, MountType, ServiceSpec, StackService, TaskSpec,
@@ -128,11 +128,10 @@ fn read(mut section: Section<'_>, owner: &ServiceSpec, log: &mut Log) -> Service
     spec.labels.insert(pre_start::LABEL.to_owned(), own.join(","));
 
     // Other labels stay with the owner, because proxies and monitors select containers by them.
-    let exemption = [&owner.labels, &inherited.labels]
-        .into_iter()
-        .find_map(|labels| labels.get(CLONE_HOST_ACCESS_LABEL));
-    if let Some(clone) = exemption {
-        spec.labels.insert(CLONE_HOST_ACCESS_LABEL.to_owned(), clone.clone());
+    for key in [CLONE_HOST_ACCESS_LABEL, CLONE_OUTBOUND_LABEL] {
+        if let Some(clone) = owner.labels.get(key).or(inherited.labels.get(key)) {
+            spec.labels.insert(key.to_owned(), clone.clone());
+        }
     }
 
     pre_start::inherit(&mut spec, owner);

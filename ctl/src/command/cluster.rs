@@ -108,7 +108,7 @@ pub(crate) struct Update {
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     autolock: Option<bool>,
     /// Block or allow access from containers and builds to the metadata services of cloud
-    /// providers, such as 169.254.169.254
+    /// providers, such as 169.254.169.254. A service can have its own --cloud-metadata
     #[arg(long, value_name = "block|allow", hide_possible_values = true)]
     cloud_metadata: Option<CloudMetadata>,
     /// Serve published ports and HTTP routes only on nodes that match a constraint, such as

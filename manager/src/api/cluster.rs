@@ -26,6 +26,8 @@ use crate::{ca_rotation, state_file};
 /// Maximum bytes of backup data per message.
 const BACKUP_CHUNK_BYTES: usize = 1 << 20;
 
+type BackupStream = Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>>;
+
 pub(super) fn cluster(store: &Store) -> Result<&Cluster, Status> {
     let cluster = store.cluster().map(|cluster| &**cluster);
     cluster.ok_or_else(|| Status::unavailable("the cluster is being set up; try again"))
@@ -66,17 +68,22 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
 }
 
 /// Streams a backup of the store in the format that `agent --restore` reads.
-pub(super) fn backup(
-    store: &Store,
-) -> Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>> {
+pub(super) fn backup(store: &Store) -> Result<BackupStream, Status> {
+    let key = state_file::export_key(&cluster(store)?.state).ok_or_else(|| {
+        Status::failed_precondition(
+            "the cluster has no recovery key to encrypt the backup with; create it with \"ctl backup \
+             key\", and store it outside the cluster",
+        )
+    })?;
+
     let store = store.clone();
-    Box::pin(async_stream::try_stream! {
-        let encoded = shoal_spawn::blocking(move || state_file::encode(&store)).await;
+    Ok(Box::pin(async_stream::try_stream! {
+        let encoded = shoal_spawn::blocking(move || state_file::export(&store)).await;
         let bytes = encoded.map_err(|error| Status::internal(error.to_string()))?;
         for part in bytes.chunks(BACKUP_CHUNK_BYTES) {
-            yield BackupPart { data: part.to_vec() };
+            yield BackupPart { data: part.to_vec(), key: key.into() };
         }
-    })
+    }))
 }
 
 impl Api {
@@ -115,6 +122,10 @@ impl Api {
                 }
                 let settings = updated_settings(store, &request)?;
                 state.spec = Some(settings.spec());
+                if request.block_cloud_metadata.is_some() {
+                    state.pending_metadata_block = false;
+                    state.metadata_blocked_at = None;
+                }
 
                 if let Some(selector) = &request.edge_nodes {
                     edge::check_constraints(store, &selector.constraints).map_err(edge_status)?;

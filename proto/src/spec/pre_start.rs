@@ -108,6 +108,7 @@ pub fn inherit(hook: &mut ServiceSpec, owner: &ServiceSpec) {
     }
 
     hook.mode = Some(mode(hook, owner));
+    hook.cloud_metadata = owner.cloud_metadata;
     hook.task = Some(task);
 }
 

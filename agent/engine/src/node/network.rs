@@ -6,10 +6,11 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use ipnet::{IpNet, Ipv4Net};
 use parking_lot::RwLock;
-use shoal_network::{ApplyReport, Desired, Engine, Network, NetworkError};
+use shoal_network::{ApplyReport, Desired, Engine, Network, NetworkError, Outbound};
 use shoal_spawn::sync::Mutex;
 use tokio::sync::watch;
 
@@ -29,6 +30,37 @@ const SUBNETS: [Ipv4Net; 4] = [
 pub(crate) struct LocalNetwork {
     pub(crate) containers: Vec<shoal_network::Container>,
     pub(crate) services: Vec<shoal_network::Service>,
+    /// The rule for each standalone container's outbound connections, by ID.
+    pub(crate) outbound: Vec<(String, OutboundRule)>,
+}
+
+/// The destinations that a standalone container can connect to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum OutboundRule {
+    /// A label sets an exception.
+    Labeled(Outbound),
+    /// The cluster's settings apply to a container that was created at this time.
+    CreatedAt(SystemTime),
+}
+
+impl OutboundRule {
+    fn exception(self, limits: OutboundLimits) -> Option<Outbound> {
+        match self {
+            Self::Labeled(exception) => Some(exception),
+            Self::CreatedAt(time) => {
+                (time < limits.metadata_blocked_at?).then_some(Outbound::CloudMetadata)
+            }
+        }
+    }
+}
+
+/// The cluster's limits on outbound connections that also concern the node-local state.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct OutboundLimits {
+    /// Whether no container may open a connection that leaves its network.
+    pub(crate) is_isolated: bool,
+    /// When an upgrade blocked cloud metadata services for new containers.
+    pub(crate) metadata_blocked_at: Option<SystemTime>,
 }
 
 pub struct NodeNetwork {
@@ -44,8 +76,7 @@ pub struct NodeNetwork {
 #[derive(Default)]
 struct FabricState {
     cluster: Desired,
-    /// Whether no container may open a connection that leaves its network.
-    is_isolated: bool,
+    limits: OutboundLimits,
     /// `None` until the starting agent has recovered its standalone containers.
     local: Option<LocalNetwork>,
     /// Whether the node-local network has been used. It is then kept until the agent stops, because
@@ -136,11 +167,11 @@ impl NodeNetwork {
         free.clone().find(is_preferred).or_else(|| free.next())
     }
 
-    /// Updates and applies the cluster state. `is_isolated` makes every network internal.
+    /// Updates and applies the cluster state.
     pub(crate) async fn set_cluster(
         &self,
         cluster: Desired,
-        is_isolated: bool,
+        limits: OutboundLimits,
     ) -> Result<ApplyReport, NetworkError> {
         let mut parts = self.parts.lock().await;
         let networks = cluster.networks.iter().filter(|network| network.lan.is_none());
@@ -150,7 +181,7 @@ impl NodeNetwork {
         });
         *self.subnets.write() = subnets.collect();
         parts.cluster = cluster;
-        parts.is_isolated = is_isolated;
+        parts.limits = limits;
         self.apply(&mut parts).await
     }
 
@@ -189,9 +220,12 @@ impl NodeNetwork {
         if parts.has_local {
             desired.networks.push(self.network.clone());
             desired.containers.extend(local.containers.iter().cloned());
+            for (id, rule) in &local.outbound {
+                desired.outbound.extend(rule.exception(parts.limits).map(|to| (id.clone(), to)));
+            }
         }
         local.services.iter().for_each(|service| desired.insert_service(service.clone()));
-        if parts.is_isolated {
+        if parts.limits.is_isolated {
             // Containers still get their default routes, so published ports keep working.
             desired.networks.iter_mut().for_each(|network| network.internal = true);
         }
@@ -200,5 +234,24 @@ impl NodeNetwork {
         let report = self.engine.apply(&desired).await?;
         parts.is_applied = true;
         Ok(report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_containers_from_before_an_upgrades_block_keep_cloud_metadata() {
+        let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        for (blocked, expected) in
+            [(None, None), (Some(1), None), (Some(3), Some(Outbound::CloudMetadata))]
+        {
+            let limits =
+                OutboundLimits { is_isolated: false, metadata_blocked_at: blocked.map(at) };
+            assert_eq!(OutboundRule::CreatedAt(at(2)).exception(limits), expected, "{blocked:?}");
+        }
     }
 }

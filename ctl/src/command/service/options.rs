@@ -61,7 +61,11 @@ pub(super) struct Options {
     /// Route all of a client's connections to the same task while it is available
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     sticky: Option<bool>,
-    /// Replace an unreachable task only after it is known to have stopped
+    /// Let the tasks reach the cloud provider's metadata service, and thereby use their node's role
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
+    cloud_metadata: Option<bool>,
+    /// Replace an unreachable task only after it is known to have stopped. This is the default for a
+    /// single replica that writes to shared storage
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     fenced: Option<bool>,
     /// Send your registry credentials to the managers, which store them encrypted for the service's
@@ -157,6 +161,7 @@ impl Options {
             None => {}
         }
         spec.sticky = self.sticky.unwrap_or(spec.sticky);
+        spec.cloud_metadata = self.cloud_metadata.or(spec.cloud_metadata);
 
         self.update.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);
@@ -178,6 +183,7 @@ impl Options {
 
         if let Some(fenced) = self.fenced {
             task.fenced = fenced;
+            spec.unfenced = !fenced;
         }
         self.placement.apply(task);
         self.resources.apply(task);

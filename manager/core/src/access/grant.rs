@@ -19,6 +19,8 @@ pub enum GrantKind {
     Bind,
     /// Mounts of the Docker socket. Only a Git source can have it, and no other grant includes it.
     DockerSocket,
+    /// Access to the cloud provider's metadata service, and thereby to the nodes' credentials.
+    CloudMetadata,
     /// An added Linux capability.
     Capability,
     /// A fixed subnet, for which the hosts get a route.
@@ -57,10 +59,11 @@ pub enum GrantKind {
     Constraint,
 }
 
-const KINDS: [(GrantKind, &str); 21] = [
+const KINDS: [(GrantKind, &str); 22] = [
     (GrantKind::Host, "host"),
     (GrantKind::Bind, "bind"),
     (GrantKind::DockerSocket, DOCKER_SOCKET),
+    (GrantKind::CloudMetadata, "cloud-metadata"),
     (GrantKind::Capability, "capability"),
     (GrantKind::Subnet, "subnet"),
     (GrantKind::Network, "network"),
@@ -84,7 +87,7 @@ const KINDS: [(GrantKind, &str); 21] = [
 /// The pattern that limits [`GrantKind::DockerSocket`] to `x-shoal-docker-socket: viewer`.
 pub(super) const VIEWER_SOCKET: &str = "viewer";
 
-/// A grant, written as `host`, `docker-socket` or `KIND=PATTERN`.
+/// A grant, written as `host`, `cloud-metadata`, `docker-socket` or `KIND=PATTERN`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     pub(super) kind: GrantKind,
@@ -199,9 +202,9 @@ impl Grant {
     ///
     /// Ports and quotas are not patterns: check them with [`Self::ports`] and [`Self::quota`].
     pub(super) fn covers(&self, kind: GrantKind, value: &str) -> bool {
-        use GrantKind::{Backup, Bind, Capability, Domain, Host, Log, Subnet};
+        use GrantKind::{Backup, Bind, Capability, CloudMetadata, Domain, Host, Log, Subnet};
         match self.kind {
-            Host => matches!(kind, Host | Bind | Capability | Subnet),
+            Host => matches!(kind, Host | Bind | Capability | CloudMetadata | Subnet),
             granted if granted != kind => false,
             GrantKind::DockerSocket => self.pattern.is_empty() || self.pattern == value,
             Capability => matches(&capability_name(&self.pattern), value),
@@ -227,8 +230,9 @@ impl FromStr for Grant {
         let kind = KINDS.iter().find(|(_, known)| *known == name).map(|(kind, _)| *kind);
         let Some(kind) = kind else { return Err(GrantError::Syntax(text.to_owned())) };
 
-        let has_stray_pattern = kind == GrantKind::Host && !pattern.is_empty();
-        let needs_pattern = !matches!(kind, GrantKind::Host | GrantKind::DockerSocket);
+        let is_plain = matches!(kind, GrantKind::Host | GrantKind::CloudMetadata);
+        let has_stray_pattern = is_plain && !pattern.is_empty();
+        let needs_pattern = !is_plain && kind != GrantKind::DockerSocket;
         let lacks_pattern = needs_pattern && pattern.is_empty();
         let is_malformed = text.ends_with('=') || text.contains(char::is_control);
         if has_stray_pattern || lacks_pattern || is_malformed {
@@ -258,7 +262,7 @@ impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
             GrantKind::DockerSocket if self.pattern.is_empty() => write!(f, "{}", self.kind),
-            GrantKind::Host => write!(f, "{}", self.kind),
+            GrantKind::Host | GrantKind::CloudMetadata => write!(f, "{}", self.kind),
             kind => write!(f, "{kind}={}", self.pattern),
         }
     }

@@ -38,7 +38,9 @@ impl Policy<'_> {
             self.require_host("a priority above 0, which preempts other stacks' tasks,")?;
         }
         if let Some(container) = &task.container {
-            self.check_image_use(&container.image)?;
+            if !self.keeps_cloned_image(service) {
+                self.check_image_use(&container.image)?;
+            }
             container.log.iter().try_for_each(|driver| self.check_log_driver(driver))?;
         }
         self.check_task(service, task)
@@ -94,6 +96,9 @@ impl Policy<'_> {
     /// Checks what the task itself can reach: its networks, privileges, payloads and mounts.
     fn check_sandbox(&self, service: &Service, task: &TaskSpec) -> Result<(), Denied> {
         self.check_fields(task)?;
+        if service.spec.cloud_metadata == Some(true) {
+            self.require_grant(GrantKind::CloudMetadata, "", "x-shoal-cloud-metadata")?;
+        }
         for attached in &task.networks {
             match attached.network_id.parse().ok().and_then(|id| self.object(Key::Network(id))) {
                 Some(Object::Network(network)) if self.manages_id(network.stack) => {

@@ -36,6 +36,7 @@ impl Agent {
                     task.status = None;
                     task.dependencies.clear();
                     task.port_gate = None;
+                    task.departure = None;
                     self.tasks.insert(task.id.clone(), task);
                 }
                 Change::Network(network) => drop(self.networks.insert(network.id.clone(), network)),
@@ -139,6 +140,7 @@ impl Agent {
                     serves_dashboard: crate::rules::ingress::dashboard::is_served_by(store, node),
                     block_cloud_metadata: crate::rules::settings::Settings::from_store(store)
                         .block_cloud_metadata,
+                    metadata_blocked_at: crate::rules::cloud_metadata::blocked_at(store),
                     overlay_address: v1::Node::from(&**node).overlay_address,
                 })
                 .map(|peer| (peer.node_id.clone(), peer))

@@ -19,6 +19,9 @@ impl RuleBuilder<'_> {
             let rule = format!("-p {protocol} -m {protocol} --dport 53 -j RETURN");
             self.add(Table::Filter, "METADATA", rule);
         }
+        for client in &view.metadata_clients {
+            self.add(Table::Filter, "METADATA", format!("-s {client} -j RETURN"));
+        }
         let refuse = self.chains.named("REFUSE");
         for address in view.blocked_metadata() {
             let rule = format!("-m conntrack --ctorigdst {address} -j {refuse}");

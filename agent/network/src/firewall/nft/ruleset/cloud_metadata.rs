@@ -15,6 +15,7 @@ const CHAINS: &str = r#"  chain metadata_input {
     iifname "VETHS" ct original FAMILY daddr @cloud_metadata goto block_metadata
   }
   chain block_metadata {
+    FAMILY saddr @metadata_clients accept
     meta l4proto { tcp, udp } th dport 53 accept
     goto refuse
   }
