@@ -9,7 +9,8 @@ Usage: get-shoal.sh [--start | --client [--prefix DIR]] [OPTION]... LOCATION
 
 Install or upgrade Shoal. LOCATION is the URL or directory that contains a release's
 SHA256SUMS and packages. It defaults to $SHOAL_DOWNLOAD_URL. The first installation on a node
-also adds restic, git and the OpenSSH client from the distribution, if it can.
+also adds restic, git and the OpenSSH client from the distribution, if it can, and
+wireguard-go if the kernel has no WireGuard.
 
   --start             Start the agent. It creates a new cluster, unless agent.toml says to join one
   --client            Install only ctl. This is the default on macOS
@@ -79,8 +80,19 @@ check_format() {
     esac
 }
 
-# The agent needs iptables, or nft 1.0.2 or later.
-has_firewall_tool() { has iptables || nft --version 2>/dev/null | grep -Evq ' v(0\.|1\.0\.[01] )'; }
+# The oldest supported versions. A test compares them with the agent's.
+min_restic=0.14.0 min_nft=1.0.2
+
+# has_version MINIMUM COMMAND...: succeeds if COMMAND runs, and does not print an older version.
+has_version() {
+    minimum=$1
+    shift
+    banner=$("$@" 2>/dev/null) || return
+    found=$(echo "$banner" | sed -n '1s/^[^ ]* v\{0,1\}\([0-9][0-9.]*\).*/\1/p')
+    ! is_older "${found:-$minimum}" "$minimum"
+}
+
+has_firewall_tool() { has iptables || has_version "$min_nft" nft --version; }
 
 # install_from_distribution PACKAGE [SECONDS]: installs a package with apt, dnf or zypper. Returns 124
 # if the mirrors do not respond within SECONDS, because apt waits for minutes behind a firewall.
@@ -113,26 +125,39 @@ install_firewall_tool() {
     done
 }
 
-# Installs the programs for backups and Git deploys. A node works without them.
+# Debian names the program of wireguard-go "wireguard".
+has_wireguard() { [ -d /sys/module/wireguard ] || modprobe -qn wireguard 2>/dev/null || has wireguard-go || has wireguard; }
+
+# Installs the programs for backups, Git deploys and encryption between nodes. A single node works
+# without them.
 install_optional_tools() {
-    for tool in ca-certificates restic git openssh-client; do
+    for tool in ca-certificates restic git openssh-client wireguard-go; do
         case $tool in
         # Only minimal Debian and Ubuntu systems lack the certificates.
         ca-certificates) ! has apt-get || has update-ca-certificates ;;
         openssh-client) has apt-get || tool=openssh-clients; has ssh ;;
+        wireguard-go) has_wireguard ;;
         *) has $tool ;;
         esac && continue
+        if [ $tool = wireguard-go ]; then users="encryption between nodes needs"; else users="backups or Git deploys need"; fi
         step "installing $tool"
         log=$(mktemp) code=0
         install_from_distribution $tool 30 </dev/null >"$log" 2>&1 || code=$?
         reason=$(tail -n 1 "$log")
         rm -f "$log"
         if [ $code = 124 ]; then
-            step "warning: the package mirrors do not respond; backups need restic, and Git deploys need git and ssh${reason:+ ($reason)}"
+            step "warning: the package mirrors do not respond; backups need restic, Git deploys need git and ssh, and several nodes need WireGuard${reason:+ ($reason)}"
             return
         fi
-        [ $code = 0 ] || step "warning: cannot install $tool, which backups or Git deploys need; install it yourself ($reason)"
+        [ $code = 0 ] || step "warning: cannot install $tool, which $users; install it yourself ($reason)"
     done
+    check_restic
+}
+
+# Ubuntu 22.04 has an older restic, and the RHEL family has none without EPEL.
+check_restic() {
+    has_version "$min_restic" restic version ||
+        step "warning: backups need restic $min_restic or later; save a binary from https://github.com/restic/restic/releases as /usr/local/bin/restic"
 }
 
 # unpack ARCHIVE: unpacks an archive's top directory as ARCHIVE.d.
@@ -329,7 +354,9 @@ main() {
     *) download_verified shoal- "-$machine.tar.gz" ;;
     esac
     install_firewall_tool
-    [ -n "$(installed_format)" ] || install_optional_tools
+    if [ -z "$(installed_format)" ]; then install_optional_tools
+    elif has restic; then check_restic
+    fi
     export SHOAL_WILL_START="$should_start"
     install_package "$work/$name"
     [ -n "$should_start" ] || return 0

@@ -8,6 +8,7 @@ use shoal_core::dispatch::status_validation;
 use shoal_core::node::{
     REJOIN_HINT, RESET_HINT, check_manager_limit, raft_id, readmitted_key, serialize_role_change,
 };
+use shoal_core::rules::encryption;
 use shoal_core::rules::settings::Settings;
 use shoal_core::store::{Node, Store};
 use shoal_proto::NodeId;
@@ -127,6 +128,8 @@ impl NodeCa {
         transaction::commit(&self.raft, store, |store, context, changes| {
             let role = role_in(store)?;
             check_protocol(store, request.protocol, role)?;
+            encryption::check_join(store, request.lacks_wireguard)
+                .map_err(|error| Status::failed_precondition(error.to_string()))?;
             let id = NodeId::from_random(context.bits());
             let name = unique_name(store, name, id)?;
             status_validation::check_name("the address", address)

@@ -201,10 +201,18 @@ impl Agent {
     }
 
     /// Starts the agent with its existing directories and waits until it is ready. A new cluster
-    /// gets the encryption setting in `SHOAL_TEST_ENCRYPTION`, if that is set.
+    /// gets the setting of [`encryption`].
     pub fn restart(&mut self) {
-        let is_founder =
-            !self.log_path().exists() && !self.flags.iter().any(|flag| flag == "--join");
+        let is_founder = !self.dir().join("data/identity").exists()
+            && !self.flags.iter().any(|flag| flag == "--join" || flag == "--restore");
+        self.restart_with_defaults();
+        if is_founder {
+            self.must(&["cluster", "update", "--encryption", &encryption()]);
+        }
+    }
+
+    /// Works like [`Self::restart`], but leaves a new cluster's settings as they are.
+    pub fn restart_with_defaults(&mut self) {
         self.spawn();
         self.wait_until_listening();
         until(
@@ -212,9 +220,6 @@ impl Agent {
             || self.ctl(&["node", "ls"]),
             |output| output.code == 0 && output.stdout.contains("Ready"),
         );
-        if is_founder && let Ok(mode) = std::env::var("SHOAL_TEST_ENCRYPTION") {
-            self.must(&["cluster", "update", "--encryption", &mode]);
-        }
     }
 
     /// Starts the agent and waits for its local API only, since workers do not serve the cluster
@@ -337,6 +342,14 @@ impl Agent {
         let output = self.ctl(args);
         assert_eq!(output.code, code, "ctl {args:?}: {output:#?}\n{}", self.log());
         output
+    }
+
+    /// Saves the cluster state in `file`, and returns the recovery key that opens it.
+    #[must_use]
+    pub fn back_up_cluster(&self, file: &str) -> String {
+        let key = self.must(&["backup", "key"]);
+        self.must(&["cluster", "backup", file]);
+        key.trim().to_owned()
     }
 
     /// Imports the `shoal-hello` example image.
@@ -549,4 +562,10 @@ impl Drop for Agent {
 #[must_use]
 pub fn firewall() -> Option<String> {
     std::env::var("SHOAL_TEST_FIREWALL").ok()
+}
+
+/// Returns the encryption setting of test clusters: `SHOAL_TEST_ENCRYPTION`, or else `off`, because
+/// wireguard-go is slow.
+pub(crate) fn encryption() -> String {
+    std::env::var("SHOAL_TEST_ENCRYPTION").unwrap_or_else(|_| "off".to_owned())
 }

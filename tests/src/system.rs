@@ -108,8 +108,14 @@ impl System {
         self.sh("timeout 120 systemctl enable -q --now shoal");
     }
 
+    /// Gives this manager's cluster the encryption setting of all tests. Hosts have no wireguard-go.
+    pub fn set_test_encryption(&self) {
+        self.must(&["cluster", "update", "--encryption", &crate::agent::encryption()]);
+    }
+
     /// Starts the agent as a `worker` or `manager` in the cluster of `manager`.
     pub fn join(&self, manager: &System, role: &str) {
+        manager.set_test_encryption();
         let token = manager.must(&["cluster", "join-token", role, "-q"]);
         let (address, token) = (manager.address(), token.trim());
         let settings = format!(r#"join = ["{address}:2377"]\ntoken = "{token}""#);

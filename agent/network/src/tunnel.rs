@@ -35,7 +35,7 @@ use namespace::Namespace;
 pub fn wireguard_kind() -> WireguardKind {
     if netlink::Client::open().is_ok() {
         WireguardKind::Kernel
-    } else if userspace::program().is_some() {
+    } else if shoal_findings::program::WIREGUARD_GO.find().is_ok() {
         WireguardKind::Userspace
     } else {
         WireguardKind::None
@@ -134,9 +134,12 @@ impl Tunnel {
             self.namespace = Some(Namespace::open(&self.namespace_file)?);
         }
 
-        self.is_supported = self.is_supported || wireguard_kind() != WireguardKind::None;
-        if !self.is_supported {
-            return Err(NetworkError::NoWireguard);
+        // A node without peers needs only its key.
+        if overlay.is_some() && !self.is_supported {
+            if wireguard_kind() == WireguardKind::None {
+                return Err(NetworkError::NoWireguard);
+            }
+            self.is_supported = true;
         }
         let private_key = self.keys.select(wanted.key_generation, wanted.published_key)?;
         let (Some(overlay), Some(namespace)) = (overlay, &self.namespace) else { return Ok(()) };

@@ -101,7 +101,6 @@ impl Cluster {
             name: "m1".to_owned(),
             address: address.to_string(),
             raft_id: NonZeroU64::MIN,
-            has_kernel_wireguard: false,
         };
         let bootstrap = ca.map(|ca| Bootstrap { node, ca: Some(ca), force_new_cluster: false });
         let manager = Manager::start(ManagerConfig {
@@ -166,6 +165,7 @@ impl Cluster {
             protocol: PROTOCOL_VERSION,
             address: "127.0.0.1:1".to_owned(),
             readmission: None,
+            lacks_wireguard: false,
         };
         (key, request)
     }

@@ -75,6 +75,7 @@ async fn join(endpoint: &Endpoint, root: &str, token: &str, hello: &v1::Hello) -
         protocol: PROTOCOL_VERSION,
         address: hello.advertise_address.clone(),
         readmission: None,
+        lacks_wireguard: false,
     };
     let connect = |tls| endpoint.clone().tls_config(tls).unwrap().connect_lazy();
     let mut ca = NodeCaClient::new(connect(manager_client(root)));

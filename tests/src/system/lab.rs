@@ -63,7 +63,10 @@ impl SystemLab {
             let system = self.boot(number);
             system.install();
             match systems.first() {
-                None => system.start_agent(),
+                None => {
+                    system.start_agent();
+                    system.set_test_encryption();
+                }
                 Some(first) if number <= managers => system.join(first, "manager"),
                 Some(first) => system.join(first, "worker"),
             }

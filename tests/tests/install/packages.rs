@@ -150,6 +150,7 @@ fn two_commands_create_three_managers_with_the_optional_tools() {
 
     let installed = first.sh("cat /srv/get-shoal.sh | sh -s -- --start /srv");
     assert!(installed.contains("warning: cannot install git"), "{installed}");
+    first.set_test_encryption();
     let add = "ctl node add --role manager --package /srv ssh://192.0.2.2 ssh://192.0.2.3";
     assert!(first.try_sh(&format!("{add} --name same")).stderr.contains("apply to one host"));
     first.sh(add);

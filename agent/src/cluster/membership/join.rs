@@ -16,7 +16,7 @@ use shoal_manager::raft::DataKey;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::node_ca_client::NodeCaClient;
-use shoal_proto::v1::{GetRootRequest, IssueCertificateRequest, NodeRole};
+use shoal_proto::v1::{GetRootRequest, IssueCertificateRequest, NodeRole, WireguardKind};
 use shoal_rpc::dial::{Channel, Dialer, Endpoint};
 use shoal_rpc::unverified_tls::AcceptAnyCertificate;
 use tokio::net::TcpStream;
@@ -144,6 +144,7 @@ async fn request(
 ) -> anyhow::Result<IssuedCertificate> {
     let key = NodeKey::generate()?;
     let proof = applicant.locked_out.map(|certificate| certificate.readmission_proof(&key));
+    let is_joining = !applicant.token.is_empty();
     let request = IssueCertificateRequest {
         token: applicant.token.to_owned(),
         csr_pem: key.request_pem().to_owned(),
@@ -152,6 +153,7 @@ async fn request(
         protocol: PROTOCOL_VERSION,
         address: applicant.address.to_owned(),
         readmission: proof.transpose()?,
+        lacks_wireguard: is_joining && shoal_network::wireguard_kind() == WireguardKind::None,
     };
     let response =
         NodeCaClient::new(channel).issue_certificate(request).await.map_err(status_error)?;

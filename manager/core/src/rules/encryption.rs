@@ -3,14 +3,18 @@
 //! Encryption goes from off through verifying to on. Nodes keep sending plaintext while they verify
 //! their handshakes, so a failed attempt does not affect traffic. All progress is in the store, and
 //! a new leader continues from there.
+//!
+//! A new cluster starts with encryption on, and needs WireGuard from its first join. An upgraded cluster
+//! whose admins never chose a mode repeats the verification until it passes.
 
 use shoal_proto::net::WIREGUARD_PORT;
 use shoal_proto::net::encryption::MAX_UNVERIFIED_PEERS;
 use shoal_proto::v1::{
-    ClusterEncryption, EncryptionBlocker, EncryptionMode, NodeEncryption, NodeState,
+    ClusterEncryption, EncryptionBlocker, EncryptionMode, HostFeature, NodeEncryption, NodeState,
     PeerEncryption, TaskSpec, WireguardKind,
 };
 
+use super::{host_features, version};
 use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Node, Store};
 
@@ -37,6 +41,20 @@ pub enum EncryptionError {
          without x-shoal-mirror, or remove it"
     )]
     Mirrored(String),
+    /// The host that wants to join has no WireGuard.
+    #[error(
+        "the cluster encrypts the traffic between nodes, but this host has no WireGuard; install \
+         the kernel module or the package wireguard-go, or run \"ctl cluster update --encryption \
+         off\" on a manager"
+    )]
+    JoinerLacksWireguard,
+    /// The named node, which has been the only one, has no WireGuard.
+    #[error(
+        "the cluster encrypts the traffic between nodes, but its node {0} has no WireGuard; install \
+         the kernel module or the package wireguard-go there and run \"ctl node check\", or run \
+         \"ctl cluster update --encryption off\""
+    )]
+    FounderLacksWireguard(String),
 }
 
 fn stored(store: &Store) -> Option<&ClusterEncryption> {
@@ -55,10 +73,64 @@ pub fn is_on(store: &Store) -> bool {
     stored(store).is_some_and(|setting| setting.mode() == EncryptionMode::On)
 }
 
+/// Returns whether nodes need WireGuard. A single node has no traffic to encrypt.
+pub(crate) fn is_in_use(store: &Store) -> bool {
+    is_on(store) && store.nodes().nth(1).is_some()
+}
+
+/// Checks that a host can exchange traffic with the cluster once it has joined.
+///
+/// # Errors
+///
+/// Fails if encryption is on, and the host or the cluster's only node has no WireGuard.
+pub fn check_join(store: &Store, lacks_wireguard: bool) -> Result<(), EncryptionError> {
+    if !is_on(store) {
+        return Ok(());
+    }
+    let founder = store.nodes().next().filter(|_| !is_in_use(store));
+    if let Some(node) = founder.filter(|node| host_features::lacks(node, HostFeature::Wireguard)) {
+        return Err(EncryptionError::FounderLacksWireguard(node.spec.name.clone()));
+    }
+    if lacks_wireguard { Err(EncryptionError::JoinerLacksWireguard) } else { Ok(()) }
+}
+
+/// Returns whether encryption is off although no admin has chosen that.
+#[must_use]
+pub fn is_overdue(store: &Store) -> bool {
+    stored(store).is_some_and(|setting| setting.automatic && setting.mode() != EncryptionMode::On)
+}
+
+/// Returns the next state of an [overdue](is_overdue) cluster: a verification, or the reason why it
+/// must wait. Returns `None` during an upgrade, a recovery or a verification.
+#[must_use]
+pub fn attempt(store: &Store) -> Option<ClusterEncryption> {
+    let old = stored(store).filter(|old| old.automatic && old.mode() == EncryptionMode::Off)?;
+    let is_upgraded =
+        store.nodes().all(|node| version::supports(node, shoal_proto::PROTOCOL_VERSION));
+    if !is_upgraded || store.is_paused() {
+        return None;
+    }
+
+    // A node that missed the verification could be cut off when it returns.
+    let absent = store.nodes().filter(|node| node.status.state() != NodeState::Ready);
+    let absent = absent.take(MAX_BLOCKERS).map(|node| EncryptionBlocker {
+        node: node.spec.name.clone(),
+        reason: "is not ready; start it or remove it".to_owned(),
+    });
+    let failures: Vec<_> = absent.collect();
+    if !failures.is_empty() {
+        return Some(ClusterEncryption { failures, ..old.clone() });
+    }
+
+    // The earlier failures stay, so that their alert lasts through the verification.
+    let mode = EncryptionMode::Verifying.into();
+    Some(ClusterEncryption { mode, key_generation: old.key_generation + 1, ..old.clone() })
+}
+
 /// Creates a setting without failures.
 #[must_use]
 pub fn new_setting(mode: EncryptionMode, key_generation: u64) -> ClusterEncryption {
-    ClusterEncryption { mode: mode.into(), key_generation, failures: Vec::new() }
+    ClusterEncryption { mode: mode.into(), key_generation, ..ClusterEncryption::default() }
 }
 
 /// Returns the setting after a request to turn encryption on or off.
@@ -76,7 +148,8 @@ pub fn switch(store: &Store, on: bool) -> Result<ClusterEncryption, EncryptionEr
     match (on, old.mode()) {
         // New keys invalidate the reports from earlier attempts.
         (true, EncryptionMode::Off) => {
-            Ok(new_setting(EncryptionMode::Verifying, old.key_generation + 1))
+            let verifying = new_setting(EncryptionMode::Verifying, old.key_generation + 1);
+            Ok(ClusterEncryption { automatic: old.automatic, ..verifying })
         }
         (true, _) => Ok(old),
         (false, _) => match store.networks().find(|network| network.spec.encrypted) {
@@ -114,7 +187,7 @@ pub fn conclude(store: &Store, has_timed_out: bool) -> Option<ClusterEncryption>
         return is_verified.then(|| new_setting(EncryptionMode::On, old.key_generation));
     }
     let off = new_setting(EncryptionMode::Off, old.key_generation);
-    is_final.then_some(ClusterEncryption { failures, ..off })
+    is_final.then_some(ClusterEncryption { failures, automatic: old.automatic, ..off })
 }
 
 /// Returns some of the ready nodes that have not completed the last change.
@@ -191,7 +264,7 @@ pub(crate) fn is_needed_by(store: &Store, spec: &TaskSpec) -> bool {
     let attached = spec.networks.iter();
     let mut networks =
         attached.filter_map(|attachment| store.network(attachment.network_id.parse().ok()?));
-    is_on(store) && networks.any(|network| network.spec.lan.is_none())
+    is_in_use(store) && networks.any(|network| network.spec.lan.is_none())
 }
 
 /// Returns whether the node can encrypt. Before its first report, its description decides.

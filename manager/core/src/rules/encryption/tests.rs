@@ -51,6 +51,35 @@ fn turns_on_only_when_all_ready_nodes_are_verified() {
 }
 
 #[test]
+fn unchosen_mode_is_verified_again_until_an_admin_chooses() {
+    let mut cluster = verifying(NodeEncryption { error: "no module".to_owned(), ..verified(2) });
+    let put_node = |cluster: &mut Cluster, number, state| {
+        let mut upgraded = (**cluster.store.node(node(number).id).unwrap()).clone();
+        upgraded.description.protocol = shoal_proto::PROTOCOL_VERSION;
+        upgraded.status.set_state(state);
+        cluster.put(upgraded);
+    };
+    for (number, state) in [(1, NodeState::Ready), (2, NodeState::Ready), (3, NodeState::Down)] {
+        put_node(&mut cluster, number, state);
+    }
+    set(&mut cluster, ClusterEncryption { automatic: true, ..new_setting(EncryptionMode::Off, 1) });
+    let waiting = attempt(&cluster.store).unwrap();
+    assert_eq!((waiting.mode(), &*waiting.failures[0].node), (EncryptionMode::Off, "node-3"));
+
+    put_node(&mut cluster, 3, NodeState::Ready);
+    let started = attempt(&cluster.store).unwrap();
+    set(&mut cluster, started);
+    let failed = conclude(&cluster.store, false).unwrap();
+    assert_eq!(failed.failures[0].reason, "no module");
+    set(&mut cluster, failed);
+    assert_eq!(attempt(&cluster.store).unwrap().mode(), EncryptionMode::Verifying);
+
+    let chosen = switch(&cluster.store, false).unwrap();
+    set(&mut cluster, chosen);
+    assert!(!is_overdue(&cluster.store) && attempt(&cluster.store).is_none());
+}
+
+#[test]
 fn rejects_the_key_of_another_node() {
     let cluster = verifying(verified(2));
     let sender = cluster.store.node(node(2).id).unwrap();
