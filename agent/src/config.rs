@@ -21,6 +21,7 @@ use shoal_network::FirewallKind;
 use shoal_proto::units::bytesize::ByteSize;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{GenericResource, LogDriver, Ulimit};
+use shoal_proto::volume::recovery_key::RecoveryKey;
 
 /// Default configuration file, read if it exists.
 const DEFAULT_FILE: &str = "/etc/shoal/agent.toml";
@@ -85,6 +86,10 @@ pub(crate) struct Arguments {
     /// Key that unlocks a locked manager, or a backup taken with autolock enabled
     #[arg(long, value_name = "KEY", env = "SHOAL_UNLOCK_KEY", hide_env_values = true)]
     unlock_key: Option<String>,
+
+    /// Key that opens the backup of --restore
+    #[arg(long, value_name = "KEY", env = "SHOAL_RECOVERY_KEY", hide_env_values = true)]
+    recovery_key: Option<String>,
 
     /// Keep the cluster state and continue as the only manager after the others are permanently
     /// lost. Use once, on one manager
@@ -315,6 +320,7 @@ pub(crate) struct Config {
     /// Backup file to create the cluster from.
     pub(crate) restore: Option<PathBuf>,
     pub(crate) unlock_key: Option<UnlockKey>,
+    pub(crate) recovery_key: Option<RecoveryKey>,
     pub(crate) force_new_cluster: bool,
     pub(crate) pause_control_loops: bool,
     /// Certificate and key files of an operator-supplied root CA.
@@ -379,6 +385,11 @@ impl Arguments {
             api,
             join: addresses.iter().map(|to| with_default_port(to, DEFAULT_LISTEN.port())).collect(),
             token,
+            recovery_key: self
+                .recovery_key
+                .filter(|key| self.restore.is_some() && !key.is_empty())
+                .map(|key| key.parse())
+                .transpose()?,
             restore: self.restore,
             unlock_key: self.unlock_key.map(|key| key.parse()).transpose()?,
             force_new_cluster: self.force_new_cluster,

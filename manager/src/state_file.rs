@@ -1,5 +1,6 @@
 //! Backup file format: the whole store with a checksum. A backup contains the root CA key and all
-//! secrets. If autolock is enabled, it is encrypted with the unlock key.
+//! secrets. It is encrypted with the unlock key if autolock is enabled, and otherwise with the
+//! recovery key.
 
 use std::time::SystemTime;
 
@@ -7,8 +8,11 @@ use prost::Message as _;
 use sha2::{Digest, Sha256};
 use shoal_core::clock_random::Context;
 use shoal_core::operation::recovery;
+use shoal_core::rules::version::Feature;
 use shoal_core::store::{Changes, Store};
-use shoal_proto::v1::{BackupSecrets, ClusterRecovery, ClusterState, StoreSnapshot};
+use shoal_core::volume_operation::backup::policy;
+use shoal_proto::v1::{BackupFileKey, BackupSecrets, ClusterRecovery, ClusterState, StoreSnapshot};
+use shoal_proto::volume::recovery_key::RecoveryKey;
 use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
 
 use crate::bootstrap::secret;
@@ -19,9 +23,16 @@ use crate::keys::UnlockKey;
 const MAGIC: &[u8] = b"SHOAL-BACKUP-";
 const PLAINTEXT: u8 = 0;
 const SEALED: u8 = 1;
+const SEALED_WITH_RECOVERY_KEY: u8 = 2;
+/// The name for which a recovery key derives the key of backup files. It must never change.
+const FILE_KEY_NAME: &str = "_file";
 const DIGEST_LEN: usize = 32;
 /// Associated data for encrypted backups.
 const AAD: &[u8] = b"backup";
+
+/// A recovery key that exists without a backup policy.
+pub(crate) const RECOVERY_KEY_FILES: Feature =
+    Feature { name: "a recovery key without a backup policy", since: 12 };
 
 /// Error returned when a backup cannot be restored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,6 +61,12 @@ pub enum BackupError {
          --unlock-key"
     )]
     Sealed,
+    /// The backup is encrypted with a recovery key, and none was given.
+    #[error("the backup is encrypted; set SHOAL_RECOVERY_KEY to the cluster's recovery key")]
+    NeedsRecoveryKey,
+    /// The recovery key is wrong.
+    #[error("cannot decrypt the backup: it was made with another recovery key")]
+    WrongRecoveryKey,
     /// The unlock key is wrong.
     #[error("cannot decrypt the backup: wrong unlock key")]
     WrongKey,
@@ -58,7 +75,37 @@ pub enum BackupError {
     Content(String),
 }
 
-/// Serializes the store as a backup file.
+/// Returns the kind of key that opens the file of [`export`], or `None` if the cluster may not write
+/// a file because it has no key yet.
+#[must_use]
+pub fn export_key(state: &ClusterState) -> Option<BackupFileKey> {
+    // The migration that sets `plaintext_backups` waits for the last manager.
+    let may_be_plaintext = state.plaintext_backups || state.protocol < RECOVERY_KEY_FILES.since;
+    if UnlockKey::from_state(state).is_some() {
+        Some(BackupFileKey::Unlock)
+    } else if policy::current_key(state).is_some() {
+        Some(BackupFileKey::Recovery)
+    } else {
+        may_be_plaintext.then_some(BackupFileKey::None)
+    }
+}
+
+/// Serializes the store as a backup file that leaves the cluster. See [`export_key`].
+#[must_use]
+pub fn export(store: &Store) -> Vec<u8> {
+    let state = store.cluster().map(|cluster| &cluster.state);
+    let unlocked = state.filter(|state| UnlockKey::from_state(state).is_none());
+    match unlocked.and_then(policy::current_key) {
+        Some(key) => encode_as(store, SEALED_WITH_RECOVERY_KEY, Some(file_key(&key))),
+        None => encode(store),
+    }
+}
+
+fn file_key(key: &RecoveryKey) -> UnlockKey {
+    repository_key(key.password(FILE_KEY_NAME).as_bytes())
+}
+
+/// Serializes the store as a file that a manager can start from. Only autolock encrypts it.
 #[must_use]
 pub fn encode(store: &Store) -> Vec<u8> {
     encode_with(store, store.cluster().and_then(|cluster| UnlockKey::from_state(&cluster.state)))
@@ -74,10 +121,14 @@ pub fn repository_key(password: &[u8]) -> UnlockKey {
 /// Serializes the store as a backup file that is encrypted with `key`, if any.
 #[must_use]
 pub fn encode_with(store: &Store, key: Option<UnlockKey>) -> Vec<u8> {
+    encode_as(store, if key.is_some() { SEALED } else { PLAINTEXT }, key)
+}
+
+fn encode_as(store: &Store, kind: u8, key: Option<UnlockKey>) -> Vec<u8> {
     let plain = store.snapshot().encode_to_vec();
-    let (kind, body) = match key {
-        None => (PLAINTEXT, plain),
-        Some(key) => (SEALED, key.cipher().seal(AAD, &plain)),
+    let body = match key {
+        None => plain,
+        Some(key) => key.cipher().seal(AAD, &plain),
     };
     let mut file = MAGIC.to_vec();
     file.extend(format!("{PROTOCOL_VERSION}\n").bytes());
@@ -96,13 +147,26 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Decodes a file written by `ctl cluster backup`.
+    /// Decodes a file that is not encrypted, or that `key` opens.
     ///
     /// # Errors
     ///
     /// See [`BackupError`].
     pub fn open(file: &[u8], key: Option<&UnlockKey>) -> Result<Self, BackupError> {
-        let store = decode(file, key)?;
+        Self::open_exported(file, key, None)
+    }
+
+    /// Decodes a file written by `ctl cluster backup`, with the key that the file asks for.
+    ///
+    /// # Errors
+    ///
+    /// See [`BackupError`].
+    pub fn open_exported(
+        file: &[u8],
+        unlock_key: Option<&UnlockKey>,
+        recovery_key: Option<&RecoveryKey>,
+    ) -> Result<Self, BackupError> {
+        let store = decode(file, unlock_key, recovery_key)?;
         let cluster = store.cluster().ok_or_else(|| BackupError::Content("it is empty".into()))?;
         let ca = ClusterCa::from_state(&cluster.state);
         let ca = ca.map_err(|error| BackupError::Content(error.to_string()))?;
@@ -138,6 +202,7 @@ impl Backup {
         self.replace_ca(&mut cluster.state, context.now)?;
         cluster.state.worker_secret = secret(context.bits());
         cluster.state.manager_secret = secret(context.bits());
+        cluster.state.recovery_key.clear();
         if !cluster.state.unlock_key.is_empty() {
             cluster.state.unlock_key = UnlockKey::generate().bytes().to_vec();
         }
@@ -179,7 +244,11 @@ fn unreadable(cause: impl std::fmt::Display) -> BackupError {
     BackupError::Content(cause.to_string())
 }
 
-fn decode(file: &[u8], key: Option<&UnlockKey>) -> Result<Store, BackupError> {
+fn decode(
+    file: &[u8],
+    key: Option<&UnlockKey>,
+    recovery_key: Option<&RecoveryKey>,
+) -> Result<Store, BackupError> {
     let rest = file.strip_prefix(MAGIC).ok_or(BackupError::Format)?;
     let mut lines = rest.splitn(2, |byte| *byte == b'\n');
     let version = lines.next().and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
@@ -199,6 +268,10 @@ fn decode(file: &[u8], key: Option<&UnlockKey>) -> Result<Store, BackupError> {
         (PLAINTEXT, _) => body.to_vec(),
         (SEALED, None) => return Err(BackupError::Sealed),
         (SEALED, Some(key)) => key.cipher().open(AAD, body).map_err(|_| BackupError::WrongKey)?,
+        (SEALED_WITH_RECOVERY_KEY, _) => {
+            let key = file_key(recovery_key.ok_or(BackupError::NeedsRecoveryKey)?);
+            key.cipher().open(AAD, body).map_err(|_| BackupError::WrongRecoveryKey)?
+        }
         _ => return Err(BackupError::Format),
     };
     let snapshot = StoreSnapshot::decode(&*plain);
@@ -247,6 +320,30 @@ mod tests {
         let other = UnlockKey::generate();
         assert_eq!(Backup::open(&file, Some(&other)).err(), Some(BackupError::WrongKey));
         assert!(Backup::open(&file, Some(&key)).is_ok());
+    }
+
+    #[test]
+    fn exported_file_needs_the_recovery_key_and_shows_no_secret() {
+        let mut store = store(None);
+        let mut cluster = (**store.cluster().unwrap()).clone();
+        cluster.state.protocol = PROTOCOL_VERSION;
+        assert_eq!(export_key(&cluster.state), None);
+        cluster.state.plaintext_backups = true;
+        assert_eq!(export_key(&cluster.state), Some(BackupFileKey::None));
+
+        let key = RecoveryKey::from_random([1; 32]);
+        cluster.state.recovery_key = key.expose().to_owned();
+        assert_eq!(export_key(&cluster.state), Some(BackupFileKey::Recovery));
+        store.apply(8, vec![Change::Put { expected: 7, object: cluster.into() }]).unwrap();
+        let file = export(&store);
+        assert!(String::from_utf8_lossy(&encode(&store)).contains("PRIVATE KEY"));
+        assert!(!String::from_utf8_lossy(&file).contains("PRIVATE KEY"));
+
+        let open = |key| Backup::open_exported(&file, None, key);
+        let other = RecoveryKey::from_random([2; 32]);
+        assert_eq!(open(None).err(), Some(BackupError::NeedsRecoveryKey));
+        assert_eq!(open(Some(&other)).err(), Some(BackupError::WrongRecoveryKey));
+        assert_eq!(open(Some(&key)).unwrap().store.snapshot(), store.snapshot());
     }
 
     #[test]

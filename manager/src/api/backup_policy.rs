@@ -17,6 +17,7 @@ use super::Api;
 use super::cluster::cluster;
 use super::error::not_found;
 use crate::bucket;
+use crate::state_file::RECOVERY_KEY_FILES;
 
 /// Time after which a directory, which may be a stalled network mount, counts as unreachable.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,9 +43,12 @@ impl BackupPolicies for Api {
         let before = self.store().await?;
         let rotates_key = request.get_ref().rotate_key;
         let random = *DataKey::generate().bytes();
+        let file_key = policy::current_key(&cluster(&before)?.state)
+            .filter(|_| policy::config(&before).is_none());
         let new_key = match rotates_key {
             true => RecoveryKey::replacement(random),
-            false => RecoveryKey::from_random(random),
+            // The first policy adopts the key of the backup files, so that there is only one.
+            false => file_key.unwrap_or_else(|| RecoveryKey::from_random(random)),
         };
         let update = PolicyUpdate::new(&before, request.get_ref(), &new_key, SystemTime::now());
         let may_be_paused = rotates_key
@@ -133,11 +137,32 @@ impl BackupPolicies for Api {
         &self,
         request: Request<v1::GetBackupKeyRequest>,
     ) -> Result<Response<v1::GetBackupKeyResponse>, Status> {
-        find_key(&self.store().await?, request.get_ref()).map(Response::new)
+        let store = self.store().await?;
+        let request = request.get_ref();
+        if policy::config(&store).is_none() && *request == v1::GetBackupKeyRequest::default() {
+            let key = self.key_without_policy().await?.expose().to_owned();
+            return Ok(Response::new(v1::GetBackupKeyResponse { key, location: String::new() }));
+        }
+        find_key(&store, request).map(Response::new)
     }
 }
 
 impl Api {
+    /// Returns the recovery key of a cluster that has had no policy, and creates it if necessary.
+    async fn key_without_policy(&self) -> Result<RecoveryKey, Status> {
+        let new_key = RecoveryKey::from_random(*DataKey::generate().bytes());
+        let changed = self.change_cluster(|store, state| {
+            if let Some(key) = policy::current_key(state) {
+                return Ok(key);
+            }
+            RECOVERY_KEY_FILES.require(store).map_err(refused)?;
+            new_key.expose().clone_into(&mut state.recovery_key);
+            state.plaintext_backups = false;
+            Ok(new_key.clone())
+        });
+        Ok(changed.await?.0)
+    }
+
     async fn start_first_backup(&self) -> Result<(), Status> {
         let started = self.change(|store, context, changes| {
             let whole_cluster = "";

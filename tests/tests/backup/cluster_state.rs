@@ -4,6 +4,21 @@ use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 use crate::cluster::managers::{manager_status, write};
 
+/// Backs up a cluster that has no key yet, checks that the file shows no secret, and returns its key.
+fn save_encrypted(manager: &Agent, file: &str) -> String {
+    manager.must(&["secret", "create", "password", &manager.file("password", "hunter2")]);
+    let unattended = manager.expect_exit(1, &["cluster", "backup", file]);
+    assert!(unattended.stderr.contains("ctl backup key"), "{unattended:?}");
+    assert!(!std::fs::exists(file).unwrap());
+
+    let key = manager.back_up_cluster(file);
+    let content = std::fs::read(file).unwrap();
+    for secret in ["hunter2", "PRIVATE KEY", &key] {
+        assert!(!String::from_utf8_lossy(&content).contains(secret), "{secret}");
+    }
+    key
+}
+
 #[test]
 fn restores_backup_on_another_host() {
     let _permit = serial_guard();
@@ -15,7 +30,7 @@ fn restores_backup_on_another_host() {
     assert!(write(&cluster.managers[0], "kept"));
     let file = cluster.managers[0].dir().join("backup");
     let file = file.to_str().unwrap().to_owned();
-    cluster.managers[0].must(&["cluster", "backup", &file]);
+    let key = save_encrypted(&cluster.managers[0], &file);
     let before = cluster.managers[0].must(&["cluster", "join-token", "-q"]);
     // Replace the lost host with a new host at the same address.
     let copy = tempfile::NamedTempFile::new().unwrap();
@@ -24,16 +39,17 @@ fn restores_backup_on_another_host() {
     std::fs::write(garbage.path(), "garbage").unwrap();
     cluster.managers[0].kill("-9");
     drop(cluster.managers.remove(0));
-    let host = cluster.switch.host(1);
-    let path = garbage.path().to_str().unwrap();
-    let refused = Agent::on(host, &["--restore", path]);
-    let output = refused.command().output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("not a cluster backup"), "{output:?}");
-    drop(refused);
+    for (file, problem) in [(&garbage, "not a cluster backup"), (&copy, "SHOAL_RECOVERY_KEY")] {
+        let flags = ["--restore", file.path().to_str().unwrap()];
+        let refused = Agent::on(cluster.switch.host(1), &flags);
+        let output = refused.command().output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains(problem), "{output:?}");
+    }
     let host = cluster.switch.host(1);
     host.announce();
     let flags = ["--name", "m2", "--restore", copy.path().to_str().unwrap()];
     let mut restored = Agent::on(host, &flags);
+    restored.set_environment(&[("SHOAL_RECOVERY_KEY", &key)]);
     restored.restart();
     restored.import_busybox();
     let node = restored.must(&["node", "inspect", "--format", "api", "m1"]);
@@ -113,7 +129,7 @@ fn volumes_outlast_a_restore(updates_before: usize) {
     update(updates_before);
     let backup = tempfile::tempdir().unwrap();
     let file = backup.path().join("backup").display().to_string();
-    manager.must(&["cluster", "backup", &file]);
+    let key = manager.back_up_cluster(&file);
     update(BEYOND_HISTORY);
     create("later");
     let newest = worker.must(&["ps", "-q"]);
@@ -123,7 +139,8 @@ fn volumes_outlast_a_restore(updates_before: usize) {
     cluster.workers[0].must(&["kill", "later"]);
     let host = cluster.switch.host(1);
     host.announce();
-    let mut restored = Agent::on(host, &["--name", "m2", "--restore", &file]);
+    let mut restored =
+        Agent::on(host, &["--name", "m2", "--restore", &file, "--recovery-key", &key]);
     restored.restart();
     let worker = &cluster.workers[0];
     let is_backups = |ids: &String| ids.lines().count() == 1 && !newest.contains(ids.trim());

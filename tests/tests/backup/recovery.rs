@@ -16,12 +16,13 @@ fn restored_file_pauses_backups_and_notifiers_until_it_is_resumed() {
     deploy(&original, &dir, "stop: false");
     ctl(&original, 0, "notify add ops http://127.0.0.1:9000/hook");
     let file = format!("{dir}/cluster.backup");
-    ctl(&original, 0, &format!("cluster backup {file}"));
+    let key = original.back_up_cluster(&file);
     assert_fails(&original, "cluster drill", "was not restored");
     assert_fails(&original, &format!("cluster restore {file}"), "has services");
     original.kill("-9");
 
-    let mut spare = Agent::on(Host::new(), &["--name", "spare", "--restore", &file]);
+    let mut spare =
+        Agent::on(Host::new(), &["--name", "spare", "--restore", &file, "--recovery-key", &key]);
     let receiver = HttpReceiver::default();
     receiver.listen(&spare.host, 9000);
     spare.restart();

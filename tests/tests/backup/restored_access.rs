@@ -29,19 +29,20 @@ fn restore_lists_the_access_that_it_revives_or_revokes_it() {
     ctl(&original, 0, "cluster update --dashboard-url https://shoal.test");
     ctl(&original, 0, "user invite ann --role viewer");
     let file = original.dir().join("backup").display().to_string();
-    ctl(&original, 0, &format!("cluster backup {file}"));
+    let key = original.file("key", &original.back_up_cluster(&file));
+    let restore = format!("cluster restore {file} --recovery-key-file {key}");
     ctl(&original, 0, "token revoke leaked");
     let secrets = join_secrets(&original);
 
     let spare = start("spare");
-    let listing = ctl(&spare, 0, &format!("cluster restore {file}")).stdout;
+    let listing = ctl(&spare, 0, &restore).stdout;
     for expected in ["token:leaked", "user:ann", "--revoke-access"] {
         assert!(listing.contains(expected), "{listing}");
     }
     assert_eq!(spare.ctl_with_token(&token, &["node", "ls"]).code, 0);
     assert_eq!(join_secrets(&spare), secrets);
 
-    let listing = ctl(&spare, 0, &format!("cluster restore {file} --revoke-access")).stdout;
+    let listing = ctl(&spare, 0, &format!("{restore} --revoke-access")).stdout;
     assert!(listing.contains("token:leaked"), "{listing}");
     assert_ne!(spare.ctl_with_token(&token, &["node", "ls"]).code, 0);
     assert!(!ctl(&spare, 0, "token ls").stdout.contains("leaked"));

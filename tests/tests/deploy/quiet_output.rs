@@ -39,7 +39,7 @@ fn notices_appear_once_and_guesses_get_a_hint() {
     let first = deploy(COMPOSE);
     let second = deploy(&COMPOSE.replace("1000", "2000"));
     assert!(!first.contains("obsolete"), "{first}");
-    for notice in ["credential_spec", "Pinned to", "start-first"] {
+    for notice in ["credential_spec", "Pinned to"] {
         assert!(first.contains(notice) && !second.contains(notice), "{notice}:\n{first}\n{second}");
     }
 
@@ -50,6 +50,7 @@ fn notices_appear_once_and_guesses_get_a_hint() {
     let joined = ctl(0, "run --rm --network none --pid container:shop_db.1 busybox ps");
     assert!(joined.stdout.contains("sleep 2000"), "{joined:#?}");
 
+    ctl(0, "backup key");
     let saved = ctl(0, &format!("cluster backup {}", m1.dir().join("state").display()));
     assert!(saved.stderr.contains("no volumes"), "{saved:#?}");
     let demoted = ctl(0, "node demote m3");

@@ -86,8 +86,9 @@ pub(super) fn restore(
         );
     }
     let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let mut backup = Backup::open(&bytes, config.unlock_key.as_ref())
-        .with_context(|| format!("cannot restore {}", file.display()))?;
+    let mut backup =
+        Backup::open_exported(&bytes, config.unlock_key.as_ref(), config.recovery_key.as_ref())
+            .with_context(|| format!("cannot restore {}", file.display()))?;
     let origin = ClusterRecovery { mode: RecoveryMode::Unconfirmed.into(), ..Default::default() };
     backup.begin_recovery(origin, |_| {})?;
     let accounts: Vec<String> = backup.store.tokens().map(|record| record.author_name()).collect();
@@ -202,8 +203,6 @@ fn founder(
         name: config.name.clone().unwrap_or_else(host::name),
         address: address.to_owned(),
         raft_id,
-        has_kernel_wireguard: shoal_network::wireguard_kind()
-            == shoal_proto::v1::WireguardKind::Kernel,
     }
 }
 

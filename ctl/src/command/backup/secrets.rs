@@ -44,7 +44,13 @@ pub(super) async fn print_key(client: &Client, args: Key) -> anyhow::Result<Exit
     };
     let response =
         BackupPoliciesClient::new(client.transport()).get_backup_key(request).await?.into_inner();
-    output::note(format!("Repository: {}", response.location));
+    if response.location.is_empty() {
+        output::note(
+            "Store this recovery key outside the cluster. No backup can be read without it:",
+        );
+    } else {
+        output::note(format!("Repository: {}", response.location));
+    }
     output::line(response.key)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -74,7 +80,8 @@ fn read(path: &Path) -> anyhow::Result<String> {
         true => Box::new(std::io::stdin()),
         false => Box::new(std::fs::File::open(path).with_context(failed)?),
     };
-    let text = std::io::read_to_string(input.take(MAX_FILE_BYTES + 1)).with_context(failed)?;
-    ensure!(text.len() as u64 <= MAX_FILE_BYTES, "{} is larger than 16 KiB", path.display());
-    Ok(text)
+    let mut bytes = Vec::new();
+    input.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).with_context(failed)?;
+    ensure!(bytes.len() as u64 <= MAX_FILE_BYTES, "{} is larger than 16 KiB", path.display());
+    shoal_compose::text::decode(&bytes).with_context(failed)
 }

@@ -25,8 +25,8 @@ command with --revoke-access now.";
 
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// Repository of the backup policy, or a file from "ctl cluster backup". An encrypted file needs
-    /// SHOAL_UNLOCK_KEY
+    /// Repository of the backup policy, or a file from "ctl cluster backup". A file from a cluster
+    /// with autolock needs SHOAL_UNLOCK_KEY instead of the recovery key
     #[arg(value_name = "REPOSITORY|FILE")]
     location: String,
     /// File with the recovery key, or "-" for STDIN [default: $SHOAL_RECOVERY_KEY]
@@ -49,11 +49,10 @@ pub(crate) struct Restore {
 
 pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
     let path = Path::new(&args.location);
-    let unlock_key = std::env::var("SHOAL_UNLOCK_KEY").ok();
-    let key = match read_recovery_key(args.recovery_key_file.as_deref())? {
-        Some(key) if !path.is_file() => key.expose().to_owned(),
-        _ => unlock_key.unwrap_or_default(),
-    };
+    let unlock_key = std::env::var("SHOAL_UNLOCK_KEY").ok().filter(|_| path.is_file());
+    let recovery_key = read_recovery_key(args.recovery_key_file.as_deref())?;
+    let mut keys = unlock_key.into_iter().chain(recovery_key.map(|key| key.expose().to_owned()));
+    let key = keys.next().unwrap_or_default();
     let (location, credentials) = match args.location.contains(':') && !path.exists() {
         true => (args.location.clone(), read_credentials(args.credentials_file.as_deref())?),
         false if args.credentials_file.is_some() => {
@@ -70,7 +69,12 @@ pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
     let _ = status(client).await;
     output::note("Reading the backup");
     let mut restorer = ClusterRestoreClient::new(client.transport());
-    let response = restorer.restore_cluster(request).await?.into_inner();
+    let mut response = restorer.restore_cluster(request.clone()).await;
+    // Only the agent can tell which of the two keys a file needs.
+    if let (Err(_), Some(key)) = (&response, keys.next()) {
+        response = restorer.restore_cluster(RestoreClusterRequest { key, ..request }).await;
+    }
+    let response = response?.into_inner();
     output::warnings(&response.warnings);
     let recovery = response.recovery.unwrap_or_default();
 

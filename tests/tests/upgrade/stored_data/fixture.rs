@@ -35,10 +35,13 @@ impl Fixture {
 
     /// Decodes the cluster backup.
     pub(super) fn cluster_state(self) -> Store {
-        let mut tar = Command::new("tar");
-        let output = tar.arg("-xzOf").arg(self.path()).arg("cluster.backup").output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        Backup::open(&output.stdout, None).unwrap().store
+        let read = |name| {
+            let mut tar = Command::new("tar");
+            tar.arg("-xzOf").arg(self.path()).arg(name).output().unwrap().stdout
+        };
+        // Only later releases have this key, and only the newest of them encrypt the file with it.
+        let key = String::from_utf8_lossy(&read("keys/recovery")).trim().parse().ok();
+        Backup::open_exported(&read("cluster.backup"), None, key.as_ref()).unwrap().store
     }
 
     /// Prepares an agent that has no data, but has the archive's files in its `/srv`.

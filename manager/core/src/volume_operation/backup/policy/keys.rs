@@ -19,6 +19,14 @@ pub(super) fn key_of(repository: &ClusterRepository) -> Option<RecoveryKey> {
     repository.recovery_key.parse().ok()
 }
 
+/// Returns the key of new backups: the policy's, or else the one that was created for backup files.
+/// The cluster has a key only after it has shown it to an admin.
+#[must_use]
+pub fn current_key(state: &ClusterState) -> Option<RecoveryKey> {
+    let repository = state.backup.as_ref().and_then(|config| config.repositories.last());
+    repository.map_or_else(|| state.recovery_key.parse().ok(), key_of)
+}
+
 /// Returns the keys that the key of `repository` has replaced, oldest first.
 #[must_use]
 pub fn earlier_keys(repository: &ClusterRepository) -> Vec<RecoveryKey> {
