@@ -20,6 +20,8 @@ The clone has its own volumes and networks. It has no published ports, host name
 fixed addresses, host sockets, backups or active schedules, and it mounts host paths and network
 volumes read-only. These overrides also apply to later deploys and updates. To publish a port or host
 name that the original does not have, give the service the label shoal.clone.publish=NEW.
+The clone makes no outbound connections, except from services with the label
+shoal.clone.outbound=NEW.
 
 Examples:
   ctl stack clone shop staging
@@ -77,12 +79,10 @@ impl CloneArgs {
         output::line(format!("Cloning {stack} to {new} from {data}"))?;
         print_list("Changes", &deployed.notes)?;
         print_list(&format!("Secrets shared with {stack}"), &cloned.shared_secrets)?;
-        output::line(format!(
-            "Environment variables and configs are also those of {stack}, and may reach outside services."
-        ))?;
+        output::line(format!("Environment variables and configs are also those of {stack}."))?;
         output::warnings(&deployed.warnings);
 
-        if wait.detach {
+        if wait.is_detached() {
             return Ok(ExitCode::SUCCESS);
         }
         for operation_id in cloned.operation_ids {

@@ -3,6 +3,7 @@
 //! They are a function of the spec and are applied to every deploy of a clone, so they also cover
 //! what its compose files gain later. Applying them twice changes nothing.
 
+mod outbound;
 mod service;
 mod storage;
 
@@ -11,6 +12,8 @@ use std::collections::BTreeSet;
 use shoal_proto::v1::{
     CloneOrigin, NetworkSpec, PayloadKind, StackNetwork, StackService, StackSpec,
 };
+
+pub(super) use outbound::follow_outbound_label;
 
 use super::DeployError;
 use super::network_mode::mode_of;

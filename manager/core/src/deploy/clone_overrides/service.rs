@@ -40,6 +40,7 @@ impl Overrides<'_> {
             self.placement(&spec.name, task, &mut notes);
         }
         self.confine(spec, &mut notes);
+        self.outbound(spec);
 
         notes.into_iter().for_each(|text| self.note("service", &spec.name, text));
     }

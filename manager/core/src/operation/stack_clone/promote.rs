@@ -61,8 +61,8 @@ fn check_filled(store: &Store, origin: &CloneOrigin) -> Result<(), CloneError> {
 
 fn notes(store: &Store, name: &str, origin: &CloneOrigin) -> Vec<String> {
     let mut notes = vec![format!(
-        "stack {name} keeps a clone's ports, routes, networks and mounts until its next deploy, \
-         which also applies any x-shoal-backup"
+        "stack {name} keeps a clone's ports, routes, networks, mounts and limits on outbound \
+         connections until its next deploy, which also applies any x-shoal-backup"
     )];
     if policy::cluster_policy(store).is_none() {
         notes.push(

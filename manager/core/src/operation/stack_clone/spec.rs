@@ -40,7 +40,7 @@ pub(super) fn renamed(
     let stack = names.original.to_owned();
     let nodes = pinned_nodes(original, names, &paths);
     Ok(StackSpec {
-        clone_origin: Some(CloneOrigin { stack, volumes: Vec::new(), paths, nodes }),
+        clone_origin: Some(CloneOrigin { stack, volumes: Vec::new(), paths, nodes, offline: true }),
         ..spec
     })
 }

@@ -53,9 +53,9 @@ export function CloneDialog({ stack }: { stack: string }) {
           hint="Leave it empty for the latest backup."
         />
       )}
-      <Notice tone="warning">
-        The clone has the secrets and variables of {stack}. Once started, it can use them to reach
-        outside services, such as mail or payments.
+      <Notice tone="neutral">
+        The clone has the secrets and variables of {stack}, so it makes no outbound connections. The
+        label shoal.clone.outbound, set to the name of the clone, allows them for a service.
       </Notice>
       <Checkbox label="Start its services" name="start" />
     </FormDialog>

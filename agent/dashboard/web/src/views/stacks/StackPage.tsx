@@ -75,8 +75,10 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
       <Operations stack={name} />
       {stack.spec?.cloneOrigin && (
         <Notice tone="neutral" title={`This stack is a clone of ${stack.spec.cloneOrigin.stack}`}>
-          It has its own data and inherits no ports, host names or backups. Its secrets may still
-          reach outside services.
+          It has its own data and inherits no ports, host names or backups.{" "}
+          {stack.spec.cloneOrigin.offline
+            ? "Only services with the label shoal.clone.outbound make outbound connections."
+            : "Its secrets may still reach outside services."}
         </Notice>
       )}
       {stack.cutover && (
