@@ -146,6 +146,35 @@ fn strict_mounts_refuses_before_the_old_task_stops() {
 }
 
 #[test]
+fn deployer_cannot_leave_its_bind_grants_through_a_symlink() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let project = Project::start("api-listen = '0.0.0.0:2378'");
+    project.write("private/file", "private");
+    project.write("data/file", "granted");
+    let options = project.expand("--role deployer --stack a --grant image=busybox --grant bind=@/data --grant bind=@/data/sub");
+    let token = project.0.create_token("ci", &Vec::from_iter(options.split(' ')));
+    let deploy = |source: &str| {
+        let service = "image: busybox, command: sleep 1000, stop_grace_period: 0s";
+        project.write(
+            "app/a.yml",
+            &format!("services: {{web: {{{service}, volumes: ['{source}:/m']}}}}"),
+        );
+        let line = project.expand("stack deploy --monitor 0s --accept other-data -f @/app/a.yml a");
+        project.0.ctl_with_token(&token, &Vec::from_iter(line.split(' ')))
+    };
+    let deployed = deploy("@/data");
+    assert_eq!(deployed.code, 0, "{deployed:?}");
+    project.ctl(0, "exec a_web ln -s @/private /m/sub");
+
+    assert_mentions(&deploy("@/data/sub").stderr, &["strict-mounts", "data/sub"]);
+    assert_eq!(project.ctl(0, "exec a_web cat /m/file").stdout, "granted");
+    assert_eq!(project.run("-v @/data/sub:/m", "cat /m/file").stdout, "private", "for an admin");
+}
+
+#[test]
 fn default_ulimits_null_mounts_and_etc_volumes_work() {
     let _turn = serial_guard();
     if skip() {

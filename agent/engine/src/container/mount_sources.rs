@@ -20,6 +20,7 @@ use shoal_files::MountTable;
 use shoal_files::shared_dirs::{SharedDirs, is_system_dir};
 use shoal_files::symlink_safe_path::{Symlink, TracedPath};
 use shoal_files::writable_dirs::WritableDirs;
+use shoal_proto::spec::label::STRICT_MOUNTS_LABEL;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::spec;
 
@@ -50,6 +51,8 @@ pub(super) struct MountSources<'a> {
     /// Container paths of the injected files.
     files: Vec<PathBuf>,
     in_userns: bool,
+    /// See [`is_strict`].
+    pub(super) is_strict: bool,
     /// Approved paths that contain symlinks, with their resolved targets.
     allowed: RefCell<BTreeSet<(String, String)>>,
 }
@@ -130,6 +133,7 @@ impl<'a> MountSources<'a> {
             omitted,
             files,
             in_userns: uses_userns(node, spec),
+            is_strict: is_strict(node, spec),
             allowed: RefCell::default(),
         })
     }
@@ -164,7 +168,7 @@ impl<'a> MountSources<'a> {
     /// Rejects a path with an untrusted symlink, but only under `strict-mounts`.
     fn check(&self, path: &Path, traced: TracedPath) -> anyhow::Result<TracedPath> {
         match self.untrusted_symlink(path, &traced) {
-            Some(link) if self.node.strict_mounts => Err(anyhow!("{link}")),
+            Some(link) if self.is_strict => Err(anyhow!("{link}")),
             _ => Ok(traced),
         }
     }
@@ -342,6 +346,11 @@ impl<'a> MountSources<'a> {
     }
 }
 
+/// Returns whether `strict-mounts` applies: the node has the setting, or a deployer chose the mounts.
+fn is_strict(node: &Node, spec: &ContainerSpec) -> bool {
+    node.strict_mounts || spec.labels.contains_key(STRICT_MOUNTS_LABEL)
+}
+
 /// Resolves a host path that the agent itself reads or replaces.
 ///
 /// # Errors
@@ -404,7 +413,7 @@ pub(crate) fn origins(
     let mounts = spec.mounts.iter().filter_map(origin).collect();
     let binds = spec.mounts.iter().filter(|mount| mount.r#type() == MountType::Bind);
     let unconfined =
-        binds.filter(|_| !node.strict_mounts).map(|mount| PathBuf::from(&mount.target));
+        binds.filter(|_| !is_strict(node, spec)).map(|mount| PathBuf::from(&mount.target));
     let writable_dirs_file = node.writable_dirs.copy_path().to_owned();
     shoal_runtime::MountSources { writable_dirs_file, mounts, unconfined: unconfined.collect() }
 }

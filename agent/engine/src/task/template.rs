@@ -1,6 +1,7 @@
 //! Expands templates such as `{{.Task.Slot}}` in a task's spec.
 
 use anyhow::anyhow;
+use shoal_proto::spec::label::STRICT_MOUNTS_LABEL;
 use shoal_proto::spec::template::{TemplateContext, expand, has_placeholders};
 use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
 
@@ -17,6 +18,9 @@ pub(crate) fn expand_templates(node: &Node, task: &mut Task) -> anyhow::Result<(
         Some(container) => {
             expand_settings(container, &context)?;
             volume_claims::bind_mounts(node, &original, container);
+            if original.strict_mounts {
+                container.labels.insert(STRICT_MOUNTS_LABEL.to_owned(), "true".to_owned());
+            }
             drill::apply(node, container);
             volumes_from::mount(node, &original, container)
         }

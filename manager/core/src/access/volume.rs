@@ -4,6 +4,8 @@
 //! are both named `a_b_c`. The stack that declares a volume owns it. After that stack is removed,
 //! the label that the nodes keep with the data decides.
 
+use std::sync::Arc;
+
 use shoal_proto::api::git_source::USER_PREFIX;
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{
@@ -54,6 +56,20 @@ impl Policy<'_> {
             MountType::Volume => {
                 self.check_volume(&source.replace("{{.Service.Name}}", &service.spec.name))
             }
+        }
+    }
+
+    /// Makes nodes refuse the symlinks that a container could have planted in a bind mount's source.
+    /// With one granted path below another, such a symlink would lead to any path on the host.
+    pub(super) fn confine_bind_mounts(&self, service: &mut Arc<Service>) {
+        let old = self.store.service(service.id);
+        if old.is_some_and(|old| old.spec.task == service.spec.task) {
+            return;
+        }
+        let mounts = &service.spec.task().container().mounts;
+        let has_bind = mounts.iter().any(|mount| mount.r#type() == MountType::Bind);
+        if has_bind && self.require_host("a bind mount").is_err() {
+            Arc::make_mut(service).strict_mounts = true;
         }
     }
 
@@ -182,7 +198,9 @@ impl Policy<'_> {
     fn check_untracked_mount(&self, service: &Service, mount: &Mount) -> Result<(), Denied> {
         let store = self.store;
         let is_untracked = |other: &Mount| {
-            other.source == mount.source && (other.disposable || other.shared_storage)
+            let is_same_data = other.source == mount.source
+                && (!mount.source.is_empty() || other.target == mount.target);
+            is_same_data && (other.disposable || other.shared_storage)
         };
         if !is_untracked(mount) || policy::cluster_policy(store).is_none() {
             return Ok(());
@@ -195,7 +213,7 @@ impl Policy<'_> {
 
         let of_service = store
             .service_volumes(&service.spec.name)
-            .filter(|volume| volume.source == mount.source);
+            .filter(|volume| policy::is_data_of(volume, mount));
         let mut records = of_service.chain(store.volumes_named(&mount.source));
         match records.find(|volume| {
             (mount.disposable || !volume.storage.shared)
@@ -349,13 +367,39 @@ impl Policy<'_> {
         Ok(VolumeRequest { name, stacks })
     }
 
+    /// Checks the write of a volume's record. An anonymous volume that a restore or a clone brings
+    /// into use belongs to the stacks of its slots.
+    pub(super) fn check_written_volume(&self, volume: &Volume) -> Result<(), Denied> {
+        let Err(foreign) = self.check_volume(&volume.name) else { return Ok(()) };
+        let mut stored = self.store.volumes_named(&volume.name);
+        let is_new = stored.all(|stored| stored.anonymous_mounts.is_empty());
+        if !volume.is_anonymous() || !is_new || volume.anonymous_mounts.is_empty() {
+            return Err(foreign);
+        }
+
+        for entry in &volume.anonymous_mounts {
+            if entry.stack.is_empty() || !self.manages(&entry.stack) {
+                return Err(foreign);
+            }
+            self.require_source_access(&entry.stack)?;
+        }
+        Ok(())
+    }
+
     /// Checks that the user may read and write the named volume. For a template, checks every
     /// volume that it might expand to.
     pub(super) fn check_volume(&self, name: &str) -> Result<(), Denied> {
         // A grant for the name suffices. Without it, the volume must belong to the user's stacks.
         let Err(foreign) = self.require_shared(GrantKind::Volume, name) else { return Ok(()) };
-        let pattern = NamePattern::new(name);
+        let record = self.store.volumes_named(name).find(|record| record.is_anonymous());
+        if let Some(entry) = record.and_then(|record| record.anonymous_mounts.first()) {
+            if entry.stack.is_empty() || !self.manages(&entry.stack) {
+                return Err(foreign);
+            }
+            return self.require_source_access(&entry.stack);
+        }
 
+        let pattern = NamePattern::new(name);
         let is_declared = self.check_declarations(&pattern, &foreign)?;
         if !is_declared {
             let Some(stack) = self.namespace(pattern.prefix, &['_']) else { return Err(foreign) };

@@ -48,8 +48,9 @@ pub(crate) fn check_symlinks(
         let mounts = effective_mounts(spec, image).ok()?;
         Some(MountSources::resolve(node, "check", &mounts, spec).ok()?.untrusted_symlinks(spec))
     });
-    let report =
-        |link: UntrustedSymlink| if node.strict_mounts { Err(link) } else { Ok(link.warning()) };
+    let report = |link: UntrustedSymlink| {
+        if super::is_strict(node, spec) { Err(link) } else { Ok(link.warning()) }
+    };
     found.into_iter().flatten().map(report).collect()
 }
 
