@@ -54,6 +54,25 @@ purge() {
         echo "shoal: /var/lib/shoal was kept because of these mounts; unmount them before you delete it" >&2
         return 0
     fi
-    # A mount point can be emptied, but not deleted.
-    rm -rf /var/lib/shoal 2>/dev/null || find /var/lib/shoal ! -type d -delete
+    if [ -L /var/lib/shoal ] || ! has_volume_data; then
+        delete_tree /var/lib/shoal
+        return
+    fi
+    # A later installation needs "format" to open the volumes, and "drill" to distrust them.
+    for entry in /var/lib/shoal/* /var/lib/shoal/.[!.]*; do
+        case ${entry##*/} in volumes | format | drill) ;; *) delete_tree "$entry" ;; esac
+    done
+    echo "shoal: the volumes were kept; to delete them, run \"rm -rf /var/lib/shoal\"" >&2
 }
+
+# Succeeds if a volume has any content. The hidden directories have mirrors and unfinished copies.
+has_volume_data() {
+    for dir in /var/lib/shoal/volumes/*/_data /var/lib/shoal/volumes/.*/; do
+        case $dir in */./ | */../ | */.identities/ | */.committed-files/) continue ;; esac
+        [ -z "$(find "$dir" -mindepth 1 \( ! -type d -o -path '*/_data/*' \) -print -quit 2>/dev/null)" ] || return 0
+    done
+    return 1
+}
+
+# A mount point can be emptied, but not deleted.
+delete_tree() { rm -rf "$1" 2>/dev/null || find "$1" ! -type d -delete; }

@@ -79,6 +79,10 @@ dpkg -r shoal >log 2>&1 || fail "$(cat log)"
 [ -z "$(nft list tables)" ] || fail "rules are left: $(nft list tables)"
 [ -e /var/lib/shoal ] && grep -q kept /etc/shoal/agent.toml || fail "data or settings are gone"
 dpkg -P shoal >log 2>&1 || fail "$(cat log)"
+grep -q ended /var/lib/shoal/volumes/db/_data/log || fail "the purge has deleted a volume"
+[ "$(ls -A /var/lib/shoal | xargs)" = "format volumes" ] || fail "left after purging: $(ls -A /var/lib/shoal)"
+grep -q '"rm -rf /var/lib/shoal"' log || fail "the purge does not say how to delete the volumes: $(cat log)"
+rm -rf /var/lib/shoal
 left=$(find / -xdev -path /proc -prune -o -name '*shoal*' -print | grep -v '^/sys' || true)
 [ -z "$left" ] || fail "left after purging: $left"
 
@@ -92,6 +96,7 @@ other=$(systemctl show -p MainPID --value other-host)
 nsenter -t "$other" -n sh -c '/busybox ip addr add 192.0.2.2/24 dev outside && /busybox ip link set outside up'
 systemd-run -q -u manager -p Type=notify -p Delegate=yes nsenter -t "$other" -n /opt/manager/usr/bin/agent --name first \
     --config /opt/manager/agent.toml --data-dir /opt/manager/data --run-dir /run/manager --advertise 192.0.2.2
+/opt/manager/usr/bin/ctl -H unix:///run/manager/shoal.sock cluster update --encryption off >/dev/null
 mkdir -p -m 700 /root/.ssh
 ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
 cp /root/.ssh/{id_ed25519.pub,authorized_keys}

@@ -14,8 +14,8 @@ use shoal_engine::{Node, StateRepository};
 use shoal_manager::keys::UnlockKey;
 use shoal_manager::state_file::{self, Backup, BackupError};
 use shoal_proto::v1::{
-    ApiToken, BackupSummary, ClusterRecovery, RecoveryMode, RestoreClusterRequest,
-    RestoreClusterResponse, cluster_restore_server,
+    ApiToken, BackupSummary, ClusterRecovery, ReadBackupsResponse, RecoveryMode,
+    RestoreClusterRequest, RestoreClusterResponse, cluster_restore_server,
 };
 use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey};
 use tokio::sync::Semaphore;
@@ -63,19 +63,16 @@ impl RestoreApi {
 
     /// Checks that replacing this node's cluster loses nothing.
     async fn check_empty(&self) -> Result<(), Status> {
-        let contents = match self.role.current().await {
-            // A cluster restored over a drill would mistake the drill's volumes for newer data.
-            Role::Manager(manager)
-                if manager
-                    .store()
-                    .recovery()
-                    .is_some_and(|recovery| recovery.mode() == RecoveryMode::Drill) =>
-            {
-                return Err(failed(format!(
-                    "this host has the data of a drill; {}",
-                    recovery::ERASE_DRILL_HINT
-                )));
-            }
+        let role = self.role.current().await;
+        let is_drill = matches!(&role, Role::Manager(manager)
+            if manager.store().recovery().is_some_and(|from| from.mode() == RecoveryMode::Drill));
+        // A cluster restored over a drill would mistake the drill's volumes for newer data.
+        if is_drill || shoal_engine::has_drill_data(&self.node) {
+            let hint = recovery::ERASE_DRILL_HINT;
+            return Err(failed(format!("this host has the data of a drill; {hint}")));
+        }
+
+        let contents = match role {
             Role::Manager(manager) if manager.raft().is_leader() => {
                 recovery::contents(&manager.store(), self.node.id)
             }
@@ -108,13 +105,16 @@ impl RestoreApi {
         let repository = StateRepository::new(&self.node, &state_location, &secrets);
 
         // An empty host has no record, so only the dates tell against a backup.
-        let mut listed = repository.list().await.map_err(failed)?;
+        let ReadBackupsResponse { backups: mut listed, warnings: unreadable } =
+            repository.list_with_warnings().await.map_err(failed)?;
         record::drop_late_backups_of_replaced_keys(&mut listed, &own_backups);
         let snapshots =
             record::mark_backups(&Store::default(), &state_location, listed, SystemTime::now());
         let (base, mut warnings) =
-            restore_point::select(&snapshots, "", request.at, &request.backup, "")
-                .map_err(failed)?;
+            restore_point::select(&snapshots, "", request.at, &request.backup, "").map_err(
+                |error| failed([&[error.to_string()], &unreadable[..]].concat().join("; ")),
+            )?;
+        warnings.extend(unreadable);
         let candidates = match request.backup.is_empty() {
             true => recovery::candidates(&snapshots, base, request.at),
             false => vec![base],
@@ -227,8 +227,10 @@ async fn read_file(request: &RestoreClusterRequest) -> Result<Backup, Status> {
     let error =
         |error: &dyn Display| failed(format!("cannot restore {}: {error}", request.location));
     let file = tokio::fs::read(&request.location).await.map_err(|cause| error(&cause))?;
-    let key = request.key.parse::<UnlockKey>().ok();
-    let opened = block_in_place(|| Backup::open(&file, key.as_ref()));
+    let unlock_key = request.key.parse::<UnlockKey>().ok();
+    let recovery_key = request.key.parse::<RecoveryKey>().ok();
+    let opened =
+        block_in_place(|| Backup::open_exported(&file, unlock_key.as_ref(), recovery_key.as_ref()));
     let mut backup = opened.map_err(|cause| match cause {
         BackupError::Sealed => error(&"it is encrypted; set SHOAL_UNLOCK_KEY to its unlock key"),
         cause => error(&cause),

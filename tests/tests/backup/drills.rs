@@ -20,7 +20,8 @@ services:
     ports: ['8080:80']
     volumes: ['./up:/up', './conf:/conf:ro']
     depends_on: [db]
-  probe: {<<: *base, network_mode: host, privileged: true, cap_add: [SYS_ADMIN], volumes: ['/tmp:/host']}
+  probe: {<<: *base, network_mode: host, privileged: true, cap_add: [SYS_ADMIN],
+    volumes: [{type: bind, source: /tmp, target: /host, x-shoal-backup: false}]}
 volumes: {data: {}, cache: {x-shoal-backup: false}}
 ";
 
@@ -92,8 +93,10 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
     cluster.managers[0].kill("-9");
     fs::remove_dir_all(format!("{dir}/up")).unwrap();
     fs::remove_file(format!("{dir}/conf")).unwrap();
+    assert!(spare.dir().join("data/drill").exists());
     ctl(&spare, 0, "cluster resume");
     assert_eq!(in_volume(&spare, "cat f"), "newest\n");
+    assert!(!spare.dir().join("data/drill").exists());
     assert_eq!(shell(&spare, "app_web", "cat /up/f /conf"), "upload\nsetting");
     assert_eq!(shell(&spare, "app_web", &call), "reached\n");
     assert_eq!(ctl(&spare, 0, "node ls --format {{.Hostname}}").stdout, "m1\n");
@@ -118,10 +121,13 @@ fn restored_file_neither_replaces_snapshots_nor_sends_alerts() {
     ctl(&original, 0, "notify add ops http://127.0.0.1:9000/hook");
     deploy(&original, &dir, "keep: {daily: 7}, schedule: '* * * * *'");
     let file = format!("{dir}/cluster.backup");
-    ctl(&original, 0, &format!("cluster backup {file}"));
+    let key = original.back_up_cluster(&file);
     deploy(&original, &dir, "keep: {daily: 7}");
 
-    let mut spare = Agent::on(shoal_tests::Host::new(), &["--name", "spare", "--restore", &file]);
+    let mut spare = Agent::on(
+        shoal_tests::Host::new(),
+        &["--name", "spare", "--restore", &file, "--recovery-key", &key],
+    );
     let receiver = HttpReceiver::default();
     receiver.listen(&spare.host, 9000);
     spare.restart();

@@ -132,7 +132,8 @@ fn reset_and_restore_work_after_the_record_is_cleared() {
     host.install();
     host.start_agent();
     let first = node_id(&host);
-    host.sh("echo value | ctl secret create kept -; ctl cluster backup /root/backup");
+    host.sh("echo value | ctl secret create kept -");
+    let key = host.sh("ctl backup key; ctl cluster backup /root/backup >&2");
 
     host.sh(r#"systemctl stop shoal; sed -i '1i data-dir = "/srv/typo"' /etc/shoal/agent.toml"#);
     let mistyped = host.try_sh("timeout 20 agent");
@@ -146,7 +147,10 @@ fn reset_and_restore_work_after_the_record_is_cleared() {
     host.sh("systemctl stop shoal; rm -rf /var/lib/shoal");
     let refused = host.try_sh("timeout 20 agent --restore /root/backup");
     assert!(refused.stderr.contains("--forget-data-dir"), "{refused:#?}");
-    host.sh("agent --forget-data-dir; systemd-run -p Type=notify agent --restore /root/backup");
+    host.sh(&format!(
+        "agent --forget-data-dir
+         systemd-run -p Type=notify -E SHOAL_RECOVERY_KEY={key} agent --restore /root/backup"
+    ));
     until("the state is back", || host.ctl(&["secret", "ls"]), |all| all.stdout.contains("kept"));
 }
 
@@ -163,6 +167,23 @@ fn purge_stops_containers_gracefully_and_spares_mounted_volumes() {
          dpkg -r shoal; test ! -e $share/kept; test -e /mnt/saved
          mount --bind /mnt $share
          dpkg -P shoal; test -e /mnt/kept");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn purge_keeps_volumes_for_the_next_installation() {
+    let Some(lab) = SystemLab::new() else { return };
+    let host = &lab.cluster(1, 0)[0];
+    host.sh("ctl run --rm -v db:/data busybox sh -c 'echo row >/data/table'");
+    let purged = host.sh("dpkg -P shoal 2>&1; test ! -e /etc/shoal");
+    assert!(purged.contains("rm -rf /var/lib/shoal"), "{purged}");
+    assert_eq!(host.sh("ls -A /var/lib/shoal | xargs"), "format volumes");
+
+    host.install();
+    host.start_agent();
+    host.import_images();
+    assert_eq!(host.sh("ctl run --rm -v db:/data busybox cat /data/table"), "row");
+    host.sh("ctl volume rm db; dpkg -P shoal; test ! -e /var/lib/shoal");
 }
 
 #[test]

@@ -13,6 +13,29 @@ use shoal_proto::volume::{SINGLE_FILE, drill};
 use super::StartError;
 use crate::node::Node;
 
+/// The file in the data directory that says that a drill has written to the volumes. A purge of the
+/// package keeps it with them.
+const MARKER: &str = "drill";
+
+/// Returns whether the node's volumes have the data of a drill, which may belong to an earlier cluster.
+#[must_use]
+pub fn has_drill_data(node: &Node) -> bool {
+    node.data_dir.join(MARKER).exists()
+}
+
+/// Records that the node runs the tasks of a drill, or that the drill has ended.
+pub(crate) fn set_marker(node: &Node, is_drill: bool) {
+    let marker = node.data_dir.join(MARKER);
+    let result = match (is_drill, marker.exists()) {
+        (true, false) => shoal_files::atomic::write(&marker, "").map_err(std::io::Error::other),
+        (false, true) => std::fs::remove_file(&marker),
+        _ => Ok(()),
+    };
+    if let Err(error) = result {
+        tracing::warn!(%error, "cannot record whether the volumes belong to a drill");
+    }
+}
+
 /// Returns whether the managers ask for isolation. Every peer carries the cluster's setting.
 pub(crate) fn is_requested(peers: &BTreeMap<String, Peer>) -> bool {
     peers.values().next().is_some_and(|peer| peer.isolated)
