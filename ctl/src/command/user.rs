@@ -2,6 +2,7 @@
 
 mod tables;
 
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,7 +10,6 @@ use anyhow::{Context as _, ensure};
 use clap::Subcommand;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
-use shoal_proto::v1::users_client::UsersClient;
 use shoal_proto::v1::{self, LoginMethod};
 
 use super::ListArgs;
@@ -17,7 +17,7 @@ use super::access_flags::{AccessChange, NewAccess};
 use super::token::{GRANTS_HELP, warn_of_git_sources};
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
-use crate::ui::{output, time};
+use crate::ui::{confirm, output, time};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -52,11 +52,19 @@ pub(crate) enum Command {
         change: AccessChange,
     },
     /// Remove users and end their sessions
+    ///
+    /// If a user has created API tokens, asks whether to revoke them. A script must choose.
     #[command(visible_alias = "remove")]
     Rm {
         /// User names
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        /// Revoke the tokens that the users have created, directly or with such a token
+        #[arg(long, conflicts_with = "keep_tokens")]
+        revoke_tokens: bool,
+        /// Keep those tokens, with which the users may still have access
+        #[arg(long)]
+        keep_tokens: bool,
     },
     /// List the sessions of browsers and of ctl
     Sessions {
@@ -77,7 +85,7 @@ pub(crate) enum Command {
 }
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
-    let mut users = UsersClient::new(client.transport());
+    let mut users = client.users.clone();
     match command {
         Command::Invite { name, access, expires } => {
             require_public_url(client).await?;
@@ -113,15 +121,23 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             warn_of_git_sources(&name, &updated.git_sources);
             output::line(name)?;
         }
-        Command::Rm { names } => {
+        Command::Rm { names, revoke_tokens, keep_tokens } => {
+            let chosen = (revoke_tokens || keep_tokens).then_some(revoke_tokens);
             let mut batch = Batch::new();
             for name in names {
-                let removed = users.remove_user(v1::RemoveUserRequest { name }).await;
+                let revoke_tokens = match chosen {
+                    None if std::io::stdin().is_terminal() => {
+                        ask_about_tokens(client, &name).await?
+                    }
+                    chosen => chosen,
+                };
+                let removed =
+                    users.remove_user(v1::RemoveUserRequest { name, revoke_tokens }).await;
                 if let Some(removed) = batch.value(removed) {
                     let removed = removed.into_inner();
                     let user = removed.user.unwrap_or_default();
                     warn_of_git_sources(&user.name, &removed.git_sources);
-                    print_removed(&user)?;
+                    print_removed(&user, revoke_tokens == Some(true))?;
                 }
             }
             return Ok(batch.code);
@@ -163,7 +179,25 @@ fn print_link(link: Option<v1::LoginLink>) -> anyhow::Result<()> {
     output::line(link.base_url + &link.path)
 }
 
-fn print_removed(user: &v1::UserAccount) -> anyhow::Result<()> {
+/// Returns whether to revoke the tokens that the user `name` has created, or `None` if there are none.
+async fn ask_about_tokens(client: &Client, name: &str) -> anyhow::Result<Option<bool>> {
+    let listed = client.users.clone().list_users(v1::ListUsersRequest {}).await?;
+    let mut all = listed.into_inner().users.into_iter();
+    let user = all.find(|user| user.name == name.trim_start_matches("user:")).unwrap_or_default();
+    if user.created_tokens.is_empty() {
+        return Ok(None);
+    }
+
+    confirm::list(&format!("{name} has created these tokens"), user.created_tokens);
+    let question = "Revoke them? That also stops the scripts that use them. [revoke/keep]";
+    match confirm::read_answer(question)?.as_str() {
+        "revoke" | "r" | "yes" | "y" => Ok(Some(true)),
+        "keep" | "k" | "no" | "n" => Ok(Some(false)),
+        _ => anyhow::bail!("canceled"),
+    }
+}
+
+fn print_removed(user: &v1::UserAccount, has_revoked_tokens: bool) -> anyhow::Result<()> {
     let name = &user.name;
     if user.method() == LoginMethod::Oidc {
         output::note(format!(
@@ -177,10 +211,9 @@ fn print_removed(user: &v1::UserAccount) -> anyhow::Result<()> {
     }
 
     if !user.created_tokens.is_empty() {
-        output::note(format!(
-            "warning: the tokens that {name} created still work; run \"ctl token revoke {}\"",
-            user.created_tokens.join(" ")
-        ));
+        let outcome = if has_revoked_tokens { "Revoked" } else { "Kept" };
+        let tokens = user.created_tokens.join(", ");
+        output::note(format!("{outcome} the tokens that {name} created: {tokens}"));
     }
     output::line(name)
 }

@@ -41,9 +41,10 @@ pub(super) fn user_status(error: UserError) -> Status {
             "admin",
         ),
         UserError::InvalidLink => Status::unauthenticated(message),
-        UserError::NotInvited(_) | UserError::NoUser | UserError::NoSession => {
-            Status::failed_precondition(message)
-        }
+        UserError::NotInvited(_)
+        | UserError::HasTokens { .. }
+        | UserError::NoUser
+        | UserError::NoSession => Status::failed_precondition(message),
         UserError::Name(_) | UserError::LinkLifetime | UserError::SessionSelector => {
             Status::invalid_argument(message)
         }
@@ -164,14 +165,23 @@ impl Users for Api {
         &self,
         request: Request<v1::RemoveUserRequest>,
     ) -> Result<Response<v1::RemoveUserResponse>, Status> {
-        let name = request.into_inner().name;
+        let v1::RemoveUserRequest { name, revoke_tokens } = request.into_inner();
         let removed = self.change_token(|store, context, changes| {
             let old = user::find(store, &name).map_err(not_found)?;
-            changes.delete(&Object::Token(Arc::clone(old)));
-            Ok(v1::RemoveUserResponse {
-                user: Some(user::describe(store, old, context.now)),
-                git_sources: left_by_admin(store, old, None),
-            })
+            let mut records = vec![old];
+            match revoke_tokens {
+                None => user::check_no_tokens(store, old, context.now).map_err(user_status)?,
+                Some(true) => records.extend(user::created_tokens(store, old, context.now)),
+                Some(false) => {}
+            }
+
+            let mut git_sources = Vec::new();
+            for record in records {
+                git_sources.extend(left_by_admin(store, record, None));
+                changes.delete(&Object::Token(Arc::clone(record)));
+            }
+            let user = Some(user::describe(store, old, context.now));
+            Ok(v1::RemoveUserResponse { user, git_sources })
         });
         Ok(Response::new(removed.await?.0))
     }
@@ -296,7 +306,17 @@ impl Users for Api {
         let changed = self.change_token(|store, context, changes| {
             let mut discarded = Changes::default();
             let changes = if request.dry_run { &mut discarded } else { changes };
-            oidc::configure(store, context, changes, &request).map_err(oidc_status)
+            let response =
+                oidc::configure(store, context, changes, &request).map_err(oidc_status)?;
+
+            // The caller could not finish the change after removing their own account.
+            let removed =
+                response.removed_users.iter().filter_map(|name| user::find(store, name).ok());
+            let caller = self.login_caller().name;
+            for old in removed.filter(|old| old.identity().is_some() && old.name != caller) {
+                user::check_no_tokens(store, old, context.now).map_err(user_status)?;
+            }
+            Ok(response)
         });
         Ok(Response::new(changed.await?.0))
     }

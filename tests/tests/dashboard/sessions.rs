@@ -228,4 +228,17 @@ fn link_enrolls_one_browser_whose_user_manages_only_their_own_sessions() {
     for event in ["user create", "user update", "api link (name=user:ann, by=user:ann"] {
         assert!(events.contains(event), "{events}");
     }
+
+    for (name, flag, code) in [("cy", "--revoke-tokens", 1), ("di", "--keep-tokens", 0)] {
+        let link = leader.must(&["user", "invite", name, "--role", "admin"]);
+        let admin = redeem(leader, &link).unwrap().credential();
+        let create = ["token", "create", "-q", name, "--role", "admin"];
+        let token = leader.ctl_with_token(&admin, &create).stdout;
+        let use_token = || leader.ctl_with_token(token.trim(), &["token", "whoami"]).code;
+
+        let refusal = leader.expect_exit(1, &["user", "rm", "--yes", name]).stderr;
+        assert!(refusal.contains(flag) && use_token() == 0, "{refusal}");
+        leader.must(&["user", "rm", name, flag]);
+        assert_eq!(use_token(), code, "{flag}");
+    }
 }

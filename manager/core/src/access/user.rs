@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_proto::TokenId;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{Access, LoginMethod, StoredUser, UserAccount};
 
 use super::session;
@@ -48,6 +49,12 @@ pub enum UserError {
          from a device on which you are logged in"
     )]
     InvalidLink,
+    #[error(
+        "user {user} has created tokens that still work: {names}; run \"ctl user rm {user}\" with \
+         --revoke-tokens or --keep-tokens",
+        names = .tokens.join(", ")
+    )]
+    HasTokens { user: String, tokens: Vec<String> },
     #[error("name either a session or a user")]
     SessionSelector,
     #[error(transparent)]
@@ -140,16 +147,49 @@ pub fn check_invited(user: &Token) -> Result<(), UserError> {
     }
 }
 
+/// Returns the unexpired API tokens that `user` has created, directly or with such a token.
+#[must_use]
+pub fn created_tokens<'a>(store: &'a Store, user: &Token, now: SystemTime) -> Vec<&'a Arc<Token>> {
+    let mut created: Vec<&Arc<Token>> = Vec::new();
+    // A token that is older than its creator comes from an earlier token of the same name. A user
+    // who was removed and has returned is still the same person.
+    let mut creators = vec![(user.author_name(), 0)];
+    while let Some((creator, since)) = creators.pop() {
+        for token in store.tokens().filter(|token| token.user.is_none()) {
+            if token.created_by == creator && token.meta.created_version > since {
+                creators.push((token.author_name(), token.meta.created_version));
+                created.push(token);
+            }
+        }
+    }
+
+    created.retain(|token| token.expires_at.is_none_or(|expiry| system_time(&expiry) > now));
+    created.sort_by(|left, right| left.name.cmp(&right.name));
+    created
+}
+
+/// Checks that `user` leaves no token behind about which nobody has decided.
+///
+/// # Errors
+/// Fails if the user has [created tokens](created_tokens).
+pub fn check_no_tokens(store: &Store, user: &Token, now: SystemTime) -> Result<(), UserError> {
+    let tokens = token_names(store, user, now);
+    if tokens.is_empty() {
+        return Ok(());
+    }
+    Err(UserError::HasTokens { user: user.short_name().to_owned(), tokens })
+}
+
+fn token_names(store: &Store, user: &Token, now: SystemTime) -> Vec<String> {
+    created_tokens(store, user, now).iter().map(|token| token.name.clone()).collect()
+}
+
 /// Returns a user as the API shows it.
 #[must_use]
 pub fn describe(store: &Store, user: &Token, now: SystemTime) -> UserAccount {
     let used = session::live(user, now).filter_map(|session| session.used_at);
-    let created = |is_user: bool| {
-        let all = store
-            .tokens()
-            .filter(|record| record.created_by == user.name && record.user.is_some() == is_user);
-        all.map(|record| record.short_name().to_owned()).collect::<Vec<_>>()
-    };
+    let invited =
+        store.tokens().filter(|record| record.created_by == user.name && record.user.is_some());
 
     UserAccount {
         name: user.short_name().to_owned(),
@@ -161,8 +201,8 @@ pub fn describe(store: &Store, user: &Token, now: SystemTime) -> UserAccount {
         sessions: session::live(user, now).count() as u32,
         used_at: used.max_by_key(|time| time.seconds),
         link_expires_at: link::usable(store, user, now).and_then(|link| link.expires_at),
-        created_tokens: created(false),
-        invited_users: created(true),
+        created_tokens: token_names(store, user, now),
+        invited_users: invited.map(|record| record.short_name().to_owned()).collect(),
     }
 }
 

@@ -116,3 +116,27 @@ fn link_for_another_user_ends_with_the_admin_role_of_its_issuer() {
     cluster.put(viewer);
     assert!(!redeem(&mut cluster, &code, 3) && !redeem(&mut removed, &code, 3));
 }
+
+#[test]
+fn tokens_of_a_user_include_those_of_their_tokens_and_none_that_has_expired() {
+    let mut cluster = team();
+    let past = Some(shoal_proto::api::time::timestamp(cluster.now - DAY));
+    for (name, creator, expires_at) in [
+        ("older", "token:ci", None),
+        ("ci", "user:ann", None),
+        ("spare", "token:ci", None),
+        ("expired", "user:ann", past),
+        ("heir", "token:expired", None),
+        ("other", "root", None),
+    ] {
+        cluster.commit(|_, context, changes| {
+            let record = new_record(context, name, Access::default());
+            let (name, created_by) = (name.to_owned(), creator.to_owned());
+            changes.create(context, Token { name, created_by, expires_at, user: None, ..record });
+        });
+    }
+
+    let check = |name| check_no_tokens(&cluster.store, &record(&cluster, name), cluster.now);
+    assert!(check("ann").unwrap_err().to_string().contains(": ci, heir, spare;"));
+    assert!(check("bob").is_ok());
+}

@@ -105,8 +105,9 @@ export function RemoveUserDialog({
   const sources = cluster.gitSources.list.filter(
     ({ configuredBy }) => configuredBy === `user:${name}`,
   );
-  const remove = async () => {
-    const { gitSources } = await api.users.removeUser({ name });
+  const remove: SubmitHandler = async (field) => {
+    const revokeTokens = createdTokens.length > 0 ? field("tokens") === "revoke" : undefined;
+    const { gitSources } = await api.users.removeUser({ name, revokeTokens });
     return withRemainingSources(`Removed ${name}`, gitSources);
   };
   return (
@@ -131,9 +132,16 @@ export function RemoveUserDialog({
         <Notice tone="warning">{`They chose the Git repository of ${sources.map(({ stack }) => stack).join(", ")}. Syncing is suspended if they did so as a deployer, and otherwise continues.`}</Notice>
       )}
       {createdTokens.length > 0 && (
-        <Notice tone="warning">
-          {`The tokens that they created keep working: ${createdTokens.join(", ")}. Revoke them on the Tokens page.`}
-        </Notice>
+        <SelectField
+          label="The tokens that they created"
+          name="tokens"
+          required
+          hint={createdTokens.join(", ")}
+        >
+          <option value="">Choose…</option>
+          <option value="revoke">Revoke them, which stops the scripts that use them</option>
+          <option value="keep">Keep them, although {name} may still have them</option>
+        </SelectField>
       )}
       {user.value?.name === `user:${name}` && (
         <Notice tone="warning">You are logged in as this user.</Notice>
