@@ -27,6 +27,7 @@ const RULES: &[Rule] = &[
     conflict::health_test,
     conflict::devices,
     conflict::host_ip,
+    conflict::blank_access_rules,
     reference::dependencies,
     reference::namespace,
     reference::networks,

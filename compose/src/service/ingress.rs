@@ -9,7 +9,7 @@ use shoal_proto::v1::{HttpRoute, PayloadKind, PayloadReference, RouteRateLimit, 
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
 use crate::stack::ProjectIndex;
-use crate::syntax_tree::{Node, Value};
+use crate::syntax_tree::Node;
 use crate::value_error::ValueError;
 
 const KEY: &str = "x-shoal-ingress";
@@ -24,7 +24,6 @@ pub(super) fn read(
 }
 
 fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Option<HttpRoute> {
-    report_blank_checks(path, node, log);
     let mut section = Section::new(path, node);
     let secret = |key: &str| secret(names, key);
     let prefix = section.text("path").unwrap_or_default();
@@ -80,21 +79,6 @@ fn route(names: &ProjectIndex<'_>, path: &str, node: &Node, log: &mut Log) -> Op
         }
     }
     Some(route)
-}
-
-/// Reports the access checks whose key has no value, as when its block is commented out.
-fn report_blank_checks(path: &str, route: &Node, log: &mut Log) {
-    for key in ["allow", "basic_auth", "forward_auth"] {
-        let is_empty_list = |node: &Node| matches!(&node.value, Value::List(all) if all.is_empty());
-        // `Node::get` treats null as missing, so look for the key in the mapping itself.
-        let has_key = route.as_map().is_some_and(|map| map.get(key).is_some());
-        let is_blank = route.get(key).is_none_or(is_empty_list);
-        if has_key && is_blank {
-            let message =
-                format!("{path}: {key} has no value and protects nothing; set or remove it");
-            log.error(route.location, message);
-        }
-    }
 }
 
 fn tls_mode(text: &str) -> Result<RouteTls, ValueError> {

@@ -173,6 +173,21 @@ pub(super) fn devices(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) 
     }
 }
 
+/// Reports the access rules of routes whose key has no value, as when its block is commented out.
+pub(super) fn blank_access_rules(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
+    let is_empty_list = |node: &Node| matches!(&node.value, Value::List(all) if all.is_empty());
+    for route in service.get("x-shoal-ingress").map(Node::as_list).unwrap_or_default() {
+        for key in ["allow", "basic_auth", "forward_auth"] {
+            // `Node::get` treats null as missing, so look for the key in the mapping itself.
+            let has_key = route.as_map().is_some_and(|map| map.get(key).is_some());
+            if has_key && route.get(key).is_none_or(is_empty_list) {
+                let rule = "has no value and protects nothing; set or remove it";
+                log.error(route.location, format!("{at}.x-shoal-ingress: {key} {rule}"));
+            }
+        }
+    }
+}
+
 pub(super) fn host_ip(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     for port in service.get("ports").map(Node::as_list).unwrap_or_default() {
         let Some(node) = port.get("host_ip") else { continue };

@@ -113,7 +113,7 @@ impl StackChange {
         changes: &mut Changes,
     ) -> Result<DeploySummary, Status> {
         match self {
-            Self::Deploy(request) => decide_deploy(store, request, context, changes),
+            Self::Deploy(request) => decide_deploy(store, request, consent, context, changes),
             Self::Rollback { target, expected, request, .. } => {
                 check_revision(store, self.stack(), Some(*expected))?;
                 decide_rollback(store, target, *expected, request, consent, context, changes)
@@ -126,10 +126,11 @@ impl StackChange {
 fn decide_deploy(
     store: &Store,
     request: &DeployStackRequest,
+    consent: Consent,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<DeploySummary, Status> {
-    let summary = deploy::decide_deploy(store, request, context, changes)
+    let summary = deploy::decide_deploy(store, request, consent, context, changes)
         .map_err(|error| request_status(request, error))?;
     stack_size::check_growth(store, changes)?;
 
@@ -318,6 +319,7 @@ impl Api {
         let volumes = change.image_volumes(&images);
         let committed = api.change_with_warnings(volumes, |store, context, changes| {
             let (mut summary, undo) = self.decide_stack(store, &change, context, changes)?;
+            self.check_stack_data(store, (&change, &images), &mut summary, context, changes)?;
             summary.warnings.extend(images.record(store, changes));
             self.update_git_source(store, &change, &mut summary, context, changes)?;
             Ok((summary, undo))
@@ -359,6 +361,28 @@ impl Api {
         let undo =
             stack::commit(store, commit, &summary, context, changes).map_err(conflict_status)?;
         Ok((summary, undo))
+    }
+
+    /// Runs [`Self::check_data`] for a deploy or rollback, and adds its messages to `summary`.
+    pub(super) fn check_stack_data(
+        &self,
+        store: &Store,
+        (change, images): (&StackChange, &FoundImages),
+        summary: &mut DeploySummary,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<(), Status> {
+        let choice = match change {
+            StackChange::Deploy(request) => request.volume_replicas(),
+            // A rollback returns to replicas that have run together.
+            StackChange::Rollback { .. } => shoal_proto::v1::VolumeReplicas::Shared,
+        };
+        let messages = self.check_data(store, images, choice, context, changes)?;
+        deploy::check_orphaned_writers(store, &images.volumes, &summary.orphaned, changes)
+            .map_err(deploy_status)?;
+        summary.warnings.extend(messages.warnings);
+        summary.notes.extend(messages.notes);
+        Ok(())
     }
 
     /// Records a deploy with the stack's Git source, if it has one. A rollback suspends the source.
@@ -417,6 +441,7 @@ impl Api {
             let mut changes = Changes::default();
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
             let (mut summary, _) = api.decide_stack(&store, &change, context, &mut changes)?;
+            api.check_stack_data(&store, (&change, &images), &mut summary, context, &mut changes)?;
             summary.warnings.extend(images.record(&store, &mut changes));
             api.check_changes(&store, &mut changes)?;
             let verdict = api.review(&store, &changes, change.image_volumes(&images))?;

@@ -21,7 +21,8 @@ const MAX_DETAILS: usize = 200;
 impl ConsequenceKind {
     /// Returns every kind except [`Self::Unspecified`].
     pub fn all() -> impl Iterator<Item = Self> {
-        (1_i32..).map_while(|number| Self::try_from(number).ok())
+        // Numbers can be reserved, and a consent has 64 bits.
+        (1_i32..64).filter_map(|number| Self::try_from(number).ok())
     }
 }
 

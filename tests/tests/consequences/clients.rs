@@ -40,8 +40,8 @@ fn check_docker_api(docker: &DockerCli) {
     }
 
     let published = update(docker, "service update -d --publish-add 8080:80 wiki_web");
-    assert_eq!(published.code, 0, "{published:?}");
-    assert!(published.stderr.contains("wiki.lan"), "{published:?}");
+    assert_ne!(published.code, 0, "{published:?}");
+    assert!(published.stderr.contains("--accept bypassed-route"), "{published:?}");
 }
 
 #[test]

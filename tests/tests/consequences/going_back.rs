@@ -40,7 +40,7 @@ fn rollback_keeps_a_site_closed_and_is_not_undone_by_a_second() {
     expect(manager, 0, "stack rollback app --accept rolled-back-revision", "");
 
     let publish = "service update -d --publish-add 8080:8000 app_web";
-    expect(manager, 0, publish, "bypasses the access rules of app.lan");
+    expect(manager, 1, publish, "bypasses the access rules of app.lan");
 }
 
 #[test]

@@ -59,7 +59,8 @@ pub(crate) fn warn_of_bypasses(spec: &ServiceSpec, service: &Section<'_>, log: &
 fn exposes(published: &PortSpec, port: u32) -> bool {
     published.protocol() == PortProtocol::Tcp
         && port.checked_sub(published.target_port).is_some_and(|at| at <= published.extra_ports)
-        && !published.host_ip.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        // A deploy binds a port without an address to loopback.
+        && published.host_ip.parse::<IpAddr>().is_ok_and(|address| !address.is_loopback())
 }
 
 /// Returns whether `other` admits anyone to all the paths that tasks receive from `protected`.
@@ -126,8 +127,9 @@ mod tests {
     #[test]
     fn other_ways_to_protected_pages_cause_a_warning() {
         for (rest, is_bypass) in [
-            ("ports: ['8080:80']", true),
-            ("ports: ['8080:81']", false),
+            ("ports: ['0.0.0.0:8080:80']", true),
+            ("ports: ['8080:80']", false),
+            ("ports: ['0.0.0.0:8080:81']", false),
             ("- b.lan:80", true),
             ("- {host: a.lan, path: /open, port: 80, strip_prefix: true}", true),
             ("- a.lan:80", false),

@@ -4,14 +4,17 @@
 
 mod backup;
 mod backup_causes;
+mod bypass;
 mod disk;
 mod edge;
 mod effects;
+mod encryption;
 mod git_source;
 mod host;
 mod image;
 mod mirror;
 mod operation;
+mod project_file;
 mod service;
 mod stack;
 mod volume;
@@ -117,6 +120,8 @@ pub(super) fn scan(
     scan.nodes(unreachable);
     scan.edge_nodes();
     scan.floating_addresses();
+    scan.bypassed_routes();
+    scan.encryption();
     for service in store.services().filter(|service| !service.removing && !service.is_stopped()) {
         if !finished_work::is_canceled(store, service) {
             scan.service(service, &routes, interruptions);

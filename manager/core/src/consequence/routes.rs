@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::ServiceId;
 
 use super::{Kind, Origin, Review};
+use crate::rules::ingress::access::bypass::{self, Bypass, BypassConsent};
 use crate::rules::ingress::access::{self, CurrentRules};
 use crate::store::Service;
 
@@ -37,7 +38,11 @@ fn lost_rules(review: &mut Review<'_>) {
 
         let remaining = services.into_iter().filter(|service| !service.removing);
         let restored: Vec<_> = remaining.map(|service| &*service.spec).collect();
-        for lost in current.lost(&restored) {
+        let lost = match review.request.origin {
+            Origin::Deploy | Origin::GitSync | Origin::Edit => current.removed(&restored),
+            _ => current.lost(&restored),
+        };
+        for lost in lost {
             review.add(Kind::PublicRoute, &lost.address, &lost.to_string());
         }
     }
@@ -54,13 +59,45 @@ fn bypassed_rules(review: &mut Review<'_>) {
         }
     }
 
-    for (route, name) in access::bypassed_routes(review.after, services) {
-        let description = format!(
-            "publishes port {} of service {name}, which bypasses the access rules of {}; remove the \
-             published port, because the route does not need it",
-            route.port,
-            access::address(&route.host, &route.path)
-        );
-        review.add(Kind::BypassedRoute, name, &description);
+    let Review { before, after, .. } = *review;
+    let mut by_owner: BTreeMap<_, Vec<&Service>> = BTreeMap::new();
+    for service in services {
+        by_owner.entry(service.stack.ok_or(service.id)).or_default().push(service);
+    }
+
+    for written in by_owner.into_values() {
+        let bypasses = bypass::among(&access::stack_members(after, written[0]));
+        if bypasses.is_empty() {
+            continue;
+        }
+
+        let mut members = access::stack_members(before, written[0]);
+        if written[0].stack.is_none() {
+            members = Vec::from_iter(before.service(written[0].id).map(|old| &**old));
+        }
+        let earlier = bypass::among(&members);
+        for bypass in bypasses {
+            let is_written = written.iter().any(|service| service.spec.name == bypass.service);
+            let old = earlier.iter().find(|old| old.is_same_port(&bypass));
+            if is_written || old.is_none() {
+                report_bypass(review, &bypass, old);
+            }
+        }
+    }
+}
+
+/// Reports `bypass`, which was `old` before the change. It needs consent only once.
+fn report_bypass(review: &mut Review<'_>, bypass: &Bypass, old: Option<&Bypass>) {
+    let Bypass { service, backend_port, route, consent, .. } = bypass;
+    let description = format!(
+        "publishes port {backend_port} of service {service}, which bypasses the access rules of \
+         {route}; remove the published port, because the route does not need it"
+    );
+
+    let was_accepted = old.is_some_and(|old| old.consent != BypassConsent::Missing);
+    if *consent == BypassConsent::Address || was_accepted {
+        review.suspected.insert(description);
+    } else {
+        review.add(Kind::BypassedRoute, service, &description);
     }
 }

@@ -68,8 +68,8 @@ pub fn decision(kind: Kind, origin: Origin) -> Decision {
     #[rustfmt::skip]
     let [deploy, git_sync, edit, rollback, automatic, restore, clone, image_update] = match kind {
         //                           deploy git   edit  back  auto  restore clone image
-        // Removing a rule from the files or by a flag is deliberate.
-        Kind::PublicRoute =>        [No,    No,   No,   Ask,  Ask,  Ask,    No,   No],
+        // The files may be an older checkout, or lack a rule that was added in the dashboard.
+        Kind::PublicRoute =>        [Ask,   Ask,  Ask,  Ask,  Ask,  Ask,    No,   No],
         // As for secrets: a restore returns to the values that match its data, and an automatic
         // rollback reverts only what the failed deploy changed.
         Kind::RevertedVariable =>   [No,    No,   No,   Ask,  No,   Warn,   No,   No],
@@ -89,12 +89,12 @@ pub fn decision(kind: Kind, origin: Origin) -> Decision {
         Kind::RolledBackRevision => [No,    No,   No,   Ask,  No,   No,     No,   No],
         // An automatic rollback and an image update keep manual changes.
         Kind::UndoneChange =>       [Warn,  Ask,  No,   Warn, No,   Warn,   No,   No],
-        Kind::BypassedRoute =>      [Warn,  Warn, Warn, Warn, No,   Warn,   No,   No],
-        Kind::NestedVolume =>       [Warn,  Warn, Warn, No,   No,   No,     No,   No],
+        // Going back leaves out a port that would bypass a current rule.
+        Kind::BypassedRoute =>      [Ask,   Ask,  Ask,  Warn, No,   Warn,   No,   No],
         Kind::OmittedData =>        [No,    No,   Warn, No,   No,   Warn,   No,   No],
         // Going back keeps the current mirrors and backup policies.
         Kind::MirrorRemoval =>      [Ask,   Ask,  No,   No,   No,   No,     No,   No],
-        Kind::BackupRemoval =>      [Warn,  Ask,  No,   No,   No,   No,     No,   No],
+        Kind::BackupRemoval =>      [Ask,   Ask,  No,   No,   No,   No,     No,   No],
         // Only a sync keeps the digest of an unchanged name while it has more access.
         Kind::DeployerImage =>      [No,    Ask,  No,   No,   No,   No,     No,   No],
         Kind::LostSource =>         [No,    No,   Ask,  No,   No,   No,     No,   No],

@@ -76,8 +76,9 @@ mod tests {
         labels.insert("traefik.enable".to_owned(), "true".to_owned());
 
         let request = DeployStackRequest { spec: Some(spec), ..Default::default() };
-        let (summary, changes) = cluster
-            .propose(|store, context, changes| decide_deploy(store, &request, context, changes));
+        let (summary, changes) = cluster.propose(|store, context, changes| {
+            decide_deploy(store, &request, Default::default(), context, changes)
+        });
         cluster.apply(changes);
         summary.unwrap().warnings.iter().any(|warning| warning.contains("traefik.*"))
     }

@@ -1,7 +1,8 @@
 //! Turns a deploy request into changes. Deploys and their plans share this path.
 
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::stable_hash;
-use shoal_proto::v1::{DeployStackRequest, GitSourceSpec, StackSpec};
+use shoal_proto::v1::{ConsequenceKind, DeployStackRequest, GitSourceSpec, StackSpec};
 
 use super::{
     DeployError, DeploySummary, WriterOptions, apply_mirrors, check_writers, deploy_stack,
@@ -10,6 +11,7 @@ use super::{
 use crate::clock_random::Context;
 use crate::image::registry_auth;
 use crate::rules::cutover::{self, CutoverError};
+use crate::rules::ingress::access::bypass;
 use crate::store::{Changes, Store};
 
 /// Prefix of [`StackSpec::source`] in the deploys of a Git source.
@@ -37,11 +39,13 @@ pub enum RequestError {
 pub fn decide_deploy(
     store: &Store,
     request: &DeployStackRequest,
+    consent: Consent,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<DeploySummary, RequestError> {
     let spec = request.spec.as_ref().ok_or(RequestError::MissingSpec)?;
-    let merged = merge_with_deployed(store, request, spec)?;
+    let mut merged = merge_with_deployed(store, request, spec)?;
+    merged.warnings.extend(confine_ports(store, &mut merged.spec, consent));
     let mut summary = deploy_stack(store, merged.spec, request.prune, context, changes)?;
 
     if request.git_sync != 0 {
@@ -84,6 +88,16 @@ fn merge_with_deployed(
     let warnings = keep_followed_images(store, request, &mut spec);
     notes.extend(keep_rotated_secrets(store, &mut spec, request.secrets())?);
     Ok(MergedSpec { spec, warnings, notes })
+}
+
+/// Keeps the ports of `spec` from bypassing its routes. Returns a warning for each port that it changes.
+fn confine_ports(store: &Store, spec: &mut StackSpec, consent: Consent) -> Vec<String> {
+    let stack = store.stack_by_name(&spec.name);
+    let deployed = stack.into_iter().flat_map(|stack| store.stack_services(stack.id));
+    let deployed = Vec::from_iter(deployed.map(|service| &**service));
+
+    let mut specs = Vec::from_iter(spec.services.iter_mut().flat_map(|service| &mut service.spec));
+    bypass::confine(&deployed, &mut specs, consent.covers(ConsequenceKind::BypassedRoute))
 }
 
 fn writer_options(request: &DeployStackRequest) -> WriterOptions {

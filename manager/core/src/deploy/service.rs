@@ -83,6 +83,7 @@ pub fn create_service(
 
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
+    access::bypass::record_edit(store, None, &mut spec);
 
     let id = ServiceId::from_random(context.bits());
     let name = spec.name.clone();
@@ -117,11 +118,13 @@ pub fn update_service(
     validate::service(&spec, context.now)?;
     let stack = service.stack.and_then(|id| store.stack(id)).map(Arc::as_ref);
     validate::image_update_policy(stack, &spec)?;
+    super::clone_overrides::follow_outbound_label(stack, &mut spec);
     super::upgrade_gate::check(store, &spec)?;
     validate::immutable_fields(service, &spec)?;
 
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
+    access::bypass::record_edit(store, Some(service), &mut spec);
 
     let mut new = revision::with_spec(store, service, spec, "updated", context);
     if new.service.spec.mode != service.spec.mode {

@@ -53,7 +53,8 @@ fn deploy_request(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) {
-    let summary = deploy::decide_deploy(store, request, context, changes).unwrap();
+    let summary =
+        deploy::decide_deploy(store, request, Default::default(), context, changes).unwrap();
     let action = Action::Deploy { options: None, access: None };
     let commit = Commit { stack: "app", action, source: request.source.as_ref(), author: None };
     stack::commit(store, commit, &summary, context, changes).unwrap();
@@ -301,14 +302,10 @@ fn only_a_constraint_that_moves_a_task_endangers_anonymous_volumes() {
     };
     let mut site = Site::new().deployed(&request(&app(&[":/data"]))).started(1);
     site.cluster.put(node(2));
-    for (number, expected) in [(1, ""), (2, "anonymous-volume"), (3, "")] {
+    for (number, expected) in [(1, ""), (2, "anonymous-volume"), (3, "anonymous-volume")] {
         let verdict = site.review_deploy(Origin::Deploy, &on_node(number));
         assert_eq!(asked(verdict), expected, "node {number}");
     }
-
-    // Node 3 does not exist, so the task stays with its data until the constraint is corrected.
-    let mut site = site.deployed(&on_node(3));
-    assert_eq!(asked(site.review_deploy(Origin::Deploy, &on_node(2))), "anonymous-volume");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::consequence::Origin;
 use crate::consequence::data::tests::{Site, app, asked, request};
 
 #[test]
-fn removed_backup_policy_warns_a_user_once_and_holds_a_commit() {
+fn removed_backup_policy_needs_consent() {
     let plain = request(&app(&["app_data:/data"]));
     let mut site = Site::new().deployed(&plain);
     assert!(site.review_deploy(Origin::Deploy, &plain).warnings.is_empty());
@@ -16,7 +16,6 @@ fn removed_backup_policy_warns_a_user_once_and_holds_a_commit() {
     std::sync::Arc::make_mut(&mut stack.spec).volumes[0].backup = Some(BackupPolicy::default());
     site.cluster.put(stack);
 
-    let warnings = site.review_deploy(Origin::Deploy, &plain).accept().unwrap();
-    assert_eq!(warnings, ["this deploy removes the backup policy of volume app_data"]);
+    assert_eq!(asked(site.review_deploy(Origin::Deploy, &plain)), "backup-removal");
     assert_eq!(asked(site.review_deploy(Origin::GitSync, &plain)), "backup-removal");
 }

@@ -1,8 +1,9 @@
 //! Tests of kept, lost and bypassed access rules.
 
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
-    HttpRoute, PayloadReference, PayloadSpec, PortProtocol, PortSpec, SecretChoice, StackPayload,
-    StackSpec,
+    DeployStackRequest, HttpRoute, PayloadReference, PayloadSpec, PortProtocol, PortSpec,
+    SecretChoice, ServiceSpec, StackPayload, StackSpec,
 };
 
 use super::*;
@@ -286,53 +287,120 @@ fn question_lists_every_route_that_consent_opens() {
     assert_eq!(fixture.roll_back_web(SecretChoice::Unspecified).asked, [Kind::PublicRoute; 2]);
 }
 
-#[test]
-fn deploy_removes_a_rule_without_a_question() {
-    let outcome =
-        Fixture::new(&[app(&[restricted()])]).deploy(Origin::Deploy, &app(&[route("a.lan")]), None);
-    assert!(outcome.asked.is_empty() && outcome.messages.is_empty(), "{outcome:?}");
+fn edit_web(fixture: &mut Fixture, edit: impl FnOnce(&mut ServiceSpec)) -> Outcome {
+    fixture.change(Origin::Edit, |store, context, changes| {
+        let web = store.service_by_name("app_web").unwrap();
+        let mut spec = (*web.spec).clone();
+        edit(&mut spec);
+        deploy::update_service(store, web, 0, spec, context, changes).unwrap();
+        Vec::new()
+    })
 }
 
 #[test]
-fn published_port_of_a_restricted_route_causes_a_warning() {
-    for (served, published, warns) in [
-        (restricted(), port(8080), true),
-        (route("a.lan"), port(8080), false),
-        (restricted(), PortSpec { target_port: 22, ..port(8080) }, false),
-        (restricted(), PortSpec { host_ip: "127.0.0.1".to_owned(), ..port(8080) }, false),
-        (restricted(), PortSpec { protocol: PortProtocol::Udp.into(), ..port(8080) }, false),
+fn removing_a_rule_needs_consent_and_editing_it_does_not() {
+    let allowing = |range: &str| HttpRoute { allow: vec![range.to_owned()], ..route("a.lan") };
+    let at = |path: &str, route| HttpRoute { path: path.to_owned(), ..route };
+    let site = || route("a.lan");
+    for (current, next, asks) in [
+        (vec![restricted()], vec![site()], true),
+        (vec![restricted()], vec![allowing("0.0.0.0/0")], true),
+        (vec![restricted()], vec![route("b.lan")], true),
+        (vec![restricted()], vec![restricted(), at("/hook", site())], true),
+        (vec![site(), at("/admin", restricted())], vec![site()], true),
+        (vec![restricted()], vec![allowing("192.0.2.0/24")], false),
+        (vec![restricted()], vec![HttpRoute { host: "b.lan".to_owned(), ..restricted() }], false),
+        (vec![restricted()], vec![restricted()], false),
+        (vec![restricted()], vec![], false),
+        (vec![site()], vec![restricted()], false),
     ] {
-        let closed = app(&[served]);
-        let mut open = closed.clone();
-        declared(&mut open, "web").ports = vec![published.clone()];
-
-        let mut outcomes = Vec::new();
-        for origin in [Origin::Deploy, Origin::GitSync] {
-            outcomes.push(Fixture::new(&[]).deploy(origin, &open, None));
+        let deployed = Fixture::new(&[app(&current)]);
+        let deploy = |origin| deployed.clone().deploy(origin, &app(&next), None);
+        let edited = edit_web(&mut deployed.clone(), |spec| spec.routes.clone_from(&next));
+        for outcome in [deploy(Origin::Deploy), deploy(Origin::GitSync), edited] {
+            assert_eq!(
+                outcome.asked,
+                Vec::from_iter(asks.then_some(Kind::PublicRoute)),
+                "{next:?}"
+            );
         }
-        let mut moved = open.clone();
-        declared(&mut moved, "web").ports[0].published_port = 8081;
-        for origin in [Origin::Rollback, Origin::Restore] {
-            outcomes.push(Fixture::new(&[open.clone(), moved.clone()]).roll_back(origin, 1, false));
-        }
-        let mut fixture = Fixture::new(&[closed]);
-        outcomes.push(fixture.change(Origin::Edit, |store, context, changes| {
-            let web = store.service_by_name("app_web").unwrap();
-            let mut spec = (*web.spec).clone();
-            spec.ports = vec![published];
-            deploy::update_service(store, web, 0, spec, context, changes).unwrap();
-            Vec::new()
-        }));
-        for outcome in outcomes {
-            let has_warning = outcome.messages.contains("bypasses the access rules of a.lan");
-            assert_eq!(has_warning, warns, "{outcome:?}");
-        }
-
-        let scaled = fixture.change(Origin::Edit, |store, context, changes| {
-            let web = store.service_by_name("app_web").unwrap();
-            deploy::scale_service(store, web, 2, context, changes).unwrap();
-            Vec::new()
-        });
-        assert_eq!(scaled.messages, "");
     }
+
+    let protected = Fixture::new(&[app(&[restricted()])]);
+    assert!(protected.clone().deploy(Origin::Deploy, &with_password(), None).asked.is_empty());
+    let published = protected.clone().deploy(Origin::Deploy, &with_port(&[], port(8080)), None);
+    assert_eq!(published.asked, [Kind::PublicRoute]);
+}
+
+/// Deploys `spec` as a request does. Returns the questions, and the host address of its port.
+fn request(fixture: &mut Fixture, spec: &StackSpec, consent: Consent) -> (Vec<Kind>, String) {
+    let request = DeployStackRequest { spec: Some(spec.clone()), ..Default::default() };
+    let outcome = fixture.change(Origin::Deploy, |store, context, changes| {
+        deploy::decide_deploy(store, &request, consent, context, changes).unwrap().warnings
+    });
+    let host_ip = fixture.spec("app_web").ports[0].host_ip.clone();
+    assert_eq!(outcome.messages.contains("only on 127.0.0.1"), host_ip == "127.0.0.1");
+    (outcome.asked, host_ip)
+}
+
+#[test]
+fn port_of_a_restricted_route_is_open_only_with_an_address_or_with_consent() {
+    let none = Consent::default();
+    let plain = with_port(&[restricted()], port(8080));
+    let explicit = with_port(&[restricted()], PortSpec { host_ip: "0.0.0.0".into(), ..port(8080) });
+    let confined = (Vec::new(), "127.0.0.1".to_owned());
+
+    let fixture = &mut Fixture::new(&[with_port(&[route("a.lan")], port(8080))]);
+    assert_eq!(request(fixture, &plain, none), confined);
+    assert_eq!(request(fixture, &explicit, none), (Vec::new(), "0.0.0.0".to_owned()));
+    assert_eq!(request(fixture, &plain, none), confined);
+
+    // The fixture reviews without consent, so it shows the question that the consent answers.
+    let accepted = request(fixture, &plain, none.with(Kind::BypassedRoute));
+    assert_eq!(accepted, (vec![Kind::BypassedRoute], String::new()));
+    assert_eq!(request(fixture, &plain, none), (Vec::new(), String::new()));
+    assert_eq!(request(fixture, &with_port(&[restricted()], port(8081)), none), confined);
+
+    for harmless in [
+        PortSpec { target_port: 22, ..port(8080) },
+        PortSpec { protocol: PortProtocol::Udp.into(), ..port(8080) },
+    ] {
+        let spec = with_port(&[restricted()], harmless);
+        assert_eq!(request(&mut Fixture::new(&[]), &spec, none), (Vec::new(), String::new()));
+    }
+    let range = with_port(&[restricted()], PortSpec { extra_ports: 5, ..port(8080) });
+    assert_eq!(request(&mut Fixture::new(&[]), &range, none).0, [Kind::BypassedRoute]);
+}
+
+#[test]
+fn existing_bypass_stays_open_and_is_asked_about_once() {
+    let open = with_port(&[restricted()], port(8080));
+    let fixture = &mut Fixture::new(std::slice::from_ref(&open));
+    let consent = |fixture: &Fixture| {
+        bypass::among(&[fixture.cluster.store.service_by_name("app_web").unwrap()])[0].consent
+    };
+    assert!(edit_web(fixture, |spec| spec.sticky = true).asked.is_empty());
+    assert_eq!(consent(fixture), BypassConsent::Missing);
+
+    for asked in [vec![Kind::BypassedRoute], Vec::new()] {
+        assert_eq!(request(fixture, &open, Consent::default()), (asked, String::new()));
+        assert_eq!(consent(fixture), BypassConsent::Recorded);
+    }
+}
+
+#[test]
+fn edit_that_starts_a_bypass_needs_consent() {
+    let mut fixture = Fixture::new(&[app(&[restricted()])]);
+    let published = edit_web(&mut fixture, |spec| spec.ports = vec![port(8080)]);
+    assert_eq!(published.asked, [Kind::BypassedRoute]);
+    let scaled = fixture.change(Origin::Edit, |store, context, changes| {
+        let web = store.service_by_name("app_web").unwrap();
+        deploy::scale_service(store, web, 2, context, changes).unwrap();
+        Vec::new()
+    });
+    assert!(scaled.asked.is_empty() && scaled.messages.is_empty(), "{scaled:?}");
+
+    let mut fixture = Fixture::new(&[with_port(&[], port(8080))]);
+    let routed = edit_web(&mut fixture, |spec| spec.routes = vec![restricted()]);
+    assert_eq!(routed.asked, [Kind::BypassedRoute]);
 }

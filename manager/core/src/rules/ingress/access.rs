@@ -8,13 +8,13 @@
 //! are restricted, those paths get the rules on the other hosts. No port with a restricted route is
 //! published again, even beside an open host, because clients of that port choose their `Host` header.
 
+pub(crate) mod bypass;
 mod comparison;
 mod layout;
 mod moved_backends;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::spec::route::{AuthUrl, parse_range};
@@ -48,6 +48,19 @@ impl LostRules {
                 "opens {address} to more clients, because its {rules} cannot be kept"
             ),
             auth_url: current.auth_url().filter(|_| restored.forward_auth.is_none()),
+            address,
+        })
+    }
+
+    /// Returns the rules that are lost if a user replaces the route `current` with `next`. A rule may be
+    /// edited, or exchanged for one of another kind.
+    fn removed(address: String, current: &HttpRoute, next: &HttpRoute) -> Option<Self> {
+        let (before, after) = (effective_rules(current), effective_rules(next));
+        let is_exchanged = after.iter().any(|rule| !before.contains(rule));
+        let removed = Vec::from_iter(before.into_iter().filter(|rule| !after.contains(rule)));
+        (!removed.is_empty() && !is_exchanged).then(|| Self {
+            description: format!("opens {address} without its {}", removed.join(" and ")),
+            auth_url: None,
             address,
         })
     }
@@ -111,6 +124,16 @@ impl<'a> CurrentRules<'a> {
             comparison.lost_by_routes().unwrap_or_else(|Exhausted| vec![LostRules::unknown()]);
         lost.extend(comparison.lost_by_ports());
         lost.extend(moved_backends::lost(self, &comparison.next));
+        lost
+    }
+
+    /// Returns the rules that are lost if a user gives the replaced services the specs `next`. A port that
+    /// is published beside a restricted route is a [`bypass`] instead.
+    pub(crate) fn removed(&self, next: &[&ServiceSpec]) -> Vec<LostRules> {
+        let comparison = Comparison::new(self, next);
+        let mut lost =
+            comparison.removed_from_routes().unwrap_or_else(|Exhausted| vec![LostRules::unknown()]);
+        lost.extend(comparison.removed_from_ports());
         lost
     }
 
@@ -195,36 +218,6 @@ pub(crate) fn stack_members<'a>(store: &'a Store, service: &'a Service) -> Vec<&
     }
 }
 
-/// Returns each restricted route in the network namespaces of `services` whose container port is also
-/// published, with the name of a service that publishes it. `services` must be objects of `store`.
-pub(crate) fn bypassed_routes<'a>(
-    store: &'a Store,
-    services: Vec<&'a Service>,
-) -> Vec<(&'a HttpRoute, &'a str)> {
-    let mut by_owner: BTreeMap<_, Vec<&Service>> = BTreeMap::new();
-    for service in services {
-        if !service.spec.ports.is_empty() || service.routes().iter().any(is_restricted) {
-            let owner = service.stack.ok_or(service.id);
-            by_owner.entry(owner).or_default().push(service);
-        }
-    }
-
-    let mut bypassed = Vec::new();
-    for services in by_owner.into_values() {
-        let members = stack_members(store, services[0]).into_iter();
-        let remaining = members.filter(|member| !member.removing);
-        let layout = Layout::new(remaining.map(|member| &*member.spec));
-        let namespaces: BTreeSet<&str> =
-            services.into_iter().map(|service| layout.namespace(&service.spec.name)).collect();
-
-        let mut restricted = layout.restricted_routes();
-        restricted.retain(|(namespace, _), _| namespaces.contains(namespace));
-        let published = layout.take_published(&mut restricted).into_iter();
-        bypassed.extend(published.map(|(routed, publisher)| (routed.route, publisher)));
-    }
-    bypassed
-}
-
 /// Formats a host and a path for messages.
 pub(crate) fn address(host: &str, path: &str) -> String {
     format!("{host}{}", path.trim_end_matches('/'))
@@ -232,6 +225,18 @@ pub(crate) fn address(host: &str, path: &str) -> String {
 
 fn is_restricted(route: &HttpRoute) -> bool {
     route.forward_auth.is_some() || route.basic_auth.is_some() || !route.allow.is_empty()
+}
+
+/// Returns the names of the rules with which `route` refuses some clients.
+fn effective_rules(route: &HttpRoute) -> Vec<&'static str> {
+    let mut ranges = route.allow.iter().map(String::as_str).filter_map(parse_range);
+    let admits_all = route.allow.is_empty() || ranges.any(|range| range.prefix_len() == 0);
+    let rules = [
+        ("forward_auth", route.forward_auth.is_some()),
+        ("basic_auth", route.basic_auth.is_some()),
+        ("allow list", !admits_all),
+    ];
+    rules.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
 }
 
 /// Returns the names of the rules of `current` that `restored` lacks. An earlier auth service or

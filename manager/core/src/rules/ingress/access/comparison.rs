@@ -153,19 +153,51 @@ impl<'a> Comparison<'a> {
         Ok(overlaps.filter_map(|overlap| overlap.lost()).collect())
     }
 
+    /// Returns the rules that a user's new routes remove.
+    pub(super) fn removed_from_routes(&self) -> Result<Vec<LostRules>, Exhausted> {
+        let overlaps = self.new_locations()?.into_iter().chain(self.shared_locations()?);
+        let removed = overlaps.filter_map(|Overlap { host, path, current, restored }| {
+            LostRules::removed(address(host, path), current.route, restored.route)
+        });
+        Ok(removed.collect())
+    }
+
     /// Returns the rules of the protected backends that clients would reach without a route.
     pub(super) fn lost_by_ports(&self) -> Vec<LostRules> {
+        let lost = self.opened_backends().into_iter().filter_map(|(_, address, guard)| {
+            LostRules::between(address, guard, &HttpRoute::default())
+        });
+        lost.collect()
+    }
+
+    /// Returns the rules of the protected backends that move to the host's network, or that are
+    /// published and keep no restricted route.
+    pub(super) fn removed_from_ports(&self) -> Vec<LostRules> {
+        let restricted = self.next.restricted_routes();
+        let mut opened = self.opened_backends();
+        opened.retain(|(backend, ..)| {
+            self.next.is_on_host(*backend) || !restricted.contains_key(backend)
+        });
+
+        let removed = opened.into_iter().filter_map(|(_, address, guard)| {
+            LostRules::removed(address, guard, &HttpRoute::default())
+        });
+        removed.collect()
+    }
+
+    /// Returns the protected backends that clients would reach without a route, each with its
+    /// description and its current route.
+    fn opened_backends(&self) -> Vec<(Backend<'a>, String, &'a HttpRoute)> {
         let published = self.next.ports().filter_map(|(name, port)| self.opened_by(name, port));
         let on_host =
             self.port_guards.keys().copied().filter(|backend| self.next.is_on_host(*backend));
         let opened: BTreeSet<Backend<'a>> = published.chain(on_host).collect();
 
-        let lost = opened.into_iter().filter_map(|backend| {
+        let described = opened.into_iter().filter_map(|backend| {
             let Routed { service, route } = *self.port_guards.get(&backend)?;
-            let address = format!("port {} of service {service}", backend.1);
-            LostRules::between(address, route, &HttpRoute::default())
+            Some((backend, format!("port {} of service {service}", backend.1), route))
         });
-        lost.collect()
+        described.collect()
     }
 
     /// Returns a protected backend that `port` of `service` publishes.
