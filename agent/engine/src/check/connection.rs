@@ -75,7 +75,7 @@ pub(super) async fn on_node(standalone: &StandaloneContainers) -> Vec<Finding> {
 }
 
 async fn lease(standalone: &StandaloneContainers, id: &str) -> anyhow::Result<Probe> {
-    let address = standalone.lease_address(id, None).await?[0].address;
+    let address = standalone.lease_address(id, None, "").await?[0].address;
     standalone.require_network().await?;
     Ok(Probe { id: id.to_owned(), address, dir: standalone.node().files_dir(id) })
 }
@@ -99,6 +99,7 @@ pub fn without_node<'a>(
             id: probe.id.clone(),
             names: Vec::new(),
             service: String::new(),
+            stack: None,
             dns: Vec::new(),
             links: BTreeMap::new(),
             attachments: vec![Attachment {

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1::{
-    ContainerConfig, ContainerNetwork, ContainerRecord, SetContainerNetworksRequest,
+    ContainerConfig, ContainerNetwork, ContainerRecord, ContainerSpec, SetContainerNetworksRequest,
 };
 
 use super::{Attachment, StandaloneContainers, StandaloneError, lock};
@@ -14,17 +15,20 @@ use crate::container;
 impl StandaloneContainers {
     /// Leases an address on a cluster network, or else on the node-local network. The container
     /// must not start before [`Self::require_network`] succeeds. Call [`Self::release_address`]
-    /// even if this fails.
+    /// even if this fails. The container resolves names like the tasks of `stack`, unless that is empty.
     pub(crate) async fn lease_address(
         &self,
         id: &str,
         network: Option<&str>,
+        stack: &str,
     ) -> Result<Vec<Attachment>, StandaloneError> {
         let join = |name: &str| ContainerNetwork {
             network: name.to_owned(),
             ..ContainerNetwork::default()
         };
+        let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
         let config = ContainerConfig {
+            spec: Some(ContainerSpec { labels, ..ContainerSpec::default() }),
             name: format!("build-{}", container::short_id(id)),
             networks: network.map(join).into_iter().collect(),
             ..ContainerConfig::default()

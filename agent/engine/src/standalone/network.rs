@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 
 use shoal_network as net;
 use shoal_proto::net::port::format_range;
+use shoal_proto::spec::label::{CLONE_OFFLINE_LABEL, CLOUD_METADATA_LABEL};
 use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{
     ContainerConfig, ContainerRecord, ContainerSpec, ContainerStatus, NetworkAttachment,
@@ -14,7 +15,7 @@ use shoal_runtime::{Namespace, Namespaces};
 
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock, network_attachment};
 use crate::container::{self, etc_files};
-use crate::node::{LocalNetwork, PortError, Publisher, host_port};
+use crate::node::{LocalNetwork, OutboundRule, PortError, Publisher, host_port};
 
 /// Maximum number of ports that `-P` publishes. An image that exposes tens of thousands would stall
 /// the node's other containers.
@@ -279,6 +280,7 @@ impl StandaloneContainers {
                 id,
                 names: Vec::new(),
                 service: String::new(),
+                stack: record.config().spec.as_ref().and_then(stack_of),
                 dns: Vec::new(),
                 links: BTreeMap::new(),
                 attachments: attached.iter().map(net_attachment).collect(),
@@ -316,6 +318,16 @@ impl StandaloneContainers {
         let config = record.config.unwrap_or_default();
         let spec = config.spec.unwrap_or_default();
 
+        let created_at = record.created_at.and_then(|time| time.try_into().ok());
+        let rule = if spec.labels.contains_key(CLONE_OFFLINE_LABEL) {
+            Some(OutboundRule::Labeled(net::Outbound::Offline))
+        } else if spec.labels.get(CLOUD_METADATA_LABEL).is_some_and(|value| value == "true") {
+            Some(OutboundRule::Labeled(net::Outbound::CloudMetadata))
+        } else {
+            created_at.map(OutboundRule::CreatedAt)
+        };
+        local.outbound.extend(rule.map(|rule| (container.id.clone(), rule)));
+
         let hostname = container::hostname(&container.id, &spec);
         let mut links = container::links(&spec);
         links.extend(config.networks.iter().flat_map(network_attachment::links));
@@ -323,6 +335,7 @@ impl StandaloneContainers {
             id: container.id.clone(),
             names: network_attachment::names(&container.id, &config.name, hostname),
             service: String::new(),
+            stack: stack_of(&spec),
             dns: etc_files::servers(&spec.dns),
             links,
             attachments: attached.iter().map(net_attachment).collect(),
@@ -407,6 +420,12 @@ pub(crate) fn shown_ports(
         ));
     }
     ports
+}
+
+/// Returns the stack that a container acts for. `run --like` copies the label from the service.
+fn stack_of(spec: &ContainerSpec) -> Option<String> {
+    let stack = spec.labels.get(shoal_proto::spec::label::STACK_LABEL);
+    stack.filter(|stack| !stack.is_empty()).cloned()
 }
 
 fn net_attachment(entry: &network_attachment::Attachment) -> net::Attachment {

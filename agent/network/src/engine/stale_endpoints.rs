@@ -238,6 +238,7 @@ mod tests {
             id: "task".into(),
             names: Vec::new(),
             service: service.into(),
+            stack: None,
             dns: Vec::new(),
             links: BTreeMap::new(),
             attachments: vec![Attachment {

@@ -41,6 +41,17 @@ pub struct Desired {
     pub http_backends: Option<OrdSet<SocketAddrV4>>,
     /// Whether containers are denied access to cloud metadata services, except for DNS.
     pub block_cloud_metadata: bool,
+    /// The exceptions for containers on this node, by [`Container::id`].
+    pub outbound: BTreeMap<String, Outbound>,
+}
+
+/// An exception to the destinations that containers can connect to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outbound {
+    /// Only the container's own networks and the node's DNS server.
+    Offline,
+    /// Also cloud metadata services, even if they are blocked.
+    CloudMetadata,
 }
 
 /// Overlay peers and the routes to their containers.
@@ -175,6 +186,8 @@ pub struct Service {
     pub name: String,
     /// Service name without the stack prefix.
     pub short_name: String,
+    /// The hostname that all tasks have. Empty if there is none.
+    pub hostname: String,
     /// Virtual IP on each network. Empty in DNS round-robin mode.
     pub vips: BTreeMap<NetworkId, Ipv4Addr>,
     /// Address of the service's only container on each network. The service's names resolve to it
@@ -348,6 +361,9 @@ pub struct Container {
     pub names: Vec<String>,
     /// Full name of the container's service. Empty for a standalone container.
     pub service: String,
+    /// The stack whose names a standalone container resolves. A task has the stack of its service.
+    #[serde(default)]
+    pub stack: Option<String>,
     /// Upstream DNS servers for external names. If empty, the host's resolvers are used.
     pub dns: Vec<IpAddr>,
     /// Link aliases visible only to this container, mapped to their target names.

@@ -121,6 +121,7 @@ impl Random {
             id: self.name(),
             names: Vec::new(),
             service: self.name(),
+            stack: None,
             dns: Vec::new(),
             links: BTreeMap::new(),
             attachments: vec![Attachment { network, address, aliases: Vec::new() }],

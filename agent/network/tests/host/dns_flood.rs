@@ -103,6 +103,7 @@ async fn apply(engine: &Engine) {
         id: format!("{name}-id"),
         names: vec![name.to_owned()],
         service: String::new(),
+        stack: None,
         dns: Vec::new(),
         links: Default::default(),
         attachments: vec![Attachment { network: network().id, address, aliases: Vec::new() }],

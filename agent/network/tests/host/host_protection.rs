@@ -27,6 +27,7 @@ pub(crate) fn desired() -> Desired {
         id: "one".to_owned(),
         names: vec!["one".to_owned()],
         service: String::new(),
+        stack: None,
         dns: Vec::new(),
         links: Default::default(),
         attachments: vec![attachment],

@@ -183,6 +183,7 @@ impl Assigned {
             id: service.service_id.clone(),
             name: service.name.clone(),
             short_name: service.short_name.clone(),
+            hostname: service.hostname.clone(),
             vips: vips
                 .filter_map(|vip| Some((vip.network_id.clone(), vip.address.parse().ok()?)))
                 .collect(),
@@ -296,6 +297,7 @@ pub(super) fn remote_container(container: &Container) -> net::Container {
         id: container.id.clone(),
         names: container.names.iter().filter(|name| !is_external_name(name)).cloned().collect(),
         service: String::new(),
+        stack: None,
         dns: Vec::new(),
         links: BTreeMap::new(),
         attachments: attachments.map(without_external_aliases).collect(),
@@ -314,6 +316,7 @@ pub(super) fn task_container(task: &Task) -> net::Container {
         id: task.id.clone(),
         names: vec![format!("{}.{}.{}", task.service_name, task.slot, task.id)],
         service: task.service_name.clone(),
+        stack: None,
         dns: dns.unwrap_or_default(),
         links: spec.map(container::links).unwrap_or_default(),
         attachments: attachments.collect(),

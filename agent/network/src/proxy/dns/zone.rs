@@ -36,6 +36,8 @@ pub(super) struct Zones {
 struct Client {
     container: String,
     service: String,
+    /// The stack that a standalone container acts for.
+    acts_for: Option<String>,
     /// Names removed from the container's stack while it was running. It may still use them, so
     /// they must not resolve to another stack.
     removed_names: BTreeSet<String>,
@@ -113,7 +115,7 @@ impl Zones {
         }
 
         let found = self.lookup_in(None, networks, name)?;
-        let is_lost = self.is_lost(client, name);
+        let is_lost = self.is_lost(client, name) || self.is_vacant_slot(client, name);
         if client.stack.is_none() && !is_lost {
             return Some(found);
         }
@@ -132,6 +134,16 @@ impl Zones {
         let mut zones = client.networks.iter().filter_map(|network| self.by_network.get(network));
         client.removed_names.contains(name)
             || former.is_some_and(|stack| zones.any(|zone| zone.has_short_name(stack, name)))
+    }
+
+    /// Returns whether `name`, which the client's stack lacks, is `SERVICE.SLOT` for one of its services.
+    fn is_vacant_slot(&self, client: &Client, name: &str) -> bool {
+        let Some((stack, (service, slot))) = client.stack.as_ref().zip(name.rsplit_once('.'))
+        else {
+            return false;
+        };
+        let mut zones = client.networks.iter().filter_map(|network| self.by_network.get(network));
+        slot.parse::<u64>().is_ok() && zones.any(|zone| zone.has_short_name(stack, service))
     }
 
     /// Returns whether a stack other than the client's uses the network.

@@ -39,6 +39,10 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         service_id: service.id.to_string(),
         name: service.spec.name.clone(),
         short_name: service.short_name.to_string(),
+        hostname: Some(&service.spec.task().container().hostname)
+            .filter(|hostname| !template::has_placeholders(hostname))
+            .cloned()
+            .unwrap_or_default(),
         vips: service.vips.iter().map(Into::into).collect(),
         ports,
         spec_version: service.spec_version,
@@ -47,6 +51,7 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         closed: crate::rules::cutover::of(store, service).is_some(),
         maintenance,
         sticky: service.spec.sticky,
+        cloud_metadata: crate::rules::cloud_metadata::is_allowed_for(service),
         single_container: service.is_single_container(),
         publishes_unready: service
             .spec

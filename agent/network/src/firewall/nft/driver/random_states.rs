@@ -41,6 +41,7 @@ impl RandomStates {
             id: "task".to_owned(),
             names: Vec::new(),
             service: format!("s{}", self.below(6)),
+            stack: None,
             dns: Vec::new(),
             links: Default::default(),
             attachments: vec![Attachment {

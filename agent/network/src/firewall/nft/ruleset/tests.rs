@@ -62,6 +62,7 @@ fn container(id: &str, networks: &[(u8, u8)]) -> Container {
         id: id.to_owned(),
         names: Vec::new(),
         service: String::new(),
+        stack: None,
         dns: Vec::new(),
         links: Default::default(),
         attachments: attachments.collect(),
@@ -115,6 +116,7 @@ fn publishing(ports: Vec<PublishedPort>) -> Desired {
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
     }
 }
@@ -187,6 +189,7 @@ fn generates_rules_for_one_network() {
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
     };
     assert_rules(&desired, "one_network.nft");
@@ -216,6 +219,7 @@ fn dual_stack_network_adds_ipv6_table() {
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
     };
     assert_script(&rules_of("", &desired, &marks).script(), "dual_stack.nft");
@@ -234,6 +238,7 @@ fn isolates_networks() {
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
     };
     assert_rules(&desired, "two_networks.nft");
@@ -354,6 +359,7 @@ fn published_ports_prefer_local_endpoints() {
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
     };
     assert_rules(&desired, "published_ports.nft");
@@ -373,6 +379,7 @@ fn routes_replies_through_forwarding_node() {
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
     };
     assert_script(&rules_of("", &desired, &marks).script(), "other_nodes.nft");
@@ -398,6 +405,7 @@ fn vip_targets_endpoints_on_same_network() {
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
     };
     assert_rules(&desired, "service_vip.nft");
@@ -419,6 +427,7 @@ fn omits_rules_without_endpoints() {
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
     };
     let script = rules(&desired);
@@ -548,6 +557,7 @@ fn script_is_independent_of_input_order() {
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
     };
     let mut second = first.clone();

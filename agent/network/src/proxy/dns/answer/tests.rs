@@ -53,6 +53,7 @@ fn container(id: &str, names: &[&str], networks: &[(&str, [u8; 4])]) -> Containe
         id: id.to_owned(),
         names: names.iter().map(|&name| name.to_owned()).collect(),
         service: String::new(),
+        stack: None,
         dns: Vec::new(),
         links: Default::default(),
         attachments: attachments.collect(),
@@ -85,6 +86,7 @@ fn desired() -> Desired {
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
         overlay: None,
         networks: vec![network("front", 1), network("back", 2), network("other", 3)],
@@ -387,6 +389,7 @@ fn query_many_endpoints(count: u8, payload: Option<u16>, datagram: bool) -> (Mes
         remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
+        outbound: Default::default(),
         allocated: Default::default(),
     };
     let mut request = query("many", RecordType::A);
@@ -619,6 +622,34 @@ fn removed_name_does_not_resolve_to_other_stack() {
     }
     desired.containers[0].id = "next".to_owned();
     assert_eq!(change(&desired), 1, "a new container has no removed names");
+}
+
+#[test]
+fn no_name_leads_a_task_or_a_one_off_container_into_the_other_stack() {
+    let task = |id, slot, last| Endpoint {
+        hostname: "pg".to_owned(),
+        ..endpoint(id, slot, "shared", [10, 9, 0, last])
+    };
+    for own in [vec![task("t1", 1, 11)], Vec::new()] {
+        let expected = Vec::from_iter(own.iter().map(|_| Ipv4Addr::new(10, 9, 0, 11)));
+        let mut desired = two_stacks(own);
+        desired.containers[2].stack = Some("a".to_owned());
+        desired.service_mut("b-db").unwrap().endpoints = vec![task("t2", 1, 12), task("t3", 2, 13)];
+        for id in ["a-db", "b-db"] {
+            desired.service_mut(id).unwrap().hostname = "pg".to_owned();
+        }
+
+        let zones = Zones::from_desired(&desired);
+        for client in [1, 3] {
+            let found =
+                |name| Vec::from_iter(zones.lookup([10, 9, 0, client].into(), name).unwrap().v4);
+            for name in ["db", "sql", "pg", "db.1", "tasks.db"] {
+                assert_eq!(found(name), expected, "{name} for client {client}");
+            }
+            assert!(found("db.2").is_empty());
+            assert_eq!(found("b_db").len(), 2);
+        }
+    }
 }
 
 #[test]

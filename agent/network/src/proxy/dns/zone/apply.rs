@@ -152,6 +152,7 @@ impl Zones {
         let client = || Client {
             container: container.id.clone(),
             service: container.service.clone(),
+            acts_for: container.stack.clone(),
             networks: attachments.iter().map(|attachment| attachment.network.clone()).collect(),
             resolvers: dns.iter().copied().filter(is_allowed).collect(),
             links: links
@@ -190,7 +191,8 @@ impl Zones {
             let names = client.last_stack.iter().filter_map(|stack| lost.get(stack)).flatten();
             let seen = names.filter(|(network, _)| client.networks.contains(network));
             client.removed_names.extend(seen.map(|(_, name)| name.clone()));
-            client.stack = self.stacks.get(&client.service).and_then(|all| all.first().cloned());
+            let of_service = self.stacks.get(&client.service).and_then(|all| all.first());
+            client.stack = of_service.or(client.acts_for.as_ref()).cloned();
             if client.stack.is_some() {
                 client.last_stack.clone_from(&client.stack);
             }

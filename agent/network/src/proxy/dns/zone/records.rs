@@ -22,7 +22,7 @@ pub(super) type Records = MultiMap<String, Record>;
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Zone {
     pub(super) names: Records,
-    /// Short service names by stack. On a shared network they take precedence over other stacks'
+    /// Short service names and hostnames by stack. On a shared network they take precedence over other stacks'
     /// names, even if they have no addresses, so that a container never reaches another stack's
     /// database by mistake.
     pub(super) by_stack: BTreeMap<String, Records>,
@@ -117,6 +117,9 @@ impl Editor<'_> {
     pub(super) fn service(&mut self, service: &ServiceNames, member: &Membership) {
         self.service_names(service, member, member.address);
         self.task_list(service, None);
+        if !service.hostname.is_empty() {
+            self.stack_name(service, &service.hostname, Record::new(NameKind::Container, None));
+        }
         if let Some(vip) = member.vip {
             self.pointer(vip, AddressOwner::Vip, &service.name, "");
         }
@@ -149,12 +152,14 @@ impl Editor<'_> {
         self.short_name(service, &format!("{}.{slot}", service.short_name), record);
         let in_slot = format!("{}.{slot}", service.name);
         let short_id: String = task.chars().take(SHORT_ID_LEN).collect();
-        for name in
-            [&in_slot, &format!("{in_slot}.{task}"), task, &short_id, hostname, container_name]
-        {
+        let record = Record { kind: NameKind::Container, ..record };
+        for name in [&in_slot, &format!("{in_slot}.{task}"), task, &short_id, container_name] {
             if !name.is_empty() {
-                self.name(name, Record { kind: NameKind::Container, ..record });
+                self.name(name, record);
             }
+        }
+        if !hostname.is_empty() {
+            self.short_name(service, hostname, record);
         }
 
         let owner = match (member.is_attached, is_ready) {
@@ -191,6 +196,11 @@ impl Editor<'_> {
     /// Edits a record both in the network's names and in the short names of the service's stack.
     fn short_name(&mut self, service: &ServiceNames, name: &str, record: Record) {
         self.name(name, record);
+        self.stack_name(service, name, record);
+    }
+
+    /// Edits a record that only the service's stack resolves.
+    fn stack_name(&mut self, service: &ServiceNames, name: &str, record: Record) {
         let Some(stack) = &service.stack else { return };
         let names = self.zone.by_stack.entry(stack.clone()).or_default();
         let name = name.to_lowercase();

@@ -35,6 +35,7 @@ fn service(state: &mut u64, id: String) -> Service {
         id,
         name: format!("{}{short_name}", pick(state, &["", "a_", "b_"])),
         short_name,
+        hostname: some(state, 1, name),
         vips: some(state, 2, address),
         container_addresses: some(state, 1, address),
         aliases: some(state, 2, |state| (address(state).0, some::<_, Vec<_>>(state, 2, name))),
@@ -49,6 +50,7 @@ fn container(state: &mut u64, id: String) -> Container {
         id,
         names: some(state, 2, name),
         service: name(state),
+        stack: pick(state, &[None, Some("a")]).map(str::to_owned),
         dns: vec![[192, 0, 2, 1].into()],
         links: some(state, 1, |state| (name(state), name(state))),
         attachments: some(state, 2, |state| {

@@ -35,6 +35,7 @@ pub(super) struct ServiceNames {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) short_name: String,
+    pub(super) hostname: String,
     pub(super) stack: Option<String>,
     pub(super) networks: BTreeMap<NetworkId, Membership>,
 }
@@ -136,6 +137,7 @@ impl ServiceNames {
             id: service.id.clone(),
             name: service.name.clone(),
             short_name: service.short_name.clone(),
+            hostname: service.hostname.clone(),
             stack: service.stack().map(str::to_owned),
             networks: networks
                 .into_iter()
