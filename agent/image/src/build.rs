@@ -11,7 +11,8 @@
 //! - `output` exports images and archives.
 //!
 //! Invariants: a cache key covers the inputs of its step and all earlier steps of the stage.
-//! Secrets never appear in keys, layers or messages. Dropping a build cancels it and leaves only
+//! Secrets never appear in keys, layers or messages, so stacks do not share the steps that use them.
+//! Dropping a build cancels it and leaves only
 //! the results of completed steps.
 
 mod cache;
@@ -35,7 +36,7 @@ use futures_util::future::{Either, try_join_all};
 use shoal_dockerfile::{Dockerfile, Origin, PlanOptions, RunConfig};
 use shoal_proto::spec::platform::{Platform, PlatformError};
 use shoal_proto::v1::build_output::Kind;
-use shoal_proto::v1::{BuildDone, BuildProgress, BuildSpec, BuildWarning};
+use shoal_proto::v1::{BuildDone, BuildProgress, BuildSpec, BuildWarning, StackBuilds};
 use tokio::sync::{Semaphore, mpsc, watch};
 
 pub use copy::memory_pool::CopyMemoryPool;
@@ -53,6 +54,7 @@ pub use source::on_demand::{BuildClient, ClientResponse};
 use crate::concurrency::blocking::run_blocking;
 use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
+use crate::oci::digest::Digest;
 use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::registry::{RegistryCredentials, SsrfGuard};
@@ -369,8 +371,10 @@ impl Builder {
             Kind::Image => {
                 let owners = owners(spec, &names);
                 let is_for_deploy = spec.for_deploy;
+                let stack = Some(spec.stack.clone()).filter(|stack| !stack.is_empty());
                 let keep = move |store: &Arc<Inner>| {
-                    let (id, digest) = output::store_images(store, images, &names, &owners)?;
+                    let (id, digest) =
+                        output::store_images(store, images, &names, &owners, stack.as_deref())?;
                     if is_for_deploy {
                         store.record_deploy_build(&digest, names.first())?;
                     } else {
@@ -407,6 +411,55 @@ impl Builder {
 }
 
 impl ImageStore {
+    /// Lists the tags that stacks have built, with each stack's last build.
+    #[must_use]
+    pub fn stack_builds(&self) -> Vec<StackBuilds> {
+        self.inner.catalog.current().list_stack_builds()
+    }
+
+    /// Returns the name under which `stack` finds the image `name`. That is `name` itself, unless
+    /// another stack's build has taken the tag from the build of `stack`.
+    #[must_use]
+    pub fn name_in_stack(&self, stack: &str, name: &str) -> String {
+        let index = self.inner.catalog.current();
+        let own = name.parse().ok().and_then(|tag| index.displaced_build(stack, &tag));
+        own.map_or_else(|| name.to_owned(), |digest| format!("{name}@{digest}"))
+    }
+
+    /// Makes `image` the last build of `tag` for `stack`, and gives it that tag.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the image does not exist or `tag` contains a digest.
+    pub async fn tag_for_stack(
+        &self,
+        stack: &str,
+        image: &str,
+        tag: &Reference,
+    ) -> Result<(), ImageError> {
+        if tag.digest().is_some() {
+            return Err(ImageError::TagRequired(tag.clone()));
+        }
+
+        let (stack, name, tag) = (stack.to_owned(), image.to_owned(), tag.clone());
+        self.blocking(image, move |store| {
+            store.add(|index| {
+                // The digest of an index, unlike an ID, also selects the other platforms.
+                let digest = name.parse::<Digest>().ok();
+                let native =
+                    digest.as_ref().and_then(|top| index.variant_in_index(top, &Platform::host()));
+                let id = native.or(index.find(&name)?).ok_or(ImageError::NotFound(name))?;
+
+                let record = &index.images[&id];
+                let top = digest.filter(|top| record.documents.contains(top));
+                let top = top.unwrap_or_else(|| record.manifest.clone());
+                index.name_for_stack(&stack, &tag, id, top);
+                Ok(())
+            })
+        })
+        .await
+    }
+
     /// Lists cached build steps and cache directories, least recently used first.
     ///
     /// # Errors

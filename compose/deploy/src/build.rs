@@ -4,6 +4,7 @@ mod base_image_order;
 mod context_writer;
 mod job;
 mod schedule;
+pub mod stack_builds;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -16,6 +17,7 @@ use shoal_proto::v1::{
 };
 use shoal_rpc::client::Client;
 
+use self::stack_builds::{BuiltTags, assign_to_stack};
 use crate::stored_source::fingerprint;
 use crate::{DeployError, ProjectSource};
 pub(crate) use base_image_order::referenced_images;
@@ -54,12 +56,14 @@ pub async fn plan<S: ProjectSource>(
             continue;
         }
         let always_builds = policy == BuildPolicy::Always || !build.only_missing;
-        if always_builds || !image_exists(client, source, build).await {
+        if always_builds || !image_exists(client, source, stack, build).await? {
             builds.push(build);
         }
     }
 
     let mut jobs = jobs(source, stack, &builds)?;
+    let specs = jobs.iter_mut().map(|job| &mut job.spec).collect();
+    assign_to_stack(client, &stack.spec.name, specs).await?;
     if jobs.iter().any(|job| job.spec.platforms.len() > 1) {
         let nodes = client.list(ListNodesRequest::default()).await?;
         let used = nodes.into_iter().filter_map(|node| node.description?.platform);
@@ -145,19 +149,25 @@ pub fn max_parallel(stack: &Stack) -> Result<NonZeroUsize, DeployError> {
     Ok(usize::try_from(limit).ok().and_then(NonZeroUsize::new).unwrap_or(NonZeroUsize::MAX))
 }
 
-/// Returns whether the image exists on this node or in its registry.
+/// Returns whether the image exists on this node or in its registry. Another stack's build does
+/// not count.
 async fn image_exists(
     client: &mut Client,
     source: &impl ProjectSource,
+    stack: &Stack,
     build: &ServiceBuild,
-) -> bool {
-    let Some(name) = build.spec.tags.first() else { return false };
+) -> Result<bool, DeployError> {
+    let Some(name) = build.spec.tags.first() else { return Ok(false) };
+    if let Some(builds) = BuiltTags::fetch(client).await?.get(name) {
+        return Ok(builds.digests.contains_key(&stack.spec.name));
+    }
+
     let request = ResolveImageRequest {
         reference: name.clone(),
         registry_auth: source.credentials(name),
         ..Default::default()
     };
-    client.images.resolve_image(request).await.is_ok()
+    Ok(client.images.resolve_image(request).await.is_ok())
 }
 
 /// Drops the platforms that no node runs from a multi-platform build, unless none would remain.
@@ -175,17 +185,21 @@ fn retain_used_platforms(platforms: &mut Vec<Platform>, used: &[Platform]) {
 pub fn pin(stack: &mut Stack, tags: &[String], results: &[BuildDone]) {
     for service in &mut stack.spec.services {
         let Some(task) = task_of(&mut service.spec) else { continue };
-        let Some(container) = &mut task.container else { continue };
-        let name = image_name::with_default_tag(&container.image);
+        let name = image_name::with_default_tag(&task.container().image);
         let built = tags.iter().zip(results).find(|(tag, _)| **tag == name);
         if let Some((_, done)) = built.filter(|(_, done)| !done.digest.is_empty()) {
-            container.image = format!("{name}@{}", done.digest);
-            // Nodes fetch the image from their peers, so it need not be in a registry.
-            task.set_pull(PullPolicy::Missing);
-            task.pull_after = None;
-            task.set_image_origin(ImageOrigin::Local);
+            pin_task(task, &name, &done.digest);
         }
     }
+}
+
+/// Makes `task` run the built image `digest` under the tag `name`.
+fn pin_task(task: &mut TaskSpec, name: &str, digest: &str) {
+    task.container.get_or_insert_default().image = format!("{name}@{digest}");
+    // Nodes fetch the image from their peers, so it need not be in a registry.
+    task.set_pull(PullPolicy::Missing);
+    task.pull_after = None;
+    task.set_image_origin(ImageOrigin::Local);
 }
 
 /// Pins the images that `source` names instead of building them.

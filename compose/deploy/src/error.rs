@@ -18,6 +18,19 @@ pub enum DeployError {
         /// The problems, with their source locations.
         errors: Errors,
     },
+    /// A stack builds an image, but only another stack's build of it exists.
+    #[error(
+        "image {image} was built for stack {builder}, and stack {stack} has no build of its own; run \
+         \"ctl stack build -p {stack}\", or share that build with \"ctl tag {image} {image}\""
+    )]
+    OtherStacksBuild {
+        /// The image's name and tag.
+        image: String,
+        /// The name of the stack that needs the image.
+        stack: String,
+        /// The name of the other stack.
+        builder: String,
+    },
     /// The caller selected a service that the project does not define.
     #[error("the compose file has no service {name:?}")]
     UnknownService {

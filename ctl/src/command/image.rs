@@ -171,7 +171,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 
 pub(super) async fn tag(client: &mut Client, args: Tag) -> anyhow::Result<ExitCode> {
     let Tag { image, name } = args;
-    client.images.tag_image(TagImageRequest { image, name, reader: None }).await?;
+    client.images.tag_image(TagImageRequest { image, name, ..Default::default() }).await?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -115,8 +115,12 @@ fn image_commands_cannot_read(ci: &TokenUser<'_>, id: &str, digest: &str) {
     let on_worker = ci.agent.with_api_client(&ci.token, async |client| {
         // The server replaces the permissions that a client claims.
         let reader = Some(ImageReader { grants: vec!["*".to_owned()], ..Default::default() });
-        let request =
-            TagImageRequest { image: id.to_owned(), name: "shop-copy".to_owned(), reader };
+        let request = TagImageRequest {
+            image: id.to_owned(),
+            name: "shop-copy".to_owned(),
+            reader,
+            ..Default::default()
+        };
         client.for_node("w1").images.tag_image(request).await
     });
     assert!(on_worker.unwrap_err().message().contains(GRANT));

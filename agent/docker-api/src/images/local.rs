@@ -97,7 +97,7 @@ pub(super) async fn tag(mut api: Api, name: &str, query: &Query) -> Result<Respo
     let request = TagImageRequest {
         image: name.to_owned(),
         name: with_tag(&query.string("repo"), query),
-        reader: None,
+        ..TagImageRequest::default()
     };
     api.client.images.tag_image(request).await.map_err(|status| image_error(status, name))?;
     Ok(StatusCode::CREATED.into_response())

@@ -56,6 +56,8 @@ pub struct CommandRunner {
     in_flight: TaskTracker,
     /// Whether the commands belong to the build of a Git source.
     is_for_git_source: bool,
+    /// The stack whose names the commands resolve. Empty for a build outside a stack.
+    stack: String,
     /// The memory for the COPY and ADD steps of all Git sources, which run in the agent.
     source_copies: Arc<CopyMemoryPool>,
 }
@@ -68,14 +70,24 @@ impl CommandRunner {
             format!("the file lists of all Git sources on the build node share {limit}");
         let bytes = usize::try_from(limit.bytes).unwrap_or(usize::MAX);
         let source_copies = CopyMemoryPool::new(bytes, description);
-        Self { standalone, in_flight: TaskTracker::new(), is_for_git_source: false, source_copies }
+        Self {
+            standalone,
+            in_flight: TaskTracker::new(),
+            is_for_git_source: false,
+            stack: String::new(),
+            source_copies,
+        }
     }
 
     /// Returns the runner for the commands of one build.
     pub(crate) fn for_build(&self, spec: &BuildSpec) -> Self {
         // The access policy sets a source's cache scope to its user name in brackets.
         let scope = spec.cache_scope.trim_start_matches('[');
-        Self { is_for_git_source: scope.starts_with(git_source::USER_PREFIX), ..self.clone() }
+        Self {
+            is_for_git_source: scope.starts_with(git_source::USER_PREFIX),
+            stack: spec.stack.clone(),
+            ..self.clone()
+        }
     }
 
     /// Returns the node's memory limit for each command.
@@ -238,9 +250,11 @@ impl CommandRunner {
     /// Leases the addresses of the command's container.
     async fn lease_addresses(&self, command: &Command) -> Result<Vec<Attachment>, CommandError> {
         let attachments = match &command.network {
-            NetworkMode::Default => self.standalone.lease_address(&command.id, None).await,
+            NetworkMode::Default => {
+                self.standalone.lease_address(&command.id, None, &self.stack).await
+            }
             NetworkMode::Named(name) => {
-                self.standalone.lease_address(&command.id, Some(name)).await
+                self.standalone.lease_address(&command.id, Some(name), &self.stack).await
             }
             NetworkMode::Host | NetworkMode::None | NetworkMode::Container(_) => Ok(Vec::new()),
         };

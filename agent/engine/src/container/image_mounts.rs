@@ -8,6 +8,7 @@ use anyhow::anyhow;
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use shoal_image::{Digest, Image, ImageError, Platform, Reference, RegistryCredentials};
+use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1::{ContainerSpec, ImageLimit, Mount, MountType};
 use shoal_runtime::spec;
 
@@ -91,7 +92,9 @@ pub(super) async fn pin(
     {
         // A task's images were already pulled with the service's credentials.
         let credentials = limited(node.registry_auth(None), limits, &mount.source);
-        let mounted = ensure(node, &mount.source, &credentials).await?;
+        let stack = spec.labels.get(STACK_LABEL).map_or("", String::as_str);
+        let name = node.images.name_in_stack(stack, &mount.source);
+        let mounted = ensure(node, &name, &credentials).await?;
         node.images.prepare_snapshot(&snapshot_key(id, mount), &mounted).await?;
     }
     Ok(())

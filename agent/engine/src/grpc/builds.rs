@@ -42,6 +42,13 @@ impl Builds for BuildsApi {
         reply(self.ops.list_build_cache().await)
     }
 
+    async fn list_stack_builds(
+        &self,
+        _: Request<v1::ListStackBuildsRequest>,
+    ) -> Reply<v1::ListStackBuildsResponse> {
+        reply(Ok(self.ops.list_stack_builds()))
+    }
+
     async fn prune_build_cache(
         &self,
         request: Request<v1::PruneBuildCacheRequest>,

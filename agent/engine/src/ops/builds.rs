@@ -19,7 +19,8 @@ use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request as Part;
 use shoal_proto::v1::{
     BuildCacheEntry, BuildContext, BuildProgress, BuildRequest, BuildSpec, ClientFile,
-    ListBuildCacheResponse, PruneBuildCacheRequest, PruneBuildCacheResponse,
+    ListBuildCacheResponse, ListStackBuildsResponse, PruneBuildCacheRequest,
+    PruneBuildCacheResponse,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -177,6 +178,10 @@ impl BuildOps {
 
     pub(crate) async fn list_build_cache(&self) -> Result<ListBuildCacheResponse, OpError> {
         Ok(ListBuildCacheResponse { entries: cache_entries(&self.node).await? })
+    }
+
+    pub(crate) fn list_stack_builds(&self) -> ListStackBuildsResponse {
+        ListStackBuildsResponse { tags: self.node.images.stack_builds() }
     }
 
     pub(crate) async fn prune_build_cache(

@@ -157,6 +157,7 @@ pub(super) fn store_images(
     images: Vec<BuiltImage>,
     names: &[Reference],
     owners: &Owners,
+    stack: Option<&str>,
 ) -> Result<(Digest, Digest), ImageError> {
     let ManifestSet { manifests, index: image_index, tagged } = ManifestSet::new(store, &images)?;
     let mut stored = None;
@@ -172,7 +173,7 @@ pub(super) fn store_images(
         let manifests = [manifest].into_iter().chain(image_index.clone()).collect();
         let documents = Documents { config: image.config, manifests, platform: image.platform };
         let names = if number == tagged { names } else { &[] };
-        let id = store.register_image(documents, names, owners.clone(), None)?;
+        let id = store.register_for_stack(documents, names, owners.clone(), None, stack)?;
         if number == tagged {
             stored = Some((id, digest));
         }

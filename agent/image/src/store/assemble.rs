@@ -91,10 +91,23 @@ impl Inner {
     /// were resolved at a registry.
     pub(crate) fn register_image(
         self: &Arc<Self>,
+        documents: Documents,
+        names: &[Reference],
+        owners: Owners,
+        pulled: Option<SystemTime>,
+    ) -> Result<Digest, ImageError> {
+        self.register_for_stack(documents, names, owners, pulled, None)
+    }
+
+    /// Adds an image like [`Self::register_image`]. With a `stack`, it becomes that stack's last
+    /// build of `names`.
+    pub(crate) fn register_for_stack(
+        self: &Arc<Self>,
         mut documents: Documents,
         names: &[Reference],
         owners: Owners,
         pulled: Option<SystemTime>,
+        stack: Option<&str>,
     ) -> Result<Digest, ImageError> {
         let (id, config_bytes) = documents.config;
         let read = manifest::read_config(&config_bytes);
@@ -130,7 +143,15 @@ impl Inner {
 
         self.content.mark_used(&id);
         self.add(|index| {
-            index.insert(id.clone(), record, names, &top);
+            if let Some(stack) = stack {
+                index.insert(id.clone(), record, &[], &top);
+                for name in names {
+                    index.name_for_stack(stack, name, id.clone(), top.clone());
+                }
+            } else {
+                index.insert(id.clone(), record, names, &top);
+            }
+
             if let Some(at) = pulled {
                 names.iter().for_each(|name| index.set_pulled(name, at));
             } else if let Some(record) = index.images.get_mut(&id) {

@@ -3,6 +3,8 @@
 //! A name is a fully qualified tag or digest reference; only the latter contains `@`. The `top`
 //! digest of a name is the manifest or multi-platform index that the name resolves to.
 
+mod stack_builds;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
@@ -11,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::spec::image_name::{CLUSTER, DOCKER_HUB};
 use shoal_proto::spec::platform::Platform;
 
+use self::stack_builds::StackBuilds;
 use crate::error::{ImageError, IndexError};
 use crate::oci::digest::Digest;
 use crate::oci::image::ImageSummary;
@@ -39,6 +42,9 @@ pub(crate) struct Index {
     /// When each name was last resolved at a registry. The Unix epoch marks a tag that was only
     /// adopted (see [`Self::adopt`]).
     pulled: BTreeMap<String, SystemTime>,
+    /// The images that stacks have built, by fully qualified tag.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    stack_builds: BTreeMap<String, StackBuilds>,
     /// A revision counter, incremented on every change.
     changes: u64,
 }
@@ -89,6 +95,7 @@ impl Default for Index {
             names: BTreeMap::new(),
             root_digests: BTreeMap::new(),
             pulled: BTreeMap::new(),
+            stack_builds: BTreeMap::new(),
             changes: 0,
         }
     }
@@ -206,6 +213,7 @@ impl Index {
     pub(crate) fn name(&mut self, name: &Reference, id: Digest, top: Option<Digest>) {
         // The recorded pull time applied to the previous image.
         self.pulled.remove(&name.to_string());
+        self.override_stack_builds(name);
         self.set_name(name, id, top);
     }
 
@@ -374,6 +382,7 @@ impl Index {
     fn prune_name_metadata(&mut self) {
         self.pulled.retain(|name, _| self.names.contains_key(name));
         self.root_digests.retain(|name, _| self.names.contains_key(name));
+        self.prune_stack_builds();
     }
 
     pub(crate) fn set_pulled(&mut self, name: &Reference, at: SystemTime) {
@@ -445,7 +454,8 @@ impl Index {
             let name = reference.name();
             let in_repository = self.names.iter().filter(|(text, _)| repository(text) == name);
             let mut ids = in_repository.map(|(_, id)| id);
-            ids.find(|id| self.images[*id].documents.contains(digest)).cloned()
+            let named = ids.find(|id| self.images[*id].documents.contains(digest)).cloned();
+            named.or_else(|| self.stack_build_in(&name, digest))
         })
     }
 
@@ -458,9 +468,10 @@ impl Index {
         }
     }
 
-    /// Returns whether an image is tagged, directly or as one platform of a tagged index.
+    /// Returns whether an image is tagged, directly or as one platform of a tagged index. A stack's
+    /// last build counts as tagged, even if another stack's build has the tag.
     pub(crate) fn is_tagged(&self, id: &Digest) -> bool {
-        self.tags_of(id).next().is_some()
+        self.tags_of(id).chain(self.displaced_tags(id)).next().is_some()
     }
 
     /// Returns the fully qualified tags of an image, and of the indexes that list it.
@@ -482,10 +493,12 @@ impl Index {
 
     /// Returns whether an image has a tag that came neither from a deploy nor with a service's image.
     pub(crate) fn has_user_tag(&self, id: &Digest) -> bool {
-        self.tags_of(id).any(|tag| {
+        let is_users = |tag: &String| {
             let is_adopted = self.pulled.get(tag) == Some(&SystemTime::UNIX_EPOCH);
             !is_adopted && !self.images[&self.names[tag]].retention.is_deploy_tag(tag)
-        })
+        };
+        self.tags_of(id).any(is_users)
+            || self.displaced_tags(id).any(|tag| self.images[id].retention.is_user_tag(tag))
     }
 
     /// Returns the images that were built or committed in the cluster, and never pulled or loaded.
@@ -566,11 +579,11 @@ impl Index {
             self.names.remove(&name);
             removed.untagged.push(familiar(&name));
         }
-        self.prune_name_metadata();
         if deletes_image {
             self.images.remove(&id);
             removed.deleted.push(id);
         }
+        self.prune_name_metadata();
         Ok(removed)
     }
 }

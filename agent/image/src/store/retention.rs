@@ -90,6 +90,11 @@ impl Retention {
         self.is_newer_than(ABANDON_TIMEOUT, now)
     }
 
+    /// Returns whether a user has given the image the fully qualified `tag`.
+    pub(crate) fn is_user_tag(&self, tag: &str) -> bool {
+        self.user_tags.contains(tag)
+    }
+
     /// Returns whether only a deploy has given the image the fully qualified `tag`.
     pub(crate) fn is_deploy_tag(&self, tag: &str) -> bool {
         self.deploy_tags.contains(tag) && !self.user_tags.contains(tag)

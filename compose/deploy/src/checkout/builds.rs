@@ -299,7 +299,8 @@ impl ListedJob {
             }
         }
 
-        hasher.update(BuildSpec { secrets: Vec::new(), ..job.spec.clone() }.encode_to_vec());
+        let settings = BuildSpec { secrets: Vec::new(), stack: String::new(), ..job.spec.clone() };
+        hasher.update(settings.encode_to_vec());
         Ok(Self { job, files, inputs: hex(&hasher.finalize()) })
     }
 

@@ -101,7 +101,8 @@ async fn tag(client: &mut Client, id: &str, name: &str) -> anyhow::Result<()> {
     if let Some(before) = id_of(client, name).await.filter(|before| before != id) {
         output::note(format!("warning: {name} previously referred to image {before}"));
     }
-    let request = TagImageRequest { image: id.to_owned(), name: name.to_owned(), reader: None };
+    let request =
+        TagImageRequest { image: id.to_owned(), name: name.to_owned(), ..Default::default() };
     client.images.tag_image(request).await?;
     Ok(())
 }

@@ -6,9 +6,10 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 use clap::{Args, ValueEnum};
 use shoal_compose::{ServiceBuild, Stack};
+use shoal_deploy::build::stack_builds::assign_to_stack;
 use shoal_deploy::build::{self, BuildPolicy, max_parallel, pin, select_builds};
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::ImageOwner;
+use shoal_proto::v1::{ImageOwner, ListStacksRequest};
 
 use super::files::{Files, LoadedStack, ProjectInput};
 use super::project_source::{build_job, report};
@@ -89,6 +90,9 @@ impl Build {
         for job in &mut jobs {
             job.spec.check = self.check;
         }
+        let name = target_stack(client, self.project_name.as_deref(), source, stack).await?;
+        assign_to_stack(client, &name, jobs.iter_mut().map(|job| &mut job.spec).collect()).await?;
+
         let style = if self.quiet { Style::Quiet } else { style(stack, self.overrides.progress)? };
         if let Outcome::Exit(code) =
             run::build(client, jobs, &Destination::image(), style, max_parallel(stack)?).await?
@@ -96,7 +100,7 @@ impl Build {
             return Ok(code);
         }
         match self.push && !self.check {
-            true => push::push_all(client, &builds, false, self.quiet).await,
+            true => push::push_all(client, &name, &builds, false, self.quiet).await,
             false => Ok(ExitCode::SUCCESS),
         }
     }
@@ -131,6 +135,31 @@ impl BuildOverrides {
     }
 }
 
+/// Returns the stack that a project is built for. Without a `requested` name, that is the only stack
+/// that was deployed from its files, unless a stack has the project's default name.
+pub(super) async fn target_stack(
+    client: &Client,
+    requested: Option<&str>,
+    source: &ProjectInput,
+    stack: &Stack,
+) -> anyhow::Result<String> {
+    let name = &stack.spec.name;
+    if requested.is_some() {
+        return Ok(name.clone());
+    }
+
+    let files = source.source_id(client.is_remote)?;
+    let stacks = client.list(ListStacksRequest::default()).await?;
+    let deployed =
+        Vec::from_iter(stacks.iter().filter_map(|summary| summary.stack.as_ref()?.spec.as_ref()));
+    let is_deployed = deployed.iter().any(|spec| spec.name == *name);
+    let from_files = deployed.iter().filter(|spec| !files.is_empty() && spec.source == files);
+    Ok(match Vec::from_iter(from_files)[..] {
+        [only] if !is_deployed => only.name.clone(),
+        _ => name.clone(),
+    })
+}
+
 /// Whether built images get their tags.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tagging {
@@ -163,7 +192,7 @@ pub(super) async fn before_deploy(
     let previous_tags = match tagging {
         Tagging::Tagged => {
             let all_tags = jobs.iter().flat_map(|job| job.spec.tags.clone()).collect();
-            SavedTags::read(client, all_tags).await
+            SavedTags::read(client, &stack.spec.name, all_tags).await
         }
         Tagging::Untagged => {
             untag(&mut jobs);

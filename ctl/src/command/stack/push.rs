@@ -3,10 +3,13 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use shoal_compose::{ServiceBuild, Stack};
+use shoal_compose::ServiceBuild;
+use shoal_deploy::Event;
 use shoal_deploy::build::select_builds;
+use shoal_deploy::build::stack_builds::{BuiltTags, tag_for_stack};
 use shoal_proto::spec::image_name::{DOCKER_HUB, split_registry};
 
+use super::build::target_stack;
 use super::files::{Files, LoadedStack};
 use crate::client::Client;
 use crate::command::image::push::push;
@@ -42,19 +45,26 @@ impl Push {
         Ok(loaded)
     }
 
-    pub(super) async fn run(self, client: &mut Client, stack: &Stack) -> anyhow::Result<ExitCode> {
+    pub(super) async fn run(
+        self,
+        client: &mut Client,
+        LoadedStack { source, stack }: &LoadedStack,
+    ) -> anyhow::Result<ExitCode> {
         let builds = select_builds(stack, &self.services, self.include_deps)?;
-        push_all(client, &builds, self.ignore_push_failures, self.quiet).await
+        let name = target_stack(client, self.project_name.as_deref(), source, stack).await?;
+        push_all(client, &name, &builds, self.ignore_push_failures, self.quiet).await
     }
 }
 
-/// Pushes each distinct tag of `builds` once.
+/// Pushes each distinct tag of `builds` once, as `stack` has built it.
 pub(super) async fn push_all(
     client: &mut Client,
+    stack: &str,
     builds: &[&ServiceBuild],
     ignore_failures: bool,
     is_quiet: bool,
 ) -> anyhow::Result<ExitCode> {
+    let built = BuiltTags::fetch(client).await?;
     let mut sent: Vec<&str> = Vec::new();
     for build in builds {
         for tag in &build.spec.tags {
@@ -70,6 +80,16 @@ pub(super) async fn push_all(
                     build.name
                 ));
                 continue;
+            }
+
+            if let Some(builds) = built.get(tag).filter(|builds| builds.holder != stack) {
+                match builds.digests.get(stack) {
+                    Some(own) => tag_for_stack(client, stack, tag, own).await?,
+                    None => {
+                        let builder = builds.holder.clone();
+                        output::note(Event::OtherStacksBuild { image: tag.clone(), builder });
+                    }
+                }
             }
 
             match push(client, tag, is_quiet).await {

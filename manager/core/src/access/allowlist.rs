@@ -28,11 +28,12 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "BuildSpec",
         "context additional_contexts dockerfile dockerfile_name ignore target args labels tags \
          platforms secrets no_cache no_cache_filter pull network extra_hosts cache_from cache_to \
-         source_date_epoch shm_size_bytes ulimits limits registry_auths output check ssh for_deploy",
+         source_date_epoch shm_size_bytes ulimits limits registry_auths output check ssh for_deploy \
+         stack",
     ),
     ("BuildSsh", "id"),
     ("ClientFile", "descriptor device inode path"),
-    ("CloneOrigin", "stack volumes paths nodes"),
+    ("CloneOrigin", "stack volumes paths nodes offline"),
     (
         "ContainerLimits",
         "memory_bytes memory_swap_bytes memory_reservation_bytes nano_cpus cpu_shares cpu_quota \
@@ -93,14 +94,15 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     (
         "ServiceSpec",
         "name labels task mode ports endpoint_mode depends_on update rollback schedule sticky routes \
-         image_update job_timeout",
+         image_update job_timeout unfenced cloud_metadata",
     ),
     ("StackSpec", "name volumes source inactive project_secrets clone_origin"),
     ("StackVolume", "key name external options backup mirror_bytes"),
     (
         "TaskSpec",
         "container reservations restart placement networks force_update generic_reservations \
-         fenced priority semantics on_unhealthy pull pull_after image_origin volumes_from",
+         fenced priority semantics on_unhealthy pull pull_after image_origin volumes_from \
+         waits_for_node",
     ),
     ("TerminalSize", "columns rows"),
     ("Ulimit", "name soft hard"),

@@ -53,12 +53,18 @@ impl Policy<'_> {
         // A digest does not protect a service that follows its tag.
         let is_pinned = |image: &str| image.contains('@') && service.spec.image_update.is_none();
 
+        // A clone starts with the digests of its original, and then has its own builds.
+        let stack = service.stack.and_then(|id| self.store.stack(id));
+        let origin = stack.and_then(|stack| stack.spec.clone_origin.as_ref());
+        let is_clone_of_own = origin.is_some_and(|origin| self.manages(&origin.stack));
+
         // The user can make an update fail, which may restore an earlier revision.
         // That applies only to the user's own services.
         let revisions = self.store.revisions(service.id).take_while(|_| is_own);
         revisions.flat_map(|revision| &revision.spec.task).chain(&service.spec.task).any(|task| {
             let may_choose = |image: &str| {
-                is_own && (is_pinned(image) || self.check_task(service, task).is_ok())
+                let is_unaffected = (is_own || is_clone_of_own) && is_pinned(image);
+                is_unaffected || (is_own && self.check_task(service, task).is_ok())
             };
             images(task)
                 .any(|image| image_name::repository(image) == repository && !may_choose(image))
@@ -131,6 +137,15 @@ impl Policy<'_> {
         repositories
     }
 
+    /// Returns whether `service` belongs to a clone and keeps an image that it has got from the original.
+    pub(super) fn keeps_cloned_image(&self, service: &Service) -> bool {
+        let stack = service.stack.and_then(|id| self.store.stack(id));
+        let mut revisions = self.store.revisions(service.id);
+        stack.is_some_and(|stack| stack.spec.clone_origin.is_some())
+            && service.image().contains('@')
+            && revisions.any(|revision| revision.spec.task().container().image == service.image())
+    }
+
     /// Checks a build, and separates its caches from those of users with other stacks.
     pub(super) fn confine_build(&self, spec: &mut BuildSpec) -> Result<(), Denied> {
         if let Some(entitlement) = spec.entitlements.first() {
@@ -144,6 +159,10 @@ impl Policy<'_> {
             self.require_host(&format!("the build network {}", spec.network))?;
         }
 
+        // A project's default name need not be that of any stack.
+        if !self.manages(&spec.stack) {
+            spec.stack.clear();
+        }
         spec.tags.iter().try_for_each(|tag| self.check_tag(tag))?;
         self.check_caches(spec)?;
 

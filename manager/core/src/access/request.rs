@@ -294,6 +294,9 @@ impl Policy<'_> {
                 let request = v1::TagImageRequest::decode(&message[..])?;
                 self.check_image_use(&request.image)?;
                 self.check_tag(&request.name)?;
+                if !request.stack.is_empty() {
+                    self.require_stack(&request.stack)?;
+                }
             }
             "CreateImageIndex" => {
                 let request = v1::CreateImageIndexRequest::decode(&message[..])?;

@@ -82,6 +82,7 @@ const BLOBS: &[Method] = &[rpc("ReadBlob", Permission::Node, Local)];
 const BUILDS: &[Method] = &[
     rpc("Build", Operator, Node).deployer(),
     rpc("ListBuildCache", Operator, Node).viewer(),
+    rpc("ListStackBuilds", Operator, Node).viewer(),
     rpc("PruneBuildCache", Operator, Node),
 ];
 
@@ -353,7 +354,9 @@ const VOLUMES: &[Method] = &[
     rpc("CreateVolume", Operator, Node),
     rpc("ListVolumes", Operator, FanOut).viewer(),
     rpc("ListMountChanges", Operator, Node).viewer(),
+    rpc("ReadProjectPath", Operator, Node).idempotent().audit(Audit::Never),
     rpc("CompareVolumeFiles", Operator, Node).idempotent().deployer().audit(Audit::Never),
+    rpc("FindHostPaths", Operator, Node).idempotent().audit(Audit::Never),
     rpc("DeleteSnapshots", Operator, Node),
     rpc("CheckRepository", Operator, Node).cancel_on_disconnect(),
     rpc("ReadSnapshots", Operator, Node).cancel_on_disconnect(),

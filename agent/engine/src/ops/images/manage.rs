@@ -52,7 +52,7 @@ fn describe_container(standalone: &StandaloneContainers, id: &str) -> String {
 
 pub(super) async fn tag(node: &Node, request: v1::TagImageRequest) -> Result<(), OpError> {
     let name = Reference::from_str(&request.name)?;
-    if request.reader.is_none() {
+    if request.reader.is_none() && request.stack.is_empty() {
         return Ok(node.images.tag(&request.image, &name).await?);
     }
     // The source may change after the check, which is harmless because the tag adds no owner.
@@ -60,7 +60,10 @@ pub(super) async fn tag(node: &Node, request: v1::TagImageRequest) -> Result<(),
     let image = image.ok_or_else(|| ImageError::NotFound(request.image.clone()))?;
     let credentials = node.registry_auth(None).for_reader(request.reader);
     node.images.authorize(&image.id, &request.image, &credentials).await?;
-    Ok(node.images.alias(&request.image, &name).await?)
+    match request.stack.as_str() {
+        "" => Ok(node.images.alias(&request.image, &name).await?),
+        stack => Ok(node.images.tag_for_stack(stack, &request.image, &name).await?),
+    }
 }
 
 pub(super) async fn inspect(node: &Node, name: &str) -> Result<v1::InspectImageResponse, OpError> {

@@ -479,6 +479,15 @@ impl StageBuilder<'_> {
         Ok(id)
     }
 
+    /// Returns the part of the cache key for a secret or an SSH agent. Its value is not in the key,
+    /// so the result belongs to the stack that has provided it.
+    fn credential_key(&self, is_provided: bool) -> Value {
+        match self.solver.spec.stack.as_str() {
+            stack if is_provided && !stack.is_empty() => stack.into(),
+            _ => is_provided.into(),
+        }
+    }
+
     /// Fetches a secret and adds it to those that are masked. Returns `None` if an optional secret
     /// is missing.
     async fn resolve_secret(
@@ -498,7 +507,7 @@ impl StageBuilder<'_> {
 
         let provided = self.solver.on_demand.secret(id).await?;
         // A build without the secret must not reuse a result that was built with it.
-        inputs.key_parts.push(provided.is_some().into());
+        inputs.key_parts.push(self.credential_key(provided.is_some()));
         let Some(secret) = provided else {
             return match required {
                 true => Err(at(location)(format!(
@@ -525,7 +534,7 @@ impl StageBuilder<'_> {
             Some(socket) => Some(socket.clone()),
             None => self.solver.on_demand.ssh_agent(id).await?,
         };
-        inputs.key_parts.push(socket.is_some().into());
+        inputs.key_parts.push(self.credential_key(socket.is_some()));
 
         if required && socket.is_none() {
             return Err(at(location)(format!("an SSH agent is required; pass it with --ssh {id}")));

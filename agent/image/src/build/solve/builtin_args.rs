@@ -33,13 +33,16 @@ pub(in crate::build) fn hostname(spec: &BuildSpec) -> &str {
     value(spec, "BUILDKIT_SANDBOX_HOSTNAME")
 }
 
-/// Returns the cache mount ID prefixed with the build's cache scope and namespace, if any.
+/// Returns the cache mount ID prefixed with the build's cache scope, stack and namespace, if any.
 pub(in crate::build) fn cache_name(spec: &BuildSpec, id: String) -> String {
     let name = match value(spec, "BUILDKIT_CACHE_MOUNT_NS") {
         "" => id,
         namespace => format!("{namespace}/{id}"),
     };
-    format!("{}{name}", spec.cache_scope)
+    match spec.stack.as_str() {
+        "" => format!("{}{name}", spec.cache_scope),
+        stack => format!("{}<{stack}>{name}", spec.cache_scope),
+    }
 }
 
 /// Takes `SOURCE_DATE_EPOCH` from a global ARG unless the request already sets it.

@@ -281,14 +281,15 @@ impl Solver {
 
         let store = &self.store;
         let _permit = self.fetches.acquire().await;
-        let id = match self.local_image(name, platform) {
+        let images = ImageStore { inner: Arc::clone(store) };
+        let id = match self.local_image(&images.name_in_stack(&self.spec.stack, name), platform) {
             (Some(id), Some(local_platform)) if platform.rank(&local_platform).is_some() => id,
             (_, local_platform) => {
                 self.pull_image(name, platform, local_platform, progress).await?
             }
         };
 
-        ImageStore { inner: Arc::clone(store) }.authorize(&id, name, &self.credentials).await?;
+        images.authorize(&id, name, &self.credentials).await?;
         let layers = Arc::clone(&self.layers);
         store.blocking(name, move |store| load_base(store, &id, &layers)).await
     }

@@ -42,3 +42,56 @@ async fn only_linked_copy_is_reused_on_another_parent() {
     assert_eq!(fixture.stat("a").await.unwrap().mtime(), 2000);
     assert_eq!(fixture.stat("b").await.unwrap().mtime(), 1000);
 }
+
+fn for_stack(stack: &str, dockerfile: &str) -> BuildSpec {
+    let secret =
+        shoal_proto::v1::BuildSecret { id: "key".to_owned(), data: stack.as_bytes().into() };
+    BuildSpec { stack: stack.to_owned(), secrets: vec![secret], ..spec(dockerfile) }
+}
+
+#[tokio::test]
+async fn stacks_share_only_the_steps_without_secrets_and_cache_mounts() {
+    let Some(fixture) = Fixture::new().await else { return };
+    for (mount, runs_again) in [
+        ("", 0),
+        ("--mount=type=secret,id=absent ", 0),
+        ("--mount=type=secret,id=key ", 2),
+        ("--mount=type=cache,target=/c ", 2),
+    ] {
+        let dockerfile =
+            format!("FROM scratch\nRUN write a 1\nRUN {mount}nothing\nRUN write b 1\n");
+        fixture.build_as(for_stack("prod", &dockerfile)).await.0.unwrap();
+        fixture.runner.take_runs();
+
+        for (stack, runs) in [("staging", runs_again), ("prod", 0), ("staging", 0)] {
+            fixture.build_as(for_stack(stack, &dockerfile)).await.0.unwrap();
+            assert_eq!(fixture.runner.take_runs().len(), runs, "{stack} with {mount:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn stack_builds_on_its_own_image_until_a_user_replaces_the_tag() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let build_base = async |stack: &str, text: &str| {
+        let dockerfile = format!("FROM scratch\nRUN write from {text}\n");
+        fixture.build_as(for_stack(stack, &dockerfile)).await.0.unwrap();
+    };
+    let base_of = async |stack: &str| {
+        let tags = vec!["child:1".to_owned()];
+        fixture.build_as(BuildSpec { tags, ..for_stack(stack, "FROM app:1\n") }).await.0.unwrap();
+        fixture.read("child:1", "from").await.unwrap()
+    };
+
+    build_base("prod", "prod").await;
+    build_base("staging", "staging").await;
+    assert_eq!(base_of("prod").await, "prod");
+    assert_eq!(base_of("staging").await, "staging");
+    assert_eq!(base_of("other").await, "staging");
+
+    build_base("", "user").await;
+    assert_eq!(base_of("prod").await, "user");
+    build_base("staging", "later").await;
+    assert_eq!(base_of("prod").await, "user");
+    assert_eq!(base_of("staging").await, "later");
+}
