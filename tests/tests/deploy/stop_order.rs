@@ -1,4 +1,4 @@
-//! What a deploy or a restart does to the tasks that are at work.
+//! The effect of a deploy or a restart on dependents and on the runs of a job.
 
 use shoal_tests::{Agent, skip, until};
 

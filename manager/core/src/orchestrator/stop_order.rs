@@ -17,7 +17,7 @@ use crate::store::{Changes, Service, ServiceMode, Store, Task};
 /// Interval between checks of the other services, whose events may not queue this service.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the order means for one service in this pass.
+/// The effect of the order on one service in this pass.
 #[derive(Default)]
 pub(super) struct StopOrder {
     /// Whether its old tasks must keep running, because those of a dependent have yet to stop.
