@@ -24,3 +24,4 @@ pub mod template;
 pub mod tmpfs;
 pub mod ulimit;
 pub mod volume;
+pub mod writers;

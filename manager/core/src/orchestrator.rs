@@ -32,8 +32,10 @@ pub mod rollout;
 pub(crate) mod run_state;
 mod slot_storage;
 mod slots;
+mod stop_order;
 mod update_budget;
 mod updater;
+mod writer_handover;
 
 use std::sync::Arc;
 use std::time::SystemTime;

@@ -6,6 +6,7 @@ mod full_disk;
 mod launch;
 mod manual;
 mod resume;
+mod sole_writer;
 mod supervise;
 
 use std::collections::BTreeMap;
@@ -110,6 +111,8 @@ pub(super) async fn run(
     }
 
     volume_files::restore_after(&node, &worker.task).await;
+    let (written, _) = super::file_copies::written::keep(&node, &worker.task).await;
+    worker.add_anonymous_volumes(written);
     worker.finish(outcome).await;
     // Make the final status durable, because no manager may be reachable. A task that leaves no
     // data needs no sync: the managers have already removed or replaced it.
@@ -190,12 +193,14 @@ impl Worker {
     fn publish(&self) {
         self.save();
 
-        // The managers act when a task reaches its desired state, starts its command or is a job.
-        // Any other status only shows progress.
+        // The managers act when a task reaches its desired state, starts its command, waits for another
+        // writer or is a job. Any other status only shows progress.
         let status = self.status.clone();
         let awaited = TaskState::Running.min(*self.desired.borrow());
-        let is_progress =
-            status.state() < awaited && status.pid == 0 && self.task.job_iteration == 0;
+        let is_progress = status.state() < awaited
+            && status.pid == 0
+            && status.awaited_writer.is_empty()
+            && self.task.job_iteration == 0;
         match is_progress {
             true => self.node.reports.put_progress(&self.task.id, status),
             false => self.node.reports.put(&self.task.id, status),
@@ -210,6 +215,14 @@ impl Worker {
             tracing::warn!(task.id = self.task.id, %error, "cannot save the task's status");
         }
         events::emit_changes(&self.node.events, &self.task, &before, &self.status);
+    }
+
+    /// Lists the volumes that keep written project files in the status. Returns whether one is new.
+    fn add_anonymous_volumes(&mut self, mut names: Vec<String>) -> bool {
+        names.retain(|name| !self.status.anonymous_volumes.contains(name));
+        self.leaves_data |= !names.is_empty();
+        self.status.anonymous_volumes.extend_from_slice(&names);
+        !names.is_empty()
     }
 
     fn spec(&self) -> ContainerSpec {

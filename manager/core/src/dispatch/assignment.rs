@@ -14,6 +14,7 @@ use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
 use crate::dispatch::resume::{Comparison, Digest};
 use crate::dispatch::{port_gate, standby, upcoming};
 use crate::orchestrator::host_shutdown::dependency_names;
+use crate::rules::file_updates;
 use crate::store::{Key, Payload, Store, Task, Volume};
 
 /// The part of the cluster state that is sent to one node.
@@ -32,8 +33,12 @@ struct LocalAssignments {
     tasks: BTreeMap<TaskId, Arc<Task>>,
     /// The limits of the tasks whose images a deployer chose.
     image_limits: BTreeMap<TaskId, Vec<v1::ImageLimit>>,
+    /// The services whose bind mounts a deployer chose.
+    strict_mounts: BTreeSet<ServiceId>,
     /// The gates of the tasks that HTTP routes forward to.
     port_gates: BTreeMap<TaskId, v1::PortGate>,
+    /// The tasks whose services give up data that they write to.
+    departures: BTreeMap<TaskId, v1::Departure>,
     /// The names of the dependencies of the services that have non-terminal tasks.
     dependencies: BTreeMap<ServiceId, Vec<String>>,
     /// Secrets and configs of non-terminal tasks.
@@ -65,10 +70,11 @@ impl Assignments {
         let templates = standby.values().map(|service| standby::template(store, service));
         let standby_tasks = v1::StandbyTasks { tasks: templates.collect() };
 
+        let file_updates = live.clone().flat_map(|task| file_updates::of_task(store, task));
         let used =
             live.flat_map(|task| &task.spec.container).flat_map(|container| &container.payloads);
         let used = used.filter_map(|used| used.payload_id.parse().ok());
-        let payloads = used.chain(logins).filter_map(|id| store.payload(id));
+        let payloads = used.chain(logins).filter_map(|id| store.payload(id)).chain(file_updates);
         let payloads = payloads.map(|payload| (payload.id, Arc::clone(payload))).collect();
 
         let volumes =
@@ -77,14 +83,22 @@ impl Assignments {
         limit_loader_images(store, &mut volume_steps);
         let limits = tasks.values().map(|task| (task.id, task_image_limits(store, task)));
         let image_limits = limits.filter(|(_, limits)| !limits.is_empty()).collect();
+        let owners = tasks.values().filter_map(|task| store.service(task.service));
+        let strict_mounts =
+            owners.filter(|service| service.strict_mounts).map(|service| service.id).collect();
         let gate_of = |task: &Arc<Task>| Some((task.id, port_gate::for_task(store, task)?));
         let port_gates = tasks.values().filter_map(gate_of).collect();
+        let departure_of =
+            |task: &Arc<Task>| Some((task.id, crate::volume::writers::departure(store, task)?));
+        let departures = tasks.values().filter_map(departure_of).collect();
 
         let local = Arc::new(LocalAssignments {
             tasks,
             dependencies,
             image_limits,
+            strict_mounts,
             port_gates,
+            departures,
             payloads,
             volumes,
             volume_steps,
@@ -252,6 +266,7 @@ impl LocalAssignments {
             let known = old.tasks.get(id).is_some_and(|old| {
                 old.meta.version == task.meta.version && old.desired == task.desired
             });
+            let known = known && self.departures.get(id) == old.departures.get(id);
             let dependencies = self.dependencies.get(&task.service);
             if !known || dependencies != old.dependencies.get(&task.service) {
                 let dependencies = dependencies.cloned().unwrap_or_default();
@@ -259,7 +274,9 @@ impl LocalAssignments {
                 changes.push(Change::Task(v1::Task {
                     dependencies,
                     image_limits,
+                    strict_mounts: self.strict_mounts.contains(&task.service),
                     port_gate: self.port_gates.get(id).cloned(),
+                    departure: self.departures.get(id).cloned(),
                     ..(&**task).into()
                 }));
             }

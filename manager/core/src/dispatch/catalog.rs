@@ -339,6 +339,14 @@ impl<'a> Update<'a> {
             tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));
         }
 
+        // Tasks carry whether their service gives up its data.
+        if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event
+            && crate::volume::writers::is_retiring(old) != crate::volume::writers::is_retiring(new)
+        {
+            let tasks = self.store.service_tasks(new.id);
+            tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));
+        }
+
         // Tasks also carry their indirect dependencies.
         if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event
             && old.spec.depends_on != new.spec.depends_on
@@ -357,6 +365,12 @@ impl<'a> Update<'a> {
             }
             if let Object::Volume(volume) = object {
                 volume.nodes().for_each(|node| self.mark_node_changed(node));
+            }
+            if let Object::Payload(payload) = object
+                && let Some(service) = crate::rules::file_updates::service_of(payload)
+            {
+                let tasks = self.store.service_tasks(service);
+                tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));
             }
         }
 
@@ -685,6 +699,7 @@ fn peer(store: &Store, node: &Node) -> Peer {
         isolated: store.is_isolated(),
         serves_dashboard: crate::rules::ingress::dashboard::is_served_by(store, node),
         block_cloud_metadata: Settings::from_store(store).block_cloud_metadata,
+        metadata_blocked_at: crate::rules::cloud_metadata::blocked_at(store),
     }
 }
 

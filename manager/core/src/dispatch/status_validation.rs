@@ -13,9 +13,11 @@ use crate::store::Task;
 use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
 /// Maximum number of anonymous volume names stored per task.
-const MAX_ANONYMOUS_VOLUMES: usize = 16;
+const MAX_ANONYMOUS_VOLUMES: usize = 64;
 /// Maximum number of routed ports stored per task, and of the other ports that each lists.
 const MAX_ROUTED_PORTS: usize = 32;
+/// Maximum number of exclusive mounts stored per task.
+const MAX_EXCLUSIVE_MOUNTS: usize = 16;
 const MAX_CHECK_KEY_LEN: usize = 32;
 
 /// Sanitizes a task status report. Returns `None` if agents may not report that state. Future
@@ -68,6 +70,10 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
         message: truncate(&report.message, MAX_TEXT_LEN),
         error: truncate(&report.error, MAX_TEXT_LEN),
         mount_warning: truncate(&report.mount_warning, MAX_TEXT_LEN),
+        exclusive_mounts: (report.exclusive_mounts.iter().take(MAX_EXCLUSIVE_MOUNTS))
+            .map(|target| truncate(target, MAX_NAME_LEN))
+            .collect(),
+        awaited_writer: truncate(&report.awaited_writer, MAX_NAME_LEN),
         host_shutdown: report.host_shutdown().into(),
         manual_state: if is_compose { report.manual_state().into() } else { 0 },
         activity: report.activity().into(),

@@ -19,7 +19,7 @@ use super::update_budget::Budget;
 use super::updater::{self, Plan};
 use super::{
     dependency, global, host_shutdown, manual_stop, mirror_outage, new_task, reaper, remove_task,
-    replicated, slot_storage, stop, supersede_storage, unreachable_reason,
+    replicated, slot_storage, stop, supersede_storage, unreachable_reason, writer_handover,
 };
 use crate::allocator;
 use crate::clock_random::{Context, earliest};
@@ -33,6 +33,15 @@ pub(super) fn reconcile(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
+    let Some(stop_order) = super::stop_order::reconcile(store, service, context, changes) else {
+        return Some(context.now);
+    };
+
+    let unmet = dependency::unmet(store, service);
+    if unmet.is_some() && writer_handover::stop_awaited(store, service, context, changes) {
+        return Some(context.now);
+    }
+
     let mut slots = by_slot(store, service);
     let wanted = match service.mode() {
         ServiceMode::Replicated(replicas) => {
@@ -46,7 +55,10 @@ pub(super) fn reconcile(
     let plan = updater::plan(store, service, &slots, &wanted, leader_state, context, changes);
     // `None` means that the spec has just changed; the next pass reconciles it.
     let Plan { mut budget, is_proven, is_updated, mut wake_at } = plan?;
-    wake_at = earliest(wake_at, fence_expiry);
+    wake_at = earliest(earliest(wake_at, fence_expiry), stop_order.check_at);
+    if stop_order.awaits_dependents {
+        budget.take_over = 0;
+    }
 
     if is_updated {
         for tasks in resting.iter().filter_map(|slot| slots.get(slot)) {
@@ -55,10 +67,15 @@ pub(super) fn reconcile(
         }
     }
 
-    let unmet = dependency::unmet(store, service);
     let unmet = unmet.or_else(|| super::run_state::unmet_indirectly(store, service));
     let (outage, outage_deadline) = mirror_outage::awaited(store, service, context.now).unzip();
     wake_at = earliest(wake_at, outage_deadline);
+
+    let other_writer = writer_handover::waiting_reason(store, service, leader_state, context);
+    if other_writer.is_some() {
+        wake_at = earliest(wake_at, Some(context.now + writer_handover::CHECK_INTERVAL));
+    }
+    let outage = outage.or(other_writer);
 
     let spec = service.task_spec();
     let pass = Pass {
@@ -66,7 +83,7 @@ pub(super) fn reconcile(
         service,
         spec: &spec,
         unmet: unmet.as_deref(),
-        outage: outage.as_deref(),
+        outage: outage.as_deref().or(stop_order.hold.as_deref()),
         eviction_rules: &EvictionRules::from_slots(service, &slots),
         leader_state,
         start_first: updater::may_overlap(service),
@@ -149,7 +166,7 @@ struct Pass<'a> {
     spec: &'a Arc<TaskSpec>,
     /// The waiting message for an unmet dependency, if any.
     unmet: Option<&'a str>,
-    /// The waiting message for a dependency whose mirror fails over. It also holds restarts.
+    /// The waiting message for a dependency that fails over or is replaced. It also holds restarts.
     outage: Option<&'a str>,
     eviction_rules: &'a EvictionRules,
     leader_state: &'a LeaderState,
@@ -408,12 +425,16 @@ impl SlotPass<'_> {
         self.pass.start_first
             && other.is_live()
             && !self.pass.store.is_lost(other)
+            && !writer_handover::is_undecided(self.pass.store, self.pass.service, candidate)
             && !candidate.is_some_and(|candidate| self.obstructs(other, candidate))
     }
 
     /// Returns whether `old` must stop before `new` starts, even with start-first.
     fn obstructs(&self, old: &Task, new: &Task) -> bool {
-        slots::obstructs(old, new) || full_disk::needs_space_of(self.pass.store, new, old)
+        let Pass { store, service, .. } = *self.pass;
+        slots::obstructs(old, new)
+            || full_disk::needs_space_of(store, new, old)
+            || writer_handover::obstructs(store, service, old, new)
     }
 
     /// Hands the slot over to `current`: stops the other tasks once it is ready, and starts it once
@@ -461,7 +482,7 @@ impl SlotPass<'_> {
             let is_stand_in = stand_in.is_some_and(|kept| kept.id == other.id);
             let is_spare = other.state() != TaskState::Running && !is_stand_in;
             if takes_over || is_urgent || yields_to_stand_in || is_spare {
-                let reason = || self.stop_reason(other, is_obstructed);
+                let reason = || self.stop_reason(other, current, is_obstructed);
                 stop(other, TaskState::Shutdown, reason, context, changes);
             }
         }
@@ -497,10 +518,14 @@ impl SlotPass<'_> {
             .filter(|task| self.is_stand_in(task))
     }
 
-    /// Describes why `task` gives up its slot.
-    fn stop_reason(&self, task: &Task, is_obstructed: bool) -> String {
+    /// Describes why `task` gives up its slot to `current`.
+    fn stop_reason(&self, task: &Task, current: &Task, is_obstructed: bool) -> String {
+        let Pass { store, service, start_first, .. } = *self.pass;
         match self.eviction(task) {
             Some(eviction) => eviction.stop_reason(),
+            None if start_first && writer_handover::obstructs(store, service, task, current) => {
+                "stopped first, because its data admits one writer".to_owned()
+            }
             None if self.pass.start_first && is_obstructed => {
                 let frees_space = full_disk::update_frees_space(self.pass.store, task);
                 let held = if frees_space { "disk space" } else { "host port" };
@@ -699,6 +724,7 @@ impl SlotPass<'_> {
 
         let position = (self.slot, self.predecessors(spec_version));
         let mut task = new_task::task(self.pass.service, (spec, spec_version), position, context);
+        task.spec = fencing::with_default(self.pass.store, self.pass.service, spec);
         task.pinned_node = self.node;
         task.failures = failures;
         task.manual_stop = self.manual_stop(spec_version);

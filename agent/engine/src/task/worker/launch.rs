@@ -13,7 +13,9 @@ use shoal_runtime::ContainerState;
 use super::{StopReason, TaskError, Worker};
 use crate::container::{hook, host_mounts, mirrored_volumes};
 use crate::task::stop::stop;
-use crate::task::{cleanup, container, orphaned, start_marker, storage_reuse, volume_files};
+use crate::task::{
+    cleanup, container, orphaned, start_marker, storage_reuse, volume_files, writers,
+};
 
 /// How long a job retry waits for the managers to learn that the job completed while this node was
 /// unreachable.
@@ -92,19 +94,25 @@ impl Worker {
 
         self.until_told_to_run().await?;
         self.until_earlier_tasks_settle().await?;
+        self.until_sole_writer().await?;
         Box::pin(self.make_room()).await?;
         self.until_on_disk().await?;
 
         // Save the ports before starting, so that the task keeps them across an agent restart.
         self.status.ports = container::pick_ports(&self.node, &self.task).await?;
-        self.report(TaskState::Starting, "starting");
+        self.begin_writing().await?;
         self.until_on_disk().await?;
 
         if self.status.container_id.is_empty() {
+            Box::pin(crate::task::volume_claims::inherit(&self.node, &self.task, &self.desired))
+                .await?;
             let inherited = storage_reuse::take_over(&self.node, &self.task, &image).await?;
             // From here on this task owns the storage, even if it fails.
             self.status.lineage = inherited.lineage;
             self.status.anonymous_volumes = inherited.anonymous_volumes;
+            let written =
+                crate::task::file_copies::written::inherited_volumes(&self.node, &self.task);
+            self.add_anonymous_volumes(written);
             self.status.container_id.clone_from(&self.task.id);
             *were_volumes_used = inherited.were_volumes_used;
         }
@@ -181,6 +189,7 @@ impl Worker {
         // Check now, because an update stops the old task as soon as this task is ready.
         self.status.mount_warning = container::check_mounts(&self.node, &self.task, &image)?;
         volume_files::warn(&self.node, &self.task, &mut self.status.mount_warning).await;
+        self.status.exclusive_mounts = writers::exclusive_targets(&self.node, &self.task, &image);
         Ok(image)
     }
 

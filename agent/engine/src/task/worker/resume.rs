@@ -4,7 +4,7 @@ use shoal_proto::v1::{HostShutdownStep, ManualState, TaskActivity, TaskState};
 use shoal_runtime::{ContainerState, RuntimeError};
 
 use super::{StopReason, TaskError, Worker};
-use crate::task::{container, start_marker};
+use crate::task::{container, start_marker, writers};
 
 impl Worker {
     /// Returns `false` only if it is certain that no agent has started the task's command.
@@ -33,6 +33,11 @@ impl Worker {
                 self.status.pid = pid;
                 self.status.set_host_shutdown(HostShutdownStep::Unspecified);
                 self.reclaim_ports().await;
+                // Like all that a node reports, they are reported again by each agent.
+                if let Some(image) = container::image_of(&self.node, &self.task.id).await {
+                    self.status.exclusive_mounts =
+                        writers::exclusive_targets(&self.node, &self.task, &image);
+                }
 
                 // The shim knows which hooks have run, and does not repeat them.
                 let was_interrupted = self.status.state() == TaskState::Starting
