@@ -151,10 +151,13 @@ fn read_extensions(
     log: &mut Log,
 ) {
     spec.sticky = section.flag("x-shoal-sticky").unwrap_or(false);
+    spec.cloud_metadata = section.flag("x-shoal-cloud-metadata");
     spec.image_update = image_update::read(section, &task.container().image, log);
     spec.routes = ingress::read(names, section, log);
     ingress::forward_auth::warn_of_bypasses(spec, section, log);
-    task.fenced = section.flag("x-shoal-fencing").unwrap_or(false);
+    let fencing = section.flag("x-shoal-fencing");
+    task.fenced = fencing == Some(true);
+    spec.unfenced = fencing == Some(false);
 }
 
 /// Reports or skips the attributes that are unsupported or have no effect on a deploy.

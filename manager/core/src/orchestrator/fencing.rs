@@ -4,17 +4,28 @@
 //! shutdown, or the node has been unreachable for longer than the fencing lease. The lease is
 //! measured on a monotonic clock from when this leader first saw the node down, because managers'
 //! wall clocks differ and can jump.
+//!
+//! The only writer on shared storage is fenced by default. Where a lease would stop it needlessly, its
+//! replacement waits for the node instead.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::NodeId;
+use shoal_proto::v1::{NodeRole, TaskSpec};
 
 use crate::rules::settings::Settings;
-use crate::store::{Store, Task};
+use crate::store::{Service, Store, Task};
+use crate::volume::mounts;
+use crate::volume::writers::{is_on_shared_storage, sole_writer_mounts, writes_to};
 
 /// Safety margin for leases that a partitioned leader renewed after its successor was elected.
 const MARGIN: Duration = Duration::from_secs(2);
+/// Number of managers with which leases outlast the restart of a manager.
+const MIN_MANAGERS: usize = 3;
+/// Interval between checks of whether a task still has to wait for its node.
+const WAIT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// In-memory record of when this leader first saw each node down.
 #[derive(Debug, Default)]
@@ -28,7 +39,7 @@ pub(super) struct Fences {
 pub(super) enum Lost {
     /// The task is not lost: its node is up, or it has terminated.
     No,
-    /// The task is fenced and may still be running until the given time.
+    /// The task may still be running, and must not be replaced before the given time.
     Until(SystemTime),
     /// The task may be replaced.
     Gone,
@@ -47,9 +58,14 @@ impl Fences {
             return Lost::No;
         }
         // Ignore the reported state: the task may have started since its last report.
-        if !task.spec.fenced || store.has_failed_over(task) {
+        if store.has_failed_over(task) {
             return Lost::Gone;
         }
+        if !task.spec.fenced {
+            let waits = task.spec.waits_for_node && has_next_writer(store, task);
+            return if waits { Lost::Until(now + WAIT_CHECK_INTERVAL) } else { Lost::Gone };
+        }
+
         let since = task.node.and_then(|node| self.down_since.get(&node)).copied();
         let expires_at =
             since.unwrap_or(self.uptime) + Settings::from_store(store).fencing_lease + MARGIN;
@@ -60,11 +76,49 @@ impl Fences {
     }
 }
 
-/// Returns the waiting message for the replacement of a fenced task.
+/// Returns `spec` with the protection that a new task of `service` gets by default.
+pub(super) fn with_default(
+    store: &Store,
+    service: &Service,
+    spec: &Arc<TaskSpec>,
+) -> Arc<TaskSpec> {
+    if spec.fenced
+        || spec.waits_for_node
+        || sole_writer_mounts(store, service, spec).next().is_none()
+    {
+        return Arc::clone(spec);
+    }
+
+    let managers = store.nodes().filter(|node| node.effective_role() == NodeRole::Manager).count();
+    // A task that also has local data waits for its node in any case, or fails over with its mirror.
+    let has_local_data = mounts::of_task(spec).any(|mount| {
+        mount.is_node_local() && !mount.read_only && !is_on_shared_storage(store, mount)
+    });
+    let fenced = managers >= MIN_MANAGERS && !has_local_data;
+    Arc::new(TaskSpec { fenced, waits_for_node: !fenced, ..(**spec).clone() })
+}
+
+/// Returns whether another task would write to the shared storage of `task` if it were given up.
+fn has_next_writer(store: &Store, task: &Task) -> bool {
+    let Some(service) = store.service(task.service) else { return false };
+    sole_writer_mounts(store, service, &task.spec).any(|mount| {
+        let mut staying = store.services().filter(|other| !other.removing);
+        staying.any(|other| writes_to(other.spec.task(), mount))
+    })
+}
+
+/// Returns the waiting message for the replacement of a task that may still be running.
 pub(super) fn waiting_reason(store: &Store, task: &Task) -> String {
     let node = task.node.and_then(|node| store.node(node));
     let name = node.map_or("(unknown)", |node| node.spec.name.as_str());
     let node_arg = node.map_or_else(|| "NODE".to_owned(), |node| node.shell_safe_name());
+    if !task.spec.fenced {
+        return format!(
+            "waiting for unreachable node {name}, where {}.{} may still write to shared storage; if \
+             the node is dead, run \"ctl node rm --force {node_arg}\"",
+            task.service_name, task.slot
+        );
+    }
     format!(
         "waiting for unreachable node {name} to stop {}.{} when its lease expires (fencing); if \
          the node is dead, run \"ctl node rm --force {node_arg}\"",

@@ -30,12 +30,16 @@ const NOT_IN_CONTAINER: &[(&str, &str)] = &[
 
 /// Fields that a Swarm service spec cannot set, by message. An update leaves them unchanged.
 const NOT_IN_SERVICE: &[(&str, &str)] = &[
-    ("ServiceSpec", "depends_on schedule sticky routes image_update job_timeout"),
+    (
+        "ServiceSpec",
+        "cloud_metadata depends_on schedule sticky routes image_update job_timeout unfenced",
+    ),
     ("UpdateConfig", "progress_deadline"),
     ("PortSpec", "host_ip published_from published_to proxy_protocol"),
     (
         "TaskSpec",
-        "fenced priority semantics on_unhealthy pull pull_after image_origin volumes_from",
+        "fenced priority semantics on_unhealthy pull pull_after image_origin volumes_from \
+         waits_for_node",
     ),
     ("Resources", "pids"),
     ("RestartPolicy", "require_successful_start"),

@@ -4,6 +4,7 @@
 //! worker would ignore it, and an older client would erase it when it sends an object back.
 
 use shoal_proto::OLDEST_NODE_PROTOCOL;
+use shoal_proto::spec::label::CLONE_OFFLINE_LABEL;
 use shoal_proto::v1::{HttpRoute, ServiceSpec, TaskSpec};
 
 use crate::store::{Node, Store, cluster_protocol};
@@ -59,6 +60,21 @@ const SPEC_FEATURES: &[(Feature, Usage)] = &[
         Feature { name: "a job timeout", since: 11 },
         Usage::Service(|spec| spec.job_timeout.is_some()),
     ),
+    (
+        Feature { name: "x-shoal-cloud-metadata", since: 12 },
+        Usage::Service(|spec| spec.cloud_metadata.is_some()),
+    ),
+    (
+        Feature { name: "a clone without outbound connections", since: 12 },
+        Usage::Task(|task| task.container().labels.contains_key(CLONE_OFFLINE_LABEL)),
+    ),
+    (
+        Feature { name: "a disposable anonymous volume", since: 12 },
+        Usage::Task(|task| {
+            task.container().mounts.iter().any(|mount| mount.is_anonymous() && mount.disposable)
+        }),
+    ),
+    (Feature { name: "x-shoal-fencing: false", since: 12 }, Usage::Service(|spec| spec.unfenced)),
     #[cfg(test)]
     (
         Feature { name: TEST_LABEL, since: shoal_proto::PROTOCOL_VERSION },

@@ -91,7 +91,9 @@ const KEYS: &[(&str, &str)] = &[
     ("backup.schedule", "schedule"),
     ("schedule", "x-shoal-schedule"),
     ("job_timeout", "deploy.x-shoal-timeout"),
+    ("cloud_metadata", "x-shoal-cloud-metadata"),
     ("sticky", "x-shoal-sticky"),
+    ("unfenced", "x-shoal-fencing"),
     ("routes", "x-shoal-ingress"),
     ("certificate", "tls.secret"),
     ("certificate.name", ""),
@@ -198,7 +200,10 @@ pub(super) fn compose_value(field: &str, text: String) -> String {
             let unit = (bytes.trailing_zeros() / 10).min(3);
             format!("{}{}", bytes >> (10 * unit), ["", "K", "M", "G"][unit as usize])
         }
-        _ if is_named(field, "disable_icc") || is_named(field, "disable_masquerade") => {
+        _ if ["disable_icc", "disable_masquerade", "unfenced"]
+            .iter()
+            .any(|name| is_named(field, name)) =>
+        {
             // The compose key has the opposite meaning.
             (text != "true").to_string()
         }
