@@ -49,6 +49,7 @@ mod volume_operations;
 mod volume_snapshots;
 mod volumes;
 mod watch;
+mod writers;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

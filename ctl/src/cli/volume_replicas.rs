@@ -23,7 +23,7 @@ impl From<ReplicasChoice> for VolumeReplicas {
 
 #[derive(Debug, Args)]
 pub(crate) struct VolumeReplicasFlag {
-    /// Choose how several replicas use writable volumes for which no choice has been made
+    /// Choose how several replicas use writable volumes and host paths for which no choice has been made
     #[arg(long, value_enum, value_name = "MODE")]
     volume_replicas: Option<ReplicasChoice>,
 }

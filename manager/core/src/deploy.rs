@@ -22,6 +22,7 @@ mod reservations;
 mod restart_dependents;
 mod routes;
 mod run_state;
+mod schedule_notes;
 mod semantics;
 mod service;
 mod sharing;
@@ -62,7 +63,10 @@ pub(crate) use stack::is_from_same_source;
 pub use stack::{DeploySummary, deploy_stack, remove_stack};
 pub use validate::SpecError;
 pub use volume::missing_volume;
-pub use writers::{WriterOptions, check_writers};
+pub use writers::{
+    PathSurvey, WriterOptions, adopt_existing_paths, check_exclusive_mounts,
+    check_orphaned_writers, check_writers, images_of_writers, new_host_paths,
+};
 
 #[cfg(test)]
 mod tests;

@@ -101,6 +101,8 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::VolumeCollision { .. }
         | DeployError::ReplicasUndecided { .. }
         | DeployError::ReplicasDecided { .. }
+        | DeployError::PathsUndecided { .. }
+        | DeployError::OrphanedWriter { .. }
         | DeployError::DataOnOtherNode { .. }
         | DeployError::NetworkInUse { .. } => Status::failed_precondition(message),
         DeployError::RotatedSecrets { names } => secret_conflict(message, &names),

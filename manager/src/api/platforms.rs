@@ -5,10 +5,15 @@ use std::collections::BTreeSet;
 
 use shoal_core::access::Policy;
 use shoal_core::consequence::{ImageVolumes, images_to_inspect};
+use shoal_core::deploy::{PathSurvey, images_of_writers};
 use shoal_core::operation::restore_point::RestorePoint;
 use shoal_core::rules::placement::image_platforms;
 use shoal_core::store::{Changes, Store};
-use shoal_proto::v1::{ImagePlatforms, InspectRemoteImageRequest, RegistryAuth, ServiceSpec};
+use shoal_proto::v1::service_mode::Mode;
+use shoal_proto::v1::{
+    ImagePlatforms, InspectRemoteImageRequest, RegistryAuth, ReplicatedMode, ServiceMode,
+    ServiceSpec,
+};
 
 use super::Api;
 use crate::platform_lookup::{self, stored_login};
@@ -27,6 +32,8 @@ pub(super) struct FoundImages {
     images: Vec<ImagePlatforms>,
     /// The volumes of the images that the review needs.
     pub(super) volumes: ImageVolumes,
+    /// The nodes on which the request's new host paths have data.
+    pub(super) paths: PathSurvey,
 }
 
 impl FoundImages {
@@ -90,8 +97,24 @@ impl Api {
     ) -> FoundImages {
         let store = self.shared.raft.store();
         let requested: Vec<&ServiceSpec> = services.iter().map(|(spec, _)| *spec).collect();
-        let for_volumes = images_to_inspect(&store, stack, &requested);
-        self.look_up(&store, &services, for_volumes).await
+        let mut for_volumes = images_to_inspect(&store, stack, &requested);
+        for_volumes.extend(images_of_writers(&store, &requested));
+
+        let images = self.look_up(&store, &services, for_volumes);
+        let (images, paths) = tokio::join!(images, self.survey_paths(&store, &requested));
+        FoundImages { paths, ..images }
+    }
+
+    /// Reads the volumes of the image of the service `name`, if scaling it to `replicas` gives its
+    /// data several writers.
+    pub(super) async fn look_up_scaled_image(&self, name: &str, replicas: u64) -> FoundImages {
+        let store = self.shared.raft.store();
+        let Ok(service) = shoal_core::rules::lookup::service(&store, name) else {
+            return FoundImages::default();
+        };
+        let mode = ServiceMode { mode: Some(Mode::Replicated(ReplicatedMode { replicas })) };
+        let scaled = ServiceSpec { mode: Some(mode), ..(*service.spec).clone() };
+        self.look_up(&store, &[], images_of_writers(&store, &[&scaled])).await
     }
 
     /// Looks up the platforms for `services` and the volumes for `for_volumes`, each image once.

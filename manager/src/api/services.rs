@@ -18,6 +18,7 @@ use shoal_rpc::newer_client::client_protocol;
 use tonic::{Request, Status};
 
 use super::error::{deploy_status, missing_field, not_found};
+use super::platforms::FoundImages;
 use super::turns::Basis;
 use super::{Api, stack_size};
 
@@ -31,13 +32,18 @@ impl Api {
     fn check_writers(
         &self,
         store: &Store,
+        images: &FoundImages,
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) -> Result<Vec<String>, Status> {
-        deploy::check_writers(store, WriterOptions::default(), context, changes).or_else(|error| {
-            self.authorize_changes(store, changes)?;
-            Err(deploy_status(error))
-        })
+        let options = WriterOptions::default();
+        let mut warnings =
+            deploy::check_writers(store, options, context, changes).or_else(|error| {
+                self.authorize_changes(store, changes)?;
+                Err(deploy_status(error))
+            })?;
+        warnings.extend(self.check_data(store, images, options.replicas, context, changes)?.all());
+        Ok(warnings)
     }
 
     pub(super) async fn handle_create_service(
@@ -60,7 +66,7 @@ impl Api {
                     context,
                     changes,
                 );
-                let mut warnings = self.check_writers(store, context, changes)?;
+                let mut warnings = self.check_writers(store, &images, context, changes)?;
                 warnings.extend(images.record(store, changes));
                 Ok((id, warnings))
             })
@@ -100,7 +106,7 @@ impl Api {
                     context,
                     changes,
                 );
-                let mut warnings = self.check_writers(store, context, changes)?;
+                let mut warnings = self.check_writers(store, &images, context, changes)?;
                 warnings.extend(images.record(store, changes));
                 Ok((service.id, warnings))
             })
@@ -170,13 +176,18 @@ impl Api {
             WriterOptions { replicas: request.volume_replicas(), ..WriterOptions::default() };
         let ScaleServiceRequest { service: name, replicas, .. } = request;
         let replicas = replicas.ok_or_else(|| missing_field("replicas"))?;
+        let images = self.look_up_scaled_image(&name, replicas).await;
         let (((id, mut warnings), reviewed), store) = self
             .change_with_warnings(None, |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 deploy::scale_service(store, service, replicas, context, changes)
                     .map_err(deploy_status)?;
-                let warnings = deploy::check_writers(store, options, context, changes);
-                Ok((service.id, warnings.map_err(deploy_status)?))
+                let mut warnings = deploy::check_writers(store, options, context, changes)
+                    .map_err(deploy_status)?;
+                let checked =
+                    self.check_data(store, &images, options.replicas, context, changes)?;
+                warnings.extend(checked.all());
+                Ok((service.id, warnings))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());

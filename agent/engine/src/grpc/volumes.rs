@@ -55,6 +55,20 @@ impl Volumes for VolumesApi {
         reply(self.ops.compare_volume_files(request.into_inner()).await)
     }
 
+    async fn find_host_paths(
+        &self,
+        request: Request<v1::FindHostPathsRequest>,
+    ) -> Reply<v1::FindHostPathsResponse> {
+        reply(self.ops.find_host_paths(request.into_inner()).await)
+    }
+
+    async fn read_project_path(
+        &self,
+        request: Request<v1::ReadProjectPathRequest>,
+    ) -> Reply<v1::ReadProjectPathResponse> {
+        reply(self.ops.read_project_path(request.into_inner()).await)
+    }
+
     async fn list_mount_changes(
         &self,
         request: Request<v1::ListMountChangesRequest>,
@@ -69,8 +83,12 @@ impl Volumes for VolumesApi {
         let request = request.into_inner();
         let secrets = request.secrets.unwrap_or_default();
         let listed = backup::list(self.steps.node(), &request.location, &secrets).await;
-        let snapshots = listed.map_err(|error| listing_status(&error))?;
-        Ok(Response::new(v1::VolumeSnapshots { snapshots, ..v1::VolumeSnapshots::default() }))
+        let listed = listed.map_err(|error| listing_status(&error))?;
+        Ok(Response::new(v1::VolumeSnapshots {
+            warnings: listed.warnings(),
+            snapshots: listed.snapshots,
+            ..v1::VolumeSnapshots::default()
+        }))
     }
 
     async fn delete_snapshots(

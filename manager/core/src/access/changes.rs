@@ -15,6 +15,12 @@ use crate::store::{Change, Changes, Key, Network, Object, Payload, Service, Stac
 use crate::volume::mounts;
 
 impl Policy<'_> {
+    /// Returns whether the user has a grant to mount the host path `path` writable.
+    #[must_use]
+    pub fn may_bind(&self, path: &str) -> bool {
+        self.require_grant(GrantKind::Bind, path, "a bind mount").is_ok()
+    }
+
     /// Checks that the user may make `changes`. Also records the owner of new secrets and configs,
     /// how far nodes may trust the image names in services, and the user's placement constraints.
     ///
@@ -100,9 +106,13 @@ impl Policy<'_> {
                 }
                 self.limit_images(service);
                 self.impose_on_service(service);
+                self.confine_bind_mounts(service);
             }
             Object::GitSource(source) => self.impose_on_source(source),
-            Object::StackRevision(revision) => self.drop_foreign_builds(revision),
+            Object::StackRevision(revision) => {
+                self.drop_foreign_builds(revision);
+                drop_origins(revision);
+            }
             Object::Payload(payload) if payload.stack.is_none() => {
                 let name = payload.spec.name.clone();
                 if self.store.newest_payload(payload.kind(), &name).is_none()
@@ -160,7 +170,7 @@ impl Policy<'_> {
             Object::Volume(volume) if volume.is_path() => {
                 self.require_grant(GrantKind::Bind, &volume.name, "a bind mount")
             }
-            Object::Volume(volume) => self.check_volume(&volume.name),
+            Object::Volume(volume) => self.check_written_volume(volume),
             Object::Payload(payload) => match payload.kind() {
                 PayloadKind::ServiceLogin => {
                     check_parent(Key::Service(payload.spec.name.parse().map_err(|_| denied())?))
@@ -303,6 +313,10 @@ impl Policy<'_> {
         let kind = match payload.kind() {
             PayloadKind::Secret => GrantKind::Secret,
             PayloadKind::Config => GrantKind::Config,
+            // It would change the files of a service without the checks of its spec.
+            _ if crate::rules::file_updates::service_of(payload).is_some() => {
+                return Err(Denied::Admin { subject: format!("the name {}", payload.spec.name) });
+            }
             _ => return Ok(()),
         };
         // A new version is a new object, but it replaces the previous version.
@@ -318,6 +332,18 @@ impl Policy<'_> {
             Some(_) => Ok(()),
             None => self.require_shared(kind, name),
         }
+    }
+}
+
+/// Forgets the paths on nodes that `revision` follows, because the leader would read them as root.
+fn drop_origins(revision: &mut Arc<StackRevision>) {
+    let mut mounts = revision.source.iter().flat_map(|source| &source.mounts);
+    if mounts.all(|mount| mount.origin_node_id.is_empty()) {
+        return;
+    }
+    for mount in Arc::make_mut(revision).source.iter_mut().flat_map(|source| &mut source.mounts) {
+        mount.origin_node_id.clear();
+        mount.origin_path.clear();
     }
 }
 

@@ -51,20 +51,45 @@ pub enum DeployError {
     },
     /// Several replicas would write to a volume, and no choice says whether they share it.
     #[error(
-        "service {service}: {replicas} replicas would write to volume {volume}, which exists on \
-         one node only; add \"x-shoal-replicas: shared\" (one node, one volume) or \
-         \"x-shoal-replicas: separate\" (a volume per replica) to the volume in the compose file, \
-         or pass --volume-replicas shared|separate to deploy or scale, or add \
-         volume-replicas=shared|separate to --mount; with the Docker CLI, set x-shoal-replicas as \
-         a label of the volume"
+        "service {service}: {replicas} replicas would write to {}, which exists on one node only; {}",
+        crate::volume::describe(.volume),
+        replica_choices(.volume, .other_users)
     )]
     ReplicasUndecided {
         /// The service.
         service: String,
-        /// The volume.
+        /// The volume or host path.
         volume: String,
         /// Number of concurrent tasks.
         replicas: u64,
+        /// The other services that mount the volume.
+        other_users: Vec<String>,
+    },
+    /// A service would write to a database's data beside a service that the deploy does not remove.
+    #[error(
+        "service {service} would write to {} beside {orphan}, which is not in the compose file but \
+         keeps running; pass --prune, or run \"ctl service rm {orphan}\"",
+        crate::volume::describe(.volume)
+    )]
+    OrphanedWriter {
+        /// The service in the compose file.
+        service: String,
+        /// The service that is missing from it.
+        orphan: String,
+        /// The volume or host path.
+        volume: String,
+    },
+    /// The host paths that a service begins to write to have data, but not on exactly one node.
+    #[error(
+        "service {service}: cannot choose a node, because {}; choose one with a placement \
+         constraint, such as node.hostname == NODE",
+        .locations.join(", and ")
+    )]
+    PathsUndecided {
+        /// The service.
+        service: String,
+        /// A description of where each path or volume has data.
+        locations: Vec<String>,
     },
     /// A route of the HTTP ingress cannot be served.
     #[error("service {service}: cannot route {route}: {problem}")]
@@ -393,6 +418,29 @@ pub enum DeployError {
         /// The service.
         service: String,
     },
+}
+
+/// Describes how to choose whether replicas share the volume or host path `name`.
+fn replica_choices(name: &str, other_users: &[String]) -> String {
+    let advice = match other_users {
+        [] => String::new(),
+        users => format!(
+            "choose shared, because it is also mounted by {}, whose files a separate replica would \
+             not see: ",
+            users.join(", ")
+        ),
+    };
+    let choices = if name.starts_with('/') {
+        "add \"x-shoal-replicas: shared\" (one node, one directory) or \"x-shoal-replicas: separate\" \
+         (a node per replica) to the bind mount in the compose file, or pass --volume-replicas shared \
+         to deploy or scale, or add volume-replicas=shared|separate to --mount"
+    } else {
+        "add \"x-shoal-replicas: shared\" (one node, one volume) or \"x-shoal-replicas: separate\" (a \
+         volume per replica) to the volume in the compose file, or pass --volume-replicas \
+         shared|separate to deploy or scale, or add volume-replicas=shared|separate to --mount; with \
+         the Docker CLI, set x-shoal-replicas as a label of the volume"
+    };
+    format!("{advice}{choices}")
 }
 
 fn secrets_and_variables(names: &[String]) -> String {

@@ -1,11 +1,16 @@
 //! Checks how new and changed services write to node-local data, and records the operator's choices.
 
+mod exclusive;
+mod existing_paths;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{Mount, MountType, UpdateOrder, VolumeReplicas};
+use shoal_proto::v1::{Mount, MountType, VolumeReplicas};
 
+pub use self::exclusive::{check_exclusive_mounts, check_orphaned_writers, images_of_writers};
+pub use self::existing_paths::{PathSurvey, adopt_existing_paths, new_host_paths};
 use super::DeployError;
 use super::label::STACK_LABEL;
 use crate::clock_random::Context;
@@ -38,15 +43,11 @@ pub fn check_writers(
     changes: &mut Changes,
 ) -> Result<Vec<String>, DeployError> {
     let pending_stack = changes.stack_mut().cloned();
-    let services = changes.as_slice().iter().filter_map(|change| match change {
-        Change::Put { object: Object::Service(service), .. } if !service.removing => {
-            Some(Arc::clone(service))
-        }
-        _ => None,
-    });
+    let services = changed_services(changes);
     let mut check = Check {
         store,
         options,
+        changes,
         records: BTreeMap::new(),
         warnings: Vec::new(),
         shared: Vec::new(),
@@ -62,20 +63,48 @@ pub fn check_writers(
         }
     }
 
-    check.warnings.extend(super::mirror::check_users(store, changes, options.is_rollback)?);
-    check.records.into_values().for_each(|record| changes.put(context, record));
+    let Check { records, mut warnings, shared, .. } = check;
+    warnings.extend(super::mirror::check_users(store, changes, options.is_rollback)?);
+    records.into_values().for_each(|record| changes.put(context, record));
 
-    if !check.shared.is_empty() {
-        check.warnings.push(format!(
+    if !shared.is_empty() {
+        warnings.push(format!(
             "{} on one node, which corrupts most databases; set x-shoal-replicas to shared or \
              separate",
-            check.shared.join(", ")
+            shared.join(", ")
         ));
     }
-    check.warnings.extend(super::host_warnings::collect(store, changes));
-    check.warnings.extend(super::routes::moved_port_warnings(store, changes));
-    check.warnings.dedup();
-    Ok(check.warnings)
+    warnings.extend(super::host_warnings::collect(store, changes));
+    warnings.extend(super::routes::moved_port_warnings(store, changes));
+    warnings.dedup();
+    Ok(warnings)
+}
+
+/// Returns the services that `changes` writes, including those that it marks for removal.
+fn written_services(changes: &Changes) -> impl Iterator<Item = &Arc<Service>> {
+    changes.as_slice().iter().filter_map(|change| match change {
+        Change::Put { object: Object::Service(service), .. } => Some(service),
+        _ => None,
+    })
+}
+
+/// Returns the services that `changes` creates or updates.
+fn changed_services(changes: &Changes) -> Vec<Arc<Service>> {
+    written_services(changes).filter(|service| !service.removing).cloned().collect()
+}
+
+/// Returns the names of the other services that mount the source of `mount` after `changes`.
+fn other_users(store: &Store, changes: &Changes, service: &Service, mount: &Mount) -> Vec<String> {
+    let mut all: BTreeMap<_, _> = store.services().map(|other| (other.id, other)).collect();
+    all.extend(written_services(changes).map(|other| (other.id, other)));
+
+    let uses_source =
+        |other: &Service| mounts::of_service(other).any(|own| own.source == mount.source);
+    let others = all.into_values().filter(|other| other.id != service.id && !other.removing);
+    let mut names: Vec<String> =
+        others.filter(|other| uses_source(other)).map(|other| other.spec.name.clone()).collect();
+    names.sort();
+    names
 }
 
 /// Makes the checks of a stack deploy for a service that is created or updated on its own.
@@ -94,6 +123,7 @@ fn check_single_service(
 struct Check<'a> {
     store: &'a Store,
     options: WriterOptions,
+    changes: &'a Changes,
     /// Changed records by unique name.
     records: BTreeMap<String, Volume>,
     warnings: Vec<String>,
@@ -159,8 +189,7 @@ impl Check<'_> {
         let mut copies = self.store.copies(&name).peekable();
         let is_portable = copies.peek().is_some() && copies.all(|(_, copy)| copy.portable);
         if !mount.read_only && !is_portable {
-            let choice = self.choose_replicas(service, mount, &name, context)?;
-            self.warn_of_start_first(service, &name, choice);
+            self.choose_replicas(service, mount, &name, context)?;
         }
         Ok(())
     }
@@ -172,10 +201,10 @@ impl Check<'_> {
         mount: &Mount,
         name: &str,
         context: &mut Context<'_>,
-    ) -> Result<VolumeReplicas, DeployError> {
+    ) -> Result<(), DeployError> {
         use VolumeReplicas::{Separate, Shared, Unspecified};
         if service.is_global() || mounts::has_slot_template(service, mount) {
-            return Ok(Separate);
+            return Ok(());
         }
 
         let replicas = concurrency(service);
@@ -190,6 +219,7 @@ impl Check<'_> {
                     service: service.spec.name.clone(),
                     volume: name.to_owned(),
                     replicas,
+                    other_users: other_users(self.store, self.changes, service, mount),
                 });
             }
             (Unspecified, choice) | (choice, Unspecified) => choice,
@@ -198,7 +228,7 @@ impl Check<'_> {
             _ => return Err(DeployError::ReplicasDecided { volume: name.to_owned() }),
         };
 
-        let is_sharing_requested = mount.replicas() == Shared || flag == Shared;
+        let is_sharing_requested = mount.replicas() == Shared || self.options.replicas == Shared;
         if replicas > 1 && choice == Shared && !is_sharing_requested {
             self.shared.push(format!(
                 "{replicas} replicas of {} share {}",
@@ -209,8 +239,11 @@ impl Check<'_> {
 
         let old = self.store.volume_by_name(name);
         let recorded = old.map_or(Unspecified, |old| old.replicas);
+        if choice == Separate && replicas > 1 {
+            self.warn_of_separation(service, mount, name);
+        }
         if is_path || choice == recorded {
-            return Ok(choice);
+            return Ok(());
         }
         self.warnings.extend(match recorded {
             Unspecified => None,
@@ -227,20 +260,25 @@ impl Check<'_> {
         });
         record.replicas = choice;
         record.add_user(&service.spec.name, None, &mount.target);
-        Ok(choice)
+        Ok(())
     }
 
-    /// Warns if the old and the new task of a slot would both write to the data during an update.
-    fn warn_of_start_first(&mut self, service: &Service, name: &str, choice: VolumeReplicas) {
-        let mut configs = service.spec.update.iter().chain(&service.spec.rollback);
-        let overlaps = configs.any(|config| config.order() == UpdateOrder::StartFirst)
-            && !service.spec.task.as_ref().is_some_and(|task| task.fenced);
-        if overlaps && choice != VolumeReplicas::Shared && !service.is_job() {
+    /// Warns if other services mount data of which each replica gets its own.
+    fn warn_of_separation(&mut self, service: &Service, mount: &Mount, name: &str) {
+        let mut others = other_users(self.store, self.changes, service, mount);
+        // Services with as many replicas pair up by slot.
+        others.retain(|other| {
+            let changed = written_services(self.changes).find(|new| new.spec.name == *other);
+            let other = changed.or_else(|| self.store.service_by_name(other));
+            other.is_some_and(|other| concurrency(other) < concurrency(service))
+        });
+        if !others.is_empty() {
             self.warnings.push(format!(
-                "service {} uses the order start-first, so two tasks write to {} during an \
-                 update; use stop-first unless the application supports that",
+                "each further replica of {} starts with an empty {} of its own, and shares no files \
+                 with {}; to share them, set \"x-shoal-replicas: shared\"",
                 service.spec.name,
-                describe(name)
+                describe(name),
+                others.join(", ")
             ));
         }
     }

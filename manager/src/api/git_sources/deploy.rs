@@ -32,14 +32,21 @@ impl Api {
             .map_err(|error| self.source_status(error))?;
         let request = &*request;
         let change = StackChange::Deploy(Box::new(request.clone()));
-        let images = self.look_up_stack_images(&change).await.volumes;
+        let images = self.look_up_stack_images(&change).await;
         let reviewed = self.change(|store, context, changes| {
             let mut deploy = Changes::default();
-            let (summary, _) = self.decide_stack(store, &change, context, &mut deploy)?;
+            let (mut summary, _) = self.decide_stack(store, &change, context, &mut deploy)?;
+            self.check_stack_data(store, (&change, &images), &mut summary, context, &mut deploy)?;
             self.check_changes(store, &mut deploy)?;
-            let waiting =
-                submit::await_approval(store, request, &summary, Some(&images), context, &deploy)
-                    .map_err(|error| self.source_status(error))?;
+            let waiting = submit::await_approval(
+                store,
+                request,
+                &summary,
+                Some(&images.volumes),
+                context,
+                &deploy,
+            )
+            .map_err(|error| self.source_status(error))?;
             let Some(source) = waiting else { return Ok(false) };
             changes.update(context, source);
             Ok(true)
