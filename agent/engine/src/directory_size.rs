@@ -1,5 +1,6 @@
 //! Disk usage of directory trees.
 
+use std::cell::Cell;
 use std::path::Path;
 
 use rustix::fs::{FileType, Stat};
@@ -19,6 +20,21 @@ pub(crate) fn dir_size(dir: &Path, is_wanted: impl Fn() -> bool) -> u64 {
         }
     });
     bytes
+}
+
+/// Returns whether the [`dir_size`] of a directory exceeds `limit`, without reading further.
+pub(crate) fn is_larger_than(dir: &Path, limit: u64) -> bool {
+    let bytes = Cell::new(0_u64);
+    visit(
+        dir,
+        || bytes.get() <= limit,
+        |found| {
+            if kind(found) == FileType::RegularFile {
+                bytes.set(bytes.get().saturating_add(u64::try_from(found.st_size).unwrap_or(0)));
+            }
+        },
+    );
+    bytes.get() > limit
 }
 
 /// The space that a directory tree takes from its filesystem.

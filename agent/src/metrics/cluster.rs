@@ -144,7 +144,11 @@ fn mirror_verifications(page: &mut Page<'_>, store: &Store) -> fmt::Result {
 }
 
 fn backups(page: &mut Page<'_>, store: &Store) -> fmt::Result {
-    let volumes = store.volumes().filter(|volume| volume.backup.attempted_at.is_some());
+    // The backup of a volume to which nothing was written neither succeeds nor fails.
+    let volumes = store.volumes().filter(|volume| {
+        let status = &volume.backup;
+        status.succeeded_at.is_some() || !status.error.is_empty() || status.too_large
+    });
     let mut succeeded = BTreeMap::new();
     let mut failed = BTreeMap::new();
     for volume in volumes {

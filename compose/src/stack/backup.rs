@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::spec::pinning::is_system_path;
+use shoal_proto::spec::pinning::{is_system_path, is_system_storage};
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{
     BackupDump, BackupPolicy, BackupRepository, Mount, MountType, PayloadKind, StackService,
@@ -147,7 +147,7 @@ fn convert(
     if !mounts.iter().any(|(_, mount)| holds_data(mount)) {
         log.error(
             node.location,
-            format!("{path}: cannot back up disposable data, a tmpfs or a system path"),
+            format!("{path}: cannot back up disposable data, a tmpfs or a system path that holds no data"),
         );
     }
 
@@ -161,7 +161,8 @@ fn convert(
 fn holds_data(mount: &Mount) -> bool {
     let source = mount.volume.as_ref().and_then(|spec| volume::source(&spec.options).ok());
     let is_system = mount.r#type() == MountType::Bind && is_system_path(&mount.source);
-    !mount.disposable && !is_system && source.is_none_or(|source| source.kind != Kind::Memory)
+    let is_dataless = is_system && !is_system_storage(&mount.source);
+    !mount.disposable && !is_dataless && source.is_none_or(|source| source.kind != Kind::Memory)
 }
 
 /// Converts the mapping form of a policy. `users` are the services that mount the data.
@@ -326,6 +327,7 @@ mod tests {
             assert_eq!((policy.pause, policy.disabled), expected, "{value}");
         }
         assert!(load_bind("/proc", "true").unwrap_err().contains("system path"));
+        assert!(load_bind("/var/log", "true").is_ok());
         assert!(load_bind("/srv", "{repository: /b}").unwrap_err().contains("set both"));
     }
 

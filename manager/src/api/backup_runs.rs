@@ -28,20 +28,24 @@ impl Api {
         Ok(client.probe_repository(request).await?.into_inner())
     }
 
-    /// Lists the backups in the policy's repository, oldest first.
-    pub(super) async fn backups(&self, store: &Store) -> Result<Vec<BackupSummary>, Status> {
+    /// Lists the backups in the policy's repository, oldest first, with the node's warnings.
+    pub(super) async fn backups(
+        &self,
+        store: &Store,
+    ) -> Result<(Vec<BackupSummary>, Vec<String>), Status> {
         let request = contents::repository(store).ok_or_else(|| run_status(RunError::NoPolicy))?;
         let mut client = state_backups::client(&self.shared.credentials, store)?;
         let location = request.location.clone();
-        let mut backups = match client.read_backups(request).await {
-            // The first run creates the repository.
-            Err(status) if status.code() == Code::NotFound && run::running(store).is_some() => {
-                Vec::new()
-            }
-            listed => listed?.into_inner().backups,
-        };
+        let v1::ReadBackupsResponse { mut backups, warnings } =
+            match client.read_backups(request).await {
+                // The first run creates the repository.
+                Err(status) if status.code() == Code::NotFound && run::running(store).is_some() => {
+                    v1::ReadBackupsResponse::default()
+                }
+                listed => listed?.into_inner(),
+            };
         backups.iter_mut().for_each(|backup| backup.foreign = backup.instance != store.instance());
-        Ok(mark_backups(store, &location, backups, SystemTime::now()))
+        Ok((mark_backups(store, &location, backups, SystemTime::now()), warnings))
     }
 }
 
@@ -75,12 +79,14 @@ impl BackupRuns for Api {
     ) -> Result<Response<v1::ListBackupsResponse>, Status> {
         let stack = request.into_inner().stack;
         let store = self.store().await?;
-        let mut backups = self.backups(&store).await?;
+        let (mut backups, _) = self.backups(&store).await?;
         if !stack.is_empty() {
             backups.retain(|backup| backup.contains(&stack));
             for backup in &mut backups {
                 backup.stacks.retain(|name| *name == stack);
                 backup.incomplete_stacks.retain(|name| *name == stack);
+                backup.undecided_stacks.retain(|name| *name == stack);
+                backup.reasons.retain(|name, _| *name == stack);
                 backup.incomplete = backup.lacks_part_of(&stack);
             }
         }
@@ -89,6 +95,7 @@ impl BackupRuns for Api {
             .map(|record| BackupRun {
                 volumes: Vec::new(),
                 warnings: Vec::new(),
+                omissions: Vec::new(),
                 ..record.run.clone()
             })
             .filter(|run| stack.is_empty() || run.stack.is_empty() || run.stack == stack)

@@ -36,8 +36,7 @@ fn one_policy_covers_a_remote_project_directory_and_keeps_its_key() {
     assert_fails(agent, &format!("backup policy set {repository}"), "does not exist");
     fs::create_dir(&repository).unwrap();
     let key = ctl(agent, 0, &format!("backup policy set {repository}")).stdout;
-    assert!(status().contains("local images and 1 volume to"), "{}", status());
-    assert!(status().contains("not covered: anonymous volumes of service t_db"), "{}", status());
+    until("the volume is covered", status, |status| status.contains("images and 1 volume to"));
     ci.is_denied(&deploy("x-shoal-backup: false"), &format!("backup={repository}"));
     assert_ne!(ci.run("backup key").code, 0);
 

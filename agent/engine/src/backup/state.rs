@@ -6,13 +6,14 @@
 mod images;
 mod labels;
 
+use std::collections::BTreeSet;
 use std::io;
 
 use futures_util::future::BoxFuture;
 use shoal_image::ImageError;
 use shoal_proto::v1::{
     BackupJob, BackupPolicy, BackupRepository, BackupSecrets, BackupSummary,
-    ProbeRepositoryResponse, SaveStateJob, SavedState,
+    ProbeRepositoryResponse, ReadBackupsResponse, SaveStateJob, SavedState,
 };
 
 use super::restic::Restic;
@@ -76,8 +77,19 @@ impl StateRepository {
     ///
     /// Fails if the repository is missing or unreachable, or has another password.
     pub fn list(&self) -> BoxFuture<'_, Result<Vec<BackupSummary>, StateError>> {
+        Box::pin(async { Ok(self.list_with_warnings().await?.backups) })
+    }
+
+    /// Works like [`Self::list`], and also warns about snapshots that cannot be read.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::list`].
+    pub fn list_with_warnings(&self) -> BoxFuture<'_, Result<ReadBackupsResponse, StateError>> {
         Box::pin(async {
-            Ok(labels::backups(super::list(&self.node, &self.location, &self.secrets).await?))
+            let listed = super::list(&self.node, &self.location, &self.secrets).await?;
+            let warnings = listed.warnings();
+            Ok(ReadBackupsResponse { backups: labels::backups(listed.snapshots), warnings })
         })
     }
 
@@ -169,7 +181,12 @@ impl StateRepository {
         tokio::fs::write(dir.join(STATE_FILE), state).await?;
         let missing =
             job.images.iter().filter(|image| saved.missing_images.contains_key(&image.name));
-        summary.incomplete_stacks.extend(missing.flat_map(|image| image.stacks.clone()));
+        for image in missing {
+            let stacks: BTreeSet<&str> = image.stacks.iter().map(String::as_str).collect();
+            for stack in if stacks.is_empty() { BTreeSet::from([""]) } else { stacks } {
+                summary.add_failure(stack, &format!("cannot save image {}", image.name));
+            }
+        }
         let mut source = Source::new(&dir);
         source.labels = labels::of(&summary);
         // Linking a blob changes its ctime, but never its contents.

@@ -102,7 +102,9 @@ impl Job {
         let path = if is_path { Some(name.into()) } else { node.volumes.bind_source(name) };
         let reaches = |mount: &Mount| match (mount.r#type(), &path) {
             (MountType::Volume, _) => mount.source == name,
-            (MountType::Bind, Some(path)) if !is_system_path(&mount.source) => {
+            (MountType::Bind, Some(path))
+                if !is_system_path(&mount.source) || Path::new(&mount.source) == path =>
+            {
                 Path::new(&mount.source).starts_with(path) || Path::starts_with(path, &mount.source)
             }
             _ => false,

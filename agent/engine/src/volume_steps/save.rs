@@ -6,11 +6,14 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
 use shoal_proto::api::time::proto_duration;
-use shoal_proto::v1::{BackupPolicy, BackupResult, VolumeOperationKind as Kind, VolumePhase};
+use shoal_proto::v1::{
+    BackupPolicy, BackupResult, BackupSkip, VolumeOperationKind as Kind, VolumePhase,
+};
 
 use super::capture::{self, CaptureError, Limits, Pair};
 use super::{Job, StepError, record};
 use crate::backup::{Backup, BackupError, Source};
+use crate::directory_size::is_larger_than;
 use crate::volume::local_copies::LocalCopy;
 
 /// Maximum number of an operation's volumes for which restic runs at the same time.
@@ -26,6 +29,8 @@ pub(super) struct Contents {
     copies: BTreeMap<String, LocalCopy>,
     /// Why a volume has no copy, although its policy asks for one.
     failures: BTreeMap<String, String>,
+    /// The volumes that get neither a copy nor a snapshot.
+    skipped: BTreeMap<String, BackupSkip>,
     /// The records of delivered project files. A record must not be newer than its copy.
     delivered_files: BTreeMap<String, Vec<u8>>,
     pause: Duration,
@@ -36,6 +41,10 @@ impl Contents {
     fn with_copies(job: &Job) -> Self {
         let mut contents = Self::default();
         for (name, copy_id) in &job.step.volumes {
+            if let Some(skip) = reason_to_skip(job, name) {
+                contents.skipped.insert(name.clone(), skip);
+                continue;
+            }
             contents.delivered_files.insert(name.clone(), job.node().volumes.delivered_files(name));
             match job.node().local_copies.take(copy_id) {
                 Ok(copy) => drop(contents.copies.insert(name.clone(), copy)),
@@ -88,6 +97,21 @@ impl Contents {
         }
         false
     }
+}
+
+/// Returns why the job's conditions exclude a volume. Blocks. The upload reports an unreadable volume.
+fn reason_to_skip(job: &Job, name: &str) -> Option<BackupSkip> {
+    let parameters = job.operation.job(name)?;
+    if parameters.max_bytes == 0 && !parameters.only_if_written {
+        return None;
+    }
+
+    let dir = job.current_dir(name).ok()?;
+    if parameters.only_if_written && !job.node().volumes.holds_data(name) {
+        return Some(BackupSkip::Unwritten);
+    }
+    let is_too_large = parameters.max_bytes > 0 && is_larger_than(&dir, parameters.max_bytes);
+    is_too_large.then_some(BackupSkip::TooLarge)
 }
 
 /// Runs a step of a backup. The step that reports results is the last.
@@ -224,6 +248,10 @@ async fn upload(job: &Job, contents: &Contents) -> Result<String, StepError> {
 }
 
 async fn save(job: &Job, name: &str, contents: &Contents) -> Result<BackupResult, StepError> {
+    if let Some(skip) = contents.skipped.get(name) {
+        return Ok(BackupResult { skip: (*skip).into(), ..BackupResult::default() });
+    }
+
     let backup = open(job, name)?;
     let result = create_snapshot(job, name, &backup, contents).await?;
     record::record_and_expire(job, name, &backup, result).await

@@ -22,6 +22,7 @@ const TABLE: Table<'_> = Table {
         ("Size", "SIZE"),
         ("Owner", "OWNER"),
         ("Status", "STATUS"),
+        ("Reason", "REASON"),
         ("Stacks", "STACKS"),
         ("Snapshot", "SNAPSHOT"),
     ],
@@ -47,6 +48,10 @@ impl List {
 
         let rows: Vec<Row> = listed.backups.iter().map(row).collect();
         self.ids.print(TABLE, &rows, &listed.backups)?;
+        if let Some(backup) = listed.backups.iter().rfind(|backup| !backup.reasons.is_empty()) {
+            let id = output::short(&backup.id, false);
+            output::note(format_args!("Backup {id} is incomplete: {}", reason(backup)));
+        }
         for run in listed.running {
             let id = output::short(&run.id, false);
             let age = time::ago(run.started_at.as_ref()).to_lowercase();
@@ -59,6 +64,11 @@ impl List {
 
 fn scope(stack: &str) -> String {
     if stack.is_empty() { "cluster".to_owned() } else { format!("stack {stack}") }
+}
+
+fn reason(backup: &BackupSummary) -> String {
+    let reasons: Vec<&str> = backup.reasons.values().map(String::as_str).collect();
+    output::sanitize(reasons.join("; "))
 }
 
 fn row(backup: &BackupSummary) -> Row {
@@ -81,6 +91,7 @@ fn row(backup: &BackupSummary) -> Row {
         "Size": ByteSize(backup.size_bytes).to_string(),
         "Owner": owner,
         "Status": status,
+        "Reason": reason(backup),
         "Stacks": backup.stacks.join(","),
         "Snapshot": format!("{:.8}", backup.snapshot_id),
     };

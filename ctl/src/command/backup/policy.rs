@@ -30,8 +30,8 @@ pub(crate) enum Command {
     /// Create or change the backup policy
     ///
     /// The policy covers the cluster state, the images that no registry has, and the services'
-    /// local volumes and writable project directories. The first use prints the recovery key to
-    /// the standard output. Settings that are not given keep their values.
+    /// named and anonymous volumes, project files and writable host paths. The first use prints
+    /// the recovery key to the standard output. Settings that are not given keep their values.
     #[command(visible_alias = "create")]
     Set(Box<Set>),
     /// Show the backup policy and what it does not cover
@@ -220,6 +220,15 @@ fn covered(coverage: &BackupCoverage) -> String {
     format!("{state}{} volume{}", coverage.covered, if coverage.covered == 1 { "" } else { "s" })
 }
 
+fn pending(coverage: &BackupCoverage) -> Option<String> {
+    let subject = match coverage.pending {
+        0 => return None,
+        1 => "1 volume has".to_owned(),
+        count => format!("{count} volumes have"),
+    };
+    Some(format!("{subject} no backup yet; run \"ctl backup run\""))
+}
+
 fn describe(coverage: &BackupCoverage) -> Vec<String> {
     let mut rows = Vec::new();
     if let Some(policy) = &coverage.policy {
@@ -244,6 +253,7 @@ fn describe(coverage: &BackupCoverage) -> Vec<String> {
     }
 
     rows.push(("Covered:", covered(coverage)));
+    rows.extend(pending(coverage).map(|text| ("Pending:", text)));
     rows.extend(
         coverage
             .gaps
@@ -270,6 +280,9 @@ pub(crate) fn print_status(coverage: &BackupCoverage) -> anyhow::Result<()> {
         None => output::line(format!("Backups:   {NO_POLICY}"))?,
     }
 
+    if let Some(text) = pending(coverage) {
+        output::line(format!("           {text}"))?;
+    }
     for gap in coverage.gaps.iter().take(MAX_STATUS_GAPS) {
         output::line(format!("           not covered: {}: {}", gap.subject, gap.reason))?;
     }

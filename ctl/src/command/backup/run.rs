@@ -126,7 +126,11 @@ fn describe_volume(volume: &BackupRunVolume) -> Vec<String> {
         lines.push(format!("Cannot back up {name}: {error}"));
     }
 
-    let Some(result) = &volume.result else { return lines };
+    if volume.is_unwritten() {
+        lines.push(format!("Skipped {name}, to which nothing was written"));
+    }
+
+    let Some(result) = volume.snapshot() else { return lines };
     let size = ByteSize(result.size_bytes);
     lines.push(format!("Saved {name} as snapshot {:.8} ({size})", result.snapshot_id));
     lines.extend(

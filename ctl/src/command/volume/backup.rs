@@ -184,6 +184,10 @@ async fn finish_backup(
     let operation = ended.operation.clone().unwrap_or_default();
     for name in &ended.volumes {
         let result = operation.result(name).unwrap_or_default();
+        if result.skip() != shoal_proto::v1::BackupSkip::Unspecified {
+            continue;
+        }
+
         let id = short_id(&result.snapshot_id);
         // Only the snapshot ID of the requested volume goes to stdout.
         match ended.volumes.len() == 1 || name == requested {

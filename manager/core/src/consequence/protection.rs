@@ -64,7 +64,7 @@ impl Review<'_> {
                 before.service_volumes(name).filter(|volume| policy::has_policy(before, volume))
             {
                 let mut used =
-                    mounts::of_service(service).filter(|mount| mount.source == volume.source);
+                    mounts::of_service(service).filter(|mount| policy::is_data_of(volume, mount));
                 if used.any(|mount| {
                     mount.disposable || policy::effective(after, volume, None).is_err()
                 }) {

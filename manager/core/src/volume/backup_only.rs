@@ -1,5 +1,5 @@
 //! Gives a record to data that a backup policy covers but that no task claims: shared storage,
-//! read-only project paths, and the host paths of global services.
+//! read-only project paths, system paths, and the host paths of global services.
 //!
 //! Such a record pins no task. Its node is the node that runs the backups.
 
@@ -9,7 +9,7 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
-use shoal_proto::spec::pinning::is_system_path;
+use shoal_proto::spec::pinning::{is_system_path, is_system_storage};
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{Mount, MountType, NodeState, TaskState, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
@@ -26,7 +26,7 @@ enum Location {
     Shared,
     /// In a project's directory on this node.
     Project(NodeId),
-    /// In a global service's host path on this node.
+    /// In a system path, or a global service's host path, on this node.
     PerNode(NodeId),
 }
 
@@ -101,7 +101,8 @@ fn locations(
     name: &str,
     written: &impl Deref<Target = SlotSources>,
 ) -> BTreeSet<Location> {
-    if name.is_empty() || is_system_path(name) || mounts::has_slot_template(service, mount) {
+    let is_dataless = is_system_path(name) && !is_system_storage(name);
+    if name.is_empty() || is_dataless || mounts::has_slot_template(service, mount) {
         return BTreeSet::new();
     }
 
@@ -109,16 +110,21 @@ fn locations(
         || written.overlapping(name).iter().any(|outer| Path::new(name).starts_with(outer));
     let location = match mount.r#type() {
         MountType::Volume => is_network_volume(store, mount, name).then_some(Location::Shared),
+        MountType::Bind if is_system_path(name) => return on_each_node(store, service),
         MountType::Bind if mount.shared_storage => Some(Location::Shared),
         MountType::Bind if !mount.node_id.is_empty() && !is_written() => {
             project_node(store, service, mount, name).map(Location::Project)
         }
         MountType::Bind if service.is_global() && !mount.read_only => {
-            return task_nodes(store, service).map(|(node, _)| Location::PerNode(node)).collect();
+            return on_each_node(store, service);
         }
         MountType::Bind | MountType::Tmpfs | MountType::Image => None,
     };
     location.into_iter().collect()
+}
+
+fn on_each_node(store: &Store, service: &Service) -> BTreeSet<Location> {
+    task_nodes(store, service).map(|(node, _)| Location::PerNode(node)).collect()
 }
 
 fn is_network_volume(store: &Store, mount: &Mount, name: &str) -> bool {

@@ -24,6 +24,7 @@ test("each finding of the cluster status leads to the page that fixes it", () =>
       { backupCoverage: { ...BACKED_UP, omittedGaps: 2 } },
       ["Not covered by backups: 2 more /backups"],
     ],
+    [{ backupCoverage: { ...BACKED_UP, pending: 2 } }, ["2 volumes without a backup yet /backups"]],
     [{ notifiers: { healthy: 1, total: 2 } }, ["1 of 2 notifiers failing /alerts"]],
     [
       {

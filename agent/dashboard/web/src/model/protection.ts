@@ -38,6 +38,17 @@ function policyGaps({ policy, backedUpAt }: BackupCoverage): ProtectionGap[] {
   return [{ title: "No complete backup yet", detail: "The cluster cannot be restored.", href }];
 }
 
+/** Describes the volumes that the policy has yet to back up for the first time. */
+export function describePending({ pending }: BackupCoverage): string {
+  return `${plural(pending, "volume")} without a backup yet`;
+}
+
+function pendingGaps(coverage: BackupCoverage): ProtectionGap[] {
+  if (coverage.pending === 0) return [];
+  const detail = "Back up now, or wait for the schedule.";
+  return [{ title: describePending(coverage), detail, href: "/backups" }];
+}
+
 function dataGaps(coverage: BackupCoverage, volumes: readonly ClusterVolume[]): ProtectionGap[] {
   const listed = coverage.gaps.slice(0, MAX_BACKUP_GAPS).map((gap) => {
     const volume = volumes.find((candidate) => isGapOf(gap, candidate));
@@ -81,7 +92,9 @@ export function protectionGaps(
 ): ProtectionGap[] {
   const { backupCoverage: coverage, notifiers } = status;
   return [
-    ...(coverage ? [...policyGaps(coverage), ...dataGaps(coverage, volumes)] : []),
+    ...(coverage
+      ? [...policyGaps(coverage), ...pendingGaps(coverage), ...dataGaps(coverage, volumes)]
+      : []),
     ...mirrorGaps(status),
     ...(notifiers ? notifierGaps(notifiers) : []),
   ];

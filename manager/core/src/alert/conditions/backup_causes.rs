@@ -21,7 +21,7 @@ pub(super) fn has_only_volume_failures(store: &Store) -> bool {
     let Some(last) = run::last_ended(store) else { return false };
     let has_state = last.saved.as_ref().is_some_and(|saved| saved.missing_images.is_empty());
     let mut failed = last.volumes.iter().filter(|entry| !entry.error.is_empty());
-    has_state && failed.all(|entry| has_own_result(store, last, entry))
+    has_state && last.omissions.is_empty() && failed.all(|entry| has_own_result(store, last, entry))
 }
 
 fn has_own_result(store: &Store, last: &v1::BackupRun, entry: &BackupRunVolume) -> bool {

@@ -78,7 +78,10 @@ fn mirror_transition(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
 /// Also covers a scheduled backup that could not start, which has no operation.
 fn ended_backup(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
     let status = &new.backup;
-    if status.attempted_at == old.backup.attempted_at {
+    let result = new.operation.as_ref().and_then(|operation| operation.result(&new.name));
+    let is_skipped = status.error.is_empty()
+        && result.is_some_and(|result| result.skip() != shoal_proto::v1::BackupSkip::Unspecified);
+    if status.attempted_at == old.backup.attempted_at || is_skipped {
         return None;
     }
 

@@ -48,8 +48,16 @@ pub(crate) fn begin(
 
     let mut volumes = Vec::new();
     let is_run = !run_id.is_empty();
+    let requested = (!is_run).then_some(volume.id);
     for (volume, policy) in group(store, volume, policy, is_run, changes) {
-        operation.jobs.insert(volume.name.clone(), new_job(store, &volume, policy, run_id));
+        let mut job = new_job(store, &volume, policy, run_id);
+        if requested != Some(volume.id) {
+            job.max_bytes = policy::size_limit(store, &volume).unwrap_or(0);
+            // The node decides, because its last report may precede the first write. Without a new
+            // snapshot, a restore would bring back an earlier one.
+            job.only_if_written = volume.is_anonymous() && volume.backup.succeeded_at.is_none();
+        }
+        operation.jobs.insert(volume.name.clone(), job);
         volumes.push(Arc::new(volume));
     }
 

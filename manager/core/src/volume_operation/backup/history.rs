@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::v1::{
-    BackupJob, BackupRepository, VolumeOperation, VolumeOperationKind as Kind, VolumeSnapshot,
-    VolumeState,
+    BackupJob, BackupRepository, BackupSkip, VolumeOperation, VolumeOperationKind as Kind,
+    VolumeSnapshot, VolumeState,
 };
 
 use super::{policy, record_attempt};
@@ -81,6 +81,11 @@ pub(crate) fn record_result(
     };
 
     record_attempt(status, String::new(), context);
+    status.too_large = result.skip() == BackupSkip::TooLarge;
+    if result.skip() != BackupSkip::Unspecified {
+        return;
+    }
+
     status.succeeded_at = operation.started_at;
     status.snapshot_id.clone_from(&result.snapshot_id);
     status.warning = result.warnings.join("; ");

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod coverage;
+mod gaps;
 mod keys;
 mod repository;
 mod storage;
@@ -17,9 +18,10 @@ use shoal_proto::volume::{describe, file_name};
 pub(crate) use cluster::inherited_keep;
 pub use cluster::{PolicyUpdate, cluster_policy, config, use_repository};
 pub use coverage::coverage;
-pub(crate) use coverage::{anonymous_volumes, unrecorded_data};
-pub use keys::{earlier_keys, use_earlier_keys};
+pub(crate) use gaps::{omissions, unrecorded_data};
+pub use keys::{current_key, earlier_keys, use_earlier_keys};
 pub use repository::{cluster_repository, keyed_repository, repository_name, secrets};
+pub(crate) use storage::size_limit;
 pub use storage::{Exclusion, needs_admin};
 pub(crate) use validate::check_stack;
 pub use validate::{PolicyError, check_location};
@@ -154,8 +156,9 @@ fn inherit(policy: &mut BackupPolicy, cluster: &BackupPolicy) {
 /// Returns the volumes with data that a backup of the cluster includes, with their policies.
 #[must_use]
 pub fn covered(store: &Store) -> Vec<(&Arc<Volume>, BackupPolicy)> {
+    let volumes = store.volumes();
     let volumes =
-        store.volumes().filter(|volume| storage::has_data(volume) && is_in_use(store, volume));
+        volumes.filter(|volume| storage::has_copy(store, volume) && is_in_use(store, volume));
     volumes.filter_map(|volume| Some((volume, effective(store, volume, None).ok()?))).collect()
 }
 
@@ -167,7 +170,18 @@ fn is_in_use(store: &Store, volume: &Volume) -> bool {
 /// Returns whether a policy covers the volume.
 #[must_use]
 pub fn has_policy(store: &Store, volume: &Volume) -> bool {
-    is_in_use(store, volume) && effective(store, volume, None).is_ok()
+    is_in_use(store, volume)
+        && effective(store, volume, None).is_ok()
+        && !storage::is_too_large(store, volume)
+}
+
+/// Returns whether `mount`, of a service that uses `volume`, names it or stands for its written
+/// anonymous data.
+pub(crate) fn is_data_of(volume: &Volume, mount: &v1::Mount) -> bool {
+    let mut entries = volume.anonymous_mounts.iter();
+    let is_at_target = mount.is_anonymous()
+        && entries.any(|entry| !entry.unmounted && entry.target == mount.target);
+    volume.source == mount.source || (is_at_target && volume.holds_data())
 }
 
 /// Describes the policies that need a secret.

@@ -18,7 +18,7 @@ use shoal_proto::v1::{self, BackupJob, BackupRunPhase as Phase, BackupStatus, Sa
 use shoal_proto::{BackupId, Timestamp};
 
 pub(crate) use slots::slot_blocker;
-pub(crate) use volumes::{covered, is_in_scope, uncovered};
+pub(crate) use volumes::{covered, had_data, is_in_scope, uncovered};
 
 use super::policy;
 use crate::clock_random::{Context, earliest};
@@ -242,8 +242,6 @@ fn advance(
     match run.phase() {
         Phase::Queued => {
             run.warnings.extend(uncovered(store, &run.stack));
-            let gaps = policy::unrecorded_data(store, &run.stack).into_iter().take(MAX_NAMED_GAPS);
-            run.warnings.extend(gaps.map(|(subject, reason)| omission(&subject, &reason)));
             run.set_phase(Phase::Volumes);
         }
         Phase::Volumes if run.volumes.iter().any(v1::BackupRunVolume::is_pending) => {
@@ -254,6 +252,7 @@ fn advance(
                 let warning = deploys::warning(&run, stack);
                 deploys::add_warning(&mut run.warnings, warning);
             }
+            add_gaps(store, &mut run);
             run.set_phase(Phase::State);
             if policy::cluster_policy(store).is_none() {
                 run.warnings.push(VOLUMES_ONLY.to_owned());
@@ -264,6 +263,24 @@ fn advance(
         Phase::Unspecified | Phase::State | Phase::Succeeded | Phase::Failed => {}
     }
     run
+}
+
+/// Adds the data that no volume's backup has. Without a cluster policy, a run is no backup of a
+/// stack, so nothing makes it incomplete.
+fn add_gaps(store: &Store, run: &mut v1::BackupRun) {
+    if policy::cluster_policy(store).is_some() {
+        run.omissions = policy::omissions(store, &run.stack);
+    }
+
+    let mut others = policy::unrecorded_data(store, &run.stack);
+    run.omissions.iter().for_each(|omitted| drop(others.remove(&omitted.subject)));
+    let others = others.into_iter().take(MAX_NAMED_GAPS);
+    run.warnings.extend(others.map(|(subject, reason)| omission(&subject, &reason)));
+}
+
+/// Returns why `omitted` makes a backup incomplete.
+fn describe_omitted(omitted: &v1::BackupOmission) -> String {
+    format!("{} is left out: {}", omitted.subject, omitted.reason)
 }
 
 /// Returns the warning about data that a backup does not have.
@@ -371,6 +388,14 @@ fn end(run: &mut v1::BackupRun, error: Option<&RunError>, context: &Context<'_>)
     }
     let images = run.saved.iter().flat_map(|saved| &saved.missing_images);
     problems.extend(images.map(|(name, why)| format!("cannot save image {name}: {why}")));
+
+    let omitted: BTreeSet<String> = run.omissions.iter().map(describe_omitted).collect();
+    problems.extend(omitted);
+    let snapshot = run.saved.as_ref().and_then(|saved| saved.result.as_ref());
+    let is_incomplete = snapshot.is_some_and(|snapshot| !snapshot.inconsistency.is_empty());
+    if is_incomplete && problems.is_empty() && run.cancellation.is_empty() {
+        problems.push("a volume was created during the backup; back up again".to_owned());
+    }
 
     // A run counts as canceled only if nothing else went wrong.
     let has_failed = !problems.is_empty();

@@ -5,6 +5,7 @@ import { useQuery } from "@/api/hooks";
 import type { BackupCoverage, BackupSummary } from "@/generated";
 import { formatBytes, plural, shortId } from "@/model/format";
 import { nameOf } from "@/model/objects";
+import { describePending } from "@/model/protection";
 import { cluster } from "@/state/cluster";
 import { canManage, isAdmin } from "@/state/user";
 import { Badge } from "@/ui/Badge";
@@ -80,6 +81,7 @@ function Coverage({ coverage }: { coverage: BackupCoverage }) {
         </Property>
         <Property name="Covered">
           Cluster state, local images and {plural(covered, "volume")}
+          {coverage.pending > 0 && `; ${describePending(coverage)}`}
         </Property>
       </Properties>
       <BackupGaps coverage={coverage} />
@@ -104,8 +106,12 @@ function columnsOf(selected: string): Column<BackupSummary>[] {
       title: "Status",
       cell: (backup) => {
         if (backup.doubt) return <DoubtBadge doubt={backup.doubt} />;
-        if (isIncomplete(backup)) return <Badge tone="warning" label="Incomplete" />;
-        return <Badge tone="good" label="Complete" />;
+        if (!isIncomplete(backup)) return <Badge tone="good" label="Complete" />;
+        return (
+          <>
+            <Badge tone="warning" label="Incomplete" /> {Object.values(backup.reasons).join("; ")}
+          </>
+        );
       },
     },
     {

@@ -100,29 +100,116 @@ fn gaps(cluster: &Cluster) -> Vec<String> {
     coverage(&cluster.store).gaps.into_iter().map(|gap| gap.subject).collect()
 }
 
-#[test]
-fn covers_local_data_and_names_the_rest() {
-    let mut cluster = cluster(&[
-        mount("data"),
-        Mount { node_id: node(1).id.to_string(), ..mount("/shop/up") },
-        mount("/srv/media"),
-        mount("/etc/localtime"),
-        with_options("disk", ["none", "bind", "/srv/disk"]),
-        with_options("nfs", ["nfs", "addr=10.0.0.1", ":/export"]),
-        with_options("memory", ["tmpfs", "size=1m", "tmpfs"]),
-    ]);
-    assert_eq!((covered(&cluster.store).len(), coverage(&cluster.store).covered), (2, 2));
-    assert_eq!(gaps(&cluster), ["path /srv/media on node node-1", "volume disk", "volume nfs"]);
-    for name in ["/srv/media", "disk"] {
-        declare(&mut cluster, 1, name, BackupPolicy::default());
-        assert!(policy_of(&cluster, name).is_ok() && gaps(&cluster).len() == 2, "{name}");
-    }
-    declare(&mut cluster, 2, "/srv/media", BackupPolicy::default());
-    assert!(policy_of(&cluster, "/srv/media").is_err(), "stack 2 does not mount the path");
+fn edit_volume(cluster: &mut Cluster, name: &str, edit: impl FnOnce(&mut Volume)) {
+    let mut volume = Volume::clone(cluster.store.volumes_named(name).next().unwrap());
+    edit(&mut volume);
+    cluster.put(volume);
+}
+
+fn omitted(cluster: &Cluster) -> Vec<String> {
+    omissions(&cluster.store, "").into_iter().map(|omitted| omitted.subject).collect()
 }
 
 #[test]
-fn names_anonymous_volumes_and_a_local_repository() {
+fn covers_local_data_and_omits_the_rest_until_the_user_decides() {
+    let mounts = [
+        mount("data"),
+        Mount { node_id: node(1).id.to_string(), ..mount("/shop/up") },
+        mount("/srv/media"),
+        with_options("disk", ["none", "bind", "/srv/disk"]),
+        mount("/etc/localtime"),
+        mount("/var/run/docker.sock"),
+        Mount { read_only: true, ..mount("/etc") },
+        with_options("memory", ["tmpfs", "size=1m", "tmpfs"]),
+        Mount { disposable: true, ..mount("cache") },
+        mount("/var/log"),
+        Mount { shared_storage: true, ..mount("/mnt/nas") },
+        with_options("nfs", ["nfs", "addr=10.0.0.1", ":/export"]),
+    ];
+    let mut cluster = cluster(&mounts);
+    assert_eq!(covered(&cluster.store).len(), 4);
+    assert_eq!(omitted(&cluster), ["path /mnt/nas", "path /var/log", "volume nfs"]);
+    let listed = ["path /mnt/nas", "path /var/log", "volume cache", "volume nfs"];
+    assert_eq!(gaps(&cluster), listed);
+
+    for name in ["/mnt/nas", "/var/log", "nfs"] {
+        declare(&mut cluster, 1, name, BackupPolicy { disabled: true, ..Default::default() });
+        assert!(omitted(&cluster).len() == 2 && gaps(&cluster) == listed, "{name}");
+    }
+    declare(&mut cluster, 2, "/srv/media", BackupPolicy { disabled: true, ..Default::default() });
+    assert!(policy_of(&cluster, "/srv/media").is_ok(), "stack 2 does not mount the path");
+}
+
+#[test]
+fn path_of_a_global_service_is_omitted() {
+    let mut cluster = cluster(&[]);
+    let mut agent = service(2, "agent", 1);
+    let mode = Some(v1::service_mode::Mode::Global(Default::default()));
+    Arc::make_mut(&mut agent.spec).mode = Some(v1::ServiceMode { mode });
+    task_spec_of(&mut agent).container.get_or_insert_default().mounts = vec![mount("/srv/spool")];
+    cluster.put(agent);
+
+    assert_eq!(omitted(&cluster), ["path /srv/spool"]);
+    assert!(coverage(&cluster.store).gaps[0].reason.starts_with("a global service's path"));
+}
+
+#[test]
+fn volume_is_covered_only_once_it_has_a_snapshot() {
+    let anonymous = format!("{}-{}", shoal_proto::TaskId::from_bits(1), "0".repeat(16));
+    let mut cluster = cluster(&[mount("data"), mount(&anonymous)]);
+    let counts = |cluster: &Cluster| {
+        let coverage = coverage(&cluster.store);
+        (coverage.covered, coverage.pending)
+    };
+    assert_eq!(counts(&cluster), (0, 2));
+
+    edit_volume(&mut cluster, &anonymous, |volume| volume.empty = true);
+    assert_eq!(counts(&cluster), (0, 1));
+    edit_volume(&mut cluster, "data", |volume| {
+        volume.backup.succeeded_at = Some(Default::default())
+    });
+    assert_eq!(counts(&cluster), (1, 0));
+}
+
+#[test]
+fn disposable_mount_ends_the_backups_only_of_written_data_at_its_target() {
+    let mut volume = Volume::with_id(shoal_proto::VolumeId::from_bits(1), "generated");
+    volume.state = VolumeState::Ready;
+    volume.anonymous_mounts =
+        vec![v1::AnonymousMount { target: "/db".into(), ..Default::default() }];
+
+    for (target, empty, expected) in
+        [("/db", false, true), ("/db", true, false), ("/c", false, false)]
+    {
+        let cache = Mount { target: target.into(), disposable: true, ..mount("") };
+        assert_eq!(is_data_of(&Volume { empty, ..volume.clone() }, &cache), expected, "{target}");
+    }
+}
+
+#[test]
+fn size_limit_applies_to_undeclared_paths_without_a_larger_snapshot() {
+    let mut cluster = cluster(&[mount("data"), mount("/srv/media")]);
+    let limit = |cluster: &Cluster, name| {
+        size_limit(&cluster.store, cluster.store.volumes_named(name).next().unwrap())
+    };
+    assert_eq!((limit(&cluster, "data"), limit(&cluster, "/srv/media")), (None, Some(10 << 30)));
+
+    edit_volume(&mut cluster, "/srv/media", |volume| volume.backup.too_large = true);
+    assert_eq!(omitted(&cluster), ["path /srv/media"]);
+    assert_eq!(gaps(&cluster), ["path /srv/media on node node-1"]);
+
+    let mut saved_before = cluster.clone();
+    edit_volume(&mut saved_before, "/srv/media", |volume| {
+        volume.backup.result.get_or_insert_default().size_bytes = 11 << 30;
+    });
+    declare(&mut cluster, 1, "/srv/media", BackupPolicy::default());
+    for cluster in [&cluster, &saved_before] {
+        assert!(limit(cluster, "/srv/media").is_none() && omitted(cluster).is_empty());
+    }
+}
+
+#[test]
+fn names_unrecorded_anonymous_volumes_and_a_local_repository() {
     use crate::testing::{placed, task};
 
     let mut cluster = cluster(&[mount("data")]);
@@ -131,6 +218,7 @@ fn names_anonymous_volumes_and_a_local_repository() {
     cluster.put(running);
     set(&mut cluster, &at("/backups"), 2).unwrap();
     assert_eq!(gaps(&cluster), ["loss of a node", "anonymous volumes of service s1_db"]);
+    assert_eq!(omitted(&cluster), ["anonymous volumes of service s1_db"]);
 }
 
 #[test]

@@ -7,8 +7,9 @@ use shoal_proto::NodeId;
 use shoal_proto::spec::image_name::{CLUSTER, split_registry};
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{
-    BackupRun, BackupSummary, ClusterRepositoryRequest, ImageLimit, ImageOrigin, ImageToSave,
-    MountType, PayloadKind, PullPolicy, ReplicateImageRequest, SaveStateJob, ServiceSpec, TaskSpec,
+    BackupRun, BackupRunVolume, BackupSummary, ClusterRepositoryRequest, ImageLimit, ImageOrigin,
+    ImageToSave, MountType, PayloadKind, PullPolicy, ReplicateImageRequest, SaveStateJob,
+    ServiceSpec, TaskSpec,
 };
 
 use super::RunError;
@@ -66,24 +67,33 @@ pub fn of(store: &Store, run: &BackupRun) -> Result<Contents, RunError> {
 }
 
 fn summary(store: &Store, run: &BackupRun, stacks: &[&Stack]) -> BackupSummary {
-    let late = super::volumes::unlisted(store, run);
-    let failed =
-        || run.volumes.iter().chain(&late).filter(|entry| entry.result.is_none() && !entry.skipped);
-    let results = || run.volumes.iter().flat_map(|entry| &entry.result);
-    let names = || stacks.iter().map(|stack| stack.spec.name.clone());
-    let is_incomplete = |name: &String| failed().any(|entry| entry.revisions.contains_key(name));
-
-    BackupSummary {
+    let snapshots = || run.volumes.iter().filter_map(BackupRunVolume::snapshot);
+    let mut summary = BackupSummary {
         id: run.id.clone(),
         stack: run.stack.clone(),
         instance: run.instance.clone(),
-        stacks: names().collect(),
-        incomplete_stacks: names().filter(is_incomplete).collect(),
-        incomplete: failed().next().is_some(),
-        size_bytes: results().map(|result| result.size_bytes).fold(0, u64::saturating_add),
-        volumes: results().count().try_into().unwrap_or(u32::MAX),
+        stacks: stacks.iter().map(|stack| stack.spec.name.clone()).collect(),
+        size_bytes: snapshots().map(|result| result.size_bytes).fold(0, u64::saturating_add),
+        volumes: snapshots().count().try_into().unwrap_or(u32::MAX),
         ..BackupSummary::default()
+    };
+
+    let mut late = super::volumes::unlisted(store, run);
+    late.retain(|entry| super::volumes::record(store, entry).is_some_and(|new| new.holds_data()));
+    let all = run.volumes.iter().chain(&late);
+    for entry in all.filter(|entry| entry.result.is_none() && !entry.skipped) {
+        // Viewers can read the reason, and a volume's error may quote a command's output.
+        let reason = format!("cannot back up {}", entry.name);
+        let mut owners: Vec<&str> = entry.revisions.keys().map(String::as_str).collect();
+        owners.retain(|owner| stacks.iter().any(|stack| stack.spec.name == *owner));
+        for owner in if owners.is_empty() { vec![""] } else { owners } {
+            summary.add_failure(owner, &reason);
+        }
     }
+    for omitted in &run.omissions {
+        summary.add_omission(&omitted.stack, &super::describe_omitted(omitted));
+    }
+    summary
 }
 
 /// Returns the revision that wrote the backed-up data, if a deploy replaced it during the run.
@@ -92,7 +102,7 @@ pub(crate) fn replaced_revision<'a>(
     run: &BackupRun,
     stack: &Stack,
 ) -> Option<&'a StackRevision> {
-    let saved = run.volumes.iter().filter(|entry| entry.result.is_some());
+    let saved = run.volumes.iter().filter(|entry| entry.snapshot().is_some());
     let number = *saved.filter_map(|entry| entry.revisions.get(&stack.spec.name)).min()?;
     let mut revisions = store.stack_revisions(stack.id).map(|revision| &**revision);
     revisions.find(|revision| revision.id.number == number && number != stack.revision)

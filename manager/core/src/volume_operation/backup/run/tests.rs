@@ -1,5 +1,7 @@
 //! Tests of backup runs and of the restore points that they leave.
 
+mod completeness;
+
 use shoal_proto::v1::{
     BackupDump, BackupPolicy, BackupResult, ClusterState, NodeState, ReportVolumeStepRequest,
     RunState, StackVolume, TaskState, VolumeSnapshot, VolumeState,

@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::VolumeId;
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{BackupPolicy, BackupRun, BackupRunVolume};
+use shoal_proto::v1::{
+    BackupPolicy, BackupResult, BackupRun, BackupRunVolume, BackupSkip, VolumeState,
+};
 
 use super::deploys;
 use super::slots::Slots;
@@ -15,10 +17,13 @@ use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Stack, Store, Volume};
 use crate::volume_operation::backup::{begin, policy, schedule};
 use crate::volume_operation::mirrored;
+use crate::volume_operation::restore::reachable_node;
 use crate::volume_operation::turn::{PendingBackup, Readiness};
 
 /// How long a scheduled run waits for a node or database to start before it tries the volume anyway.
 const POSTPONE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long a run waits for a node to confirm the copy of a new record.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the stacks whose backups include the volume. A stack that only borrows the volume of
 /// another stack must not restore it.
@@ -65,7 +70,8 @@ pub(crate) fn uncovered(store: &Store, stack: &str) -> Option<String> {
     };
     let others = store.volumes().filter(|volume| {
         !covered.contains(&volume.id)
-            && !volume.is_unwritten()
+            && volume.holds_data()
+            && !(volume.is_anonymous() && volume.per_node)
             && volume.services().any(|name| !stack.is_empty() || !is_of_clone(name))
             && is_in_scope(store, volume, stack)
     });
@@ -73,6 +79,15 @@ pub(crate) fn uncovered(store: &Store, stack: &str) -> Option<String> {
     let names = Vec::from_iter(BTreeSet::from_iter(others.map(|volume| volume.name.as_str())));
     let warning = format!("the backup does not cover {}", names.join(", "));
     (!names.is_empty()).then(|| truncate(&warning, MAX_TEXT_LEN))
+}
+
+/// Returns whether `volume` had written data at the time of the backup `id`, whose state is `store`.
+pub(crate) fn had_data(store: &Store, id: &str, volume: &Volume) -> bool {
+    let volume_id = volume.id.to_string();
+    let mut entries = store.backup_run(id).into_iter().flat_map(|record| &record.run.volumes);
+    let was_unwritten = entries.any(|entry| entry.volume_id == volume_id && entry.is_unwritten());
+    let has_data = volume.holds_data() && volume.state != VolumeState::Removed;
+    volume.backup.unrestored || (has_data && !was_unwritten)
 }
 
 fn entry(store: &Store, volume: &Volume) -> BackupRunVolume {
@@ -103,7 +118,12 @@ pub(super) fn unlisted(store: &Store, run: &BackupRun) -> Vec<BackupRunVolume> {
         .sort_by_key(|(volume, policy)| (policy.dump.is_none(), !policy.stop, volume.name.clone()));
     let entries = volumes.iter().map(|(volume, policy)| {
         let is_separate = policy.schedule.is_empty() || schedule::has_own_schedule(store, volume);
-        BackupRunVolume { skipped: run.scheduled && is_separate, ..entry(store, volume) }
+        // A restore needs a snapshot, so the first one does not wait for the volume's own schedule.
+        let has_snapshot = volume.backup.succeeded_at.is_some();
+        BackupRunVolume {
+            skipped: run.scheduled && is_separate && has_snapshot,
+            ..entry(store, volume)
+        }
     });
     entries.collect()
 }
@@ -184,6 +204,16 @@ pub(super) fn start_next(
         run.volumes.iter_mut().filter(|entry| entry.is_pending() && entry.operation_id.is_empty());
     for entry in waiting {
         let Some(volume) = record(store, entry) else { continue };
+        if awaits_adoption(store, volume, now) {
+            continue;
+        }
+        if is_known_to_be_unwritten(store, volume) {
+            let skip = BackupSkip::Unwritten.into();
+            entry.result = Some(BackupResult { skip, ..BackupResult::default() });
+            entry.waiting_since = None;
+            continue;
+        }
+
         let pending = PendingBackup { volume, waiting_since: entry.waiting_since.take() };
         let readiness = pending.readiness(store, now);
         if let Readiness::Waiting(since) = readiness {
@@ -227,6 +257,29 @@ pub(super) fn start_next(
             let started_at = Some(context.stamp());
             *old = BackupRunVolume { operation_id, started_at, ..entry(store, volume) };
         }
+    }
+}
+
+/// Returns whether the volume's node is about to confirm its copy, as after the first start of a task.
+fn awaits_adoption(store: &Store, volume: &Volume, now: SystemTime) -> bool {
+    volume.state == VolumeState::Adopting
+        && reachable_node(store, volume).is_some()
+        && abs_diff(now, system_time(&volume.meta.created_at)) < ADOPTION_TIMEOUT
+}
+
+/// Returns whether a volume that its node cannot examine never had data.
+fn is_known_to_be_unwritten(store: &Store, volume: &Volume) -> bool {
+    if volume.backup.succeeded_at.is_some() {
+        return false;
+    }
+    match reachable_node(store, volume).and_then(|id| store.node(id)) {
+        // The task that reported the volume has failed before creating it.
+        Some(node) => {
+            volume.is_anonymous()
+                && volume.state == VolumeState::Adopting
+                && node.copy(&volume.name).is_none()
+        }
+        None => !volume.holds_data(),
     }
 }
 
