@@ -67,7 +67,7 @@ impl Api {
         stack: &str,
     ) -> Result<Option<String>, Status> {
         let Some(backup) = &point.backup else { return Ok(None) };
-        let is_complete = backup.incomplete_stacks.iter().all(|name| name != stack);
+        let is_complete = !backup.has_failed_for(stack);
         let result = store.backup_run(&backup.id).and_then(|record| record.run.saved.as_ref());
         if let Some(saved) = saved_images(&point.images, is_complete, result) {
             return self.check_unsaved_images(store, point, &saved).map(|()| None);
@@ -163,10 +163,10 @@ fn saved_images(
     Some(images.iter().filter(|name| !missing.contains_key(*name)).cloned().collect())
 }
 
-/// Refuses a backup that lacks a part of the stack, unless the request names that backup.
+/// Refuses a backup that has failed for a part of the stack, unless the request names that backup.
 fn check_complete(point: &RestorePoint, request: &RestoreStackRequest) -> Result<(), Status> {
     if let Some(backup) = point.backup.as_ref().filter(|_| request.backup.is_empty())
-        && backup.incomplete_stacks.contains(&request.stack)
+        && backup.has_failed_for(&request.stack)
     {
         return Err(Status::failed_precondition(format!(
             "{}; to restore what it has, use --backup {:.12}",

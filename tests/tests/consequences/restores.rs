@@ -1,5 +1,5 @@
-//! Restores that would outdate a migration, leave out data, open a protected site or replace the data
-//! of a removed stack.
+//! Restores that would outdate a migration, open a protected site or replace the data of a removed
+//! stack.
 
 use std::path::Path;
 
@@ -79,14 +79,8 @@ fn older_data_is_migrated_again_and_a_removed_stack_keeps_its_data() {
     deploy(&agent, FILES, "v1");
     set_policy(&agent, repository.path());
 
-    let omission = "leaves out anonymous volumes of service app_db";
-    for line in ["stack backup app", "volume backup app_data", "stack restore app --dry-run"] {
-        let done = ctl(&agent, 0, line);
-        assert!(done.stderr.contains(omission), "{line}: {done:?}");
-    }
-
     deploy(&agent, FILES, "v2");
-    in_volume(&agent, "echo newer >>schema");
+    in_volume(&agent, "echo newer >>schema; echo kept >/scratch/file");
     assert_fails(&agent, "volume restore app_data --force", "--accept outdated-data");
     assert_eq!(in_volume(&agent, "cat schema"), "v1\nv2\nnewer\n");
     ctl(&agent, 0, "volume restore app_data --force --accept outdated-data");
@@ -96,8 +90,8 @@ fn older_data_is_migrated_again_and_a_removed_stack_keeps_its_data() {
     ctl(&agent, 0, "stack rm --force app");
     let plan = ctl(&agent, 0, "stack restore app --dry-run");
     assert!(plan.stderr.contains("--keep-data"), "{plan:?}");
-    assert_fails(&agent, "stack restore app --keep-data --force", "empty anonymous volumes");
-    ctl(&agent, 0, "stack restore app --keep-data --force --accept other-data");
+    ctl(&agent, 0, "stack restore app --keep-data --force");
+    assert_eq!(in_volume(&agent, "cat /scratch/file"), "kept\n");
     assert_eq!(in_volume(&agent, "cat schema"), "v1\nv2\n");
 }
 

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use clap::{Args, ValueEnum};
-use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::recovery_client::RecoveryClient;
 use shoal_proto::v1::{
     ClusterRecovery, GetClusterStatusRequest, GetClusterStatusResponse, RecoveredVolume,
@@ -67,7 +66,7 @@ pub(crate) struct Resume {
     /// Wait for this former node and its data instead of removing it. Running workers are always kept
     #[arg(long, value_name = "NODE")]
     keep_node: Vec<String>,
-    /// After a drill, keep what it has written to named volumes instead of restoring them again
+    /// After a drill, keep what it has written to volumes instead of restoring them again
     #[arg(long)]
     keep_drill_data: bool,
 }
@@ -94,7 +93,7 @@ pub(super) async fn drill(client: &Client, options: &Options) -> anyhow::Result<
 }
 
 pub(super) async fn status(client: &Client) -> Result<GetClusterStatusResponse, Status> {
-    let mut alerts = AlertsClient::new(client.transport());
+    let mut alerts = client.alerts.clone();
     Ok(alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner())
 }
 
@@ -162,7 +161,8 @@ async fn wait_for_start(client: &Client) -> anyhow::Result<ClusterRecovery> {
     ensure!(
         failed.is_empty(),
         "the cluster has started, but services wait for the data of {}; repeat this command to \
-         retry, or use \"ctl volume restore\", \"ctl volume adopt\" or \"ctl volume reset\"",
+         retry, or use \"ctl volume restore\" or \"ctl volume adopt\", or start empty with \
+         \"ctl volume reset NAME\"",
         failed.join(", ")
     );
     wait_for_services(client).await?;

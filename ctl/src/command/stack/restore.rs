@@ -113,6 +113,12 @@ async fn wait(
         _ = tokio::signal::ctrl_c() => bail!("interrupted; the restore continues{}", cancel_hint(&restore)),
     };
     print_new_warnings(&committed, &restore.warnings);
+    ensure!(
+        committed.missing_data.is_empty(),
+        "stack {} was restored, but services wait for data that the backup lacks:\n  {}",
+        committed.stack,
+        committed.missing_data.join("\n  ")
+    );
     wait_for_start(client, &committed, keeps_data).await
 }
 

@@ -15,7 +15,7 @@ mod volumes;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
     ClusterRecovery, ClusterState, FormerNode, NodeRole, NodeState, RecoveredVolume, RecoveryMode,
-    RecoveryStep, RunState,
+    RecoveryStep, RunState, VolumeState,
 };
 
 pub use access::revoke_access;
@@ -28,6 +28,7 @@ pub use volumes::{SnapshotConflict, choose_snapshot, snapshot_query};
 use crate::clock_random::Context;
 use crate::orchestrator::run_state::with_state;
 use crate::store::{Changes, Conflict, Node, Observation, Service, Store, Volume};
+use crate::volume_operation::backup::run;
 
 /// Tells an operator how to restore a newer backup on the host of a drill.
 pub const ERASE_DRILL_HINT: &str = "stop the agent, run \"agent --end-containers\", delete its whole \
@@ -52,7 +53,7 @@ pub fn begin(
         instance: NodeId::from_random(context.bits()).to_string(),
         former_instance: store.instance().to_owned(),
         nodes: store.nodes().map(|node| former_node(node)).collect(),
-        volumes: store.volumes().map(|volume| recovered_volume(volume)).collect(),
+        volumes: store.volumes().map(|volume| recovered_volume(store, &origin, volume)).collect(),
         ..origin
     };
 
@@ -80,7 +81,7 @@ fn former_node(node: &Node) -> FormerNode {
     }
 }
 
-fn recovered_volume(volume: &Volume) -> RecoveredVolume {
+fn recovered_volume(store: &Store, origin: &ClusterRecovery, volume: &Volume) -> RecoveredVolume {
     RecoveredVolume {
         id: volume.id.to_string(),
         name: volume.name.clone(),
@@ -88,6 +89,8 @@ fn recovered_volume(volume: &Volume) -> RecoveredVolume {
         former_copy_id: if volume.is_unwritten() { String::new() } else { volume.copy_id.clone() },
         former_mirror: volume.without_secret().mirror,
         snapshot_id: volume.backup.snapshot_id.clone(),
+        unwritten: volume.state != VolumeState::Removed
+            && !run::had_data(store, &origin.backup, volume),
         ..RecoveredVolume::default()
     }
 }

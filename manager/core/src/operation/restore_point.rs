@@ -141,11 +141,6 @@ impl RestorePoint {
         for entry in run.volumes.iter().filter(|entry| entry.revisions.contains_key(stack)) {
             point.add_volume(current, entry)?;
         }
-        for (volume, _) in run::covered(archived, stack) {
-            if !point.volumes.iter().any(|saved| saved.volume.id == volume.id) {
-                point.warnings.push(format!("the backup has no snapshot of {volume}"));
-            }
-        }
         Ok(point)
     }
 
@@ -172,6 +167,16 @@ impl RestorePoint {
             .any(|saved| crate::volume::mounts::overlap(&saved.volume.source, source))
     }
 
+    /// Returns whether `volume`, a record in the backup, had data that the backup neither has nor was
+    /// told to leave out.
+    pub(crate) fn lacks(&self, volume: &Volume) -> bool {
+        let id = self.backup.as_ref().map_or("", |backup| backup.id.as_str());
+        let is_saved = self.volumes.iter().any(|saved| saved.volume.id == volume.id);
+        let is_opted_out =
+            policy::declared_for(&self.store, volume).is_some_and(|(_, own)| own.disabled);
+        !is_saved && !is_opted_out && run::had_data(&self.store, id, volume)
+    }
+
     fn new(store: &Store, stack: &str) -> Option<Self> {
         Some(Self {
             backup: None,
@@ -188,8 +193,8 @@ impl RestorePoint {
     /// the backup guarantees that it is consistent and restorable.
     fn add_volume(&mut self, current: &Store, entry: &BackupRunVolume) -> Result<(), PointError> {
         let record = entry.volume_id.parse().ok().and_then(|id| self.store.volume(id));
-        let record =
-            record.filter(|volume| entry.result.is_some() || volume.backup.succeeded_at.is_some());
+        let record = record
+            .filter(|volume| entry.snapshot().is_some() || volume.backup.succeeded_at.is_some());
         let Some(volume) = record.map(|volume| &**volume) else { return Ok(()) };
 
         let mut policy = policy::for_restore(&self.store, &volume.name, Some(volume), None)?;
@@ -214,7 +219,7 @@ impl RestorePoint {
             && (policy.dump.is_none() || policy.load.is_some());
         let mut point = VolumePoint::new(volume, policy, self.store.instance());
         if let Some(result) =
-            entry.result.as_ref().filter(|result| is_certain && result.inconsistency.is_empty())
+            entry.snapshot().filter(|result| is_certain && result.inconsistency.is_empty())
         {
             point.job.snapshot.clone_from(&result.snapshot_id);
             point.created_at = entry.started_at;
@@ -327,7 +332,7 @@ fn add_missing_tags(store: &Store, volume: &Volume, snapshots: &mut [VolumeSnaps
     let id = volume.id.to_string();
     for run in store.backup_runs().map(|record| &record.run) {
         if let Some(entry) = run.volumes.iter().find(|entry| entry.volume_id == id)
-            && let Some(result) = &entry.result
+            && let Some(result) = entry.snapshot()
             && let Some(untagged) =
                 snapshots.iter_mut().find(|snapshot| snapshot.is_untagged(&result.snapshot_id))
         {

@@ -9,9 +9,11 @@
 mod commit;
 mod constraints;
 mod present_data;
+mod records;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unsaved;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -163,8 +165,9 @@ fn advance(
     } else if services(store, name).all(|service| remaining(store, service).next().is_none()) {
         if batch.operations().all(|operation| operation.phase() == VolumePhase::Stopping) {
             changes = commit::finish(store, restore, plan, &batch, context)?;
+        } else {
+            batch.advance(store, context, &mut changes)?;
         }
-        batch.advance(store, context, &mut changes)?;
     }
     Ok(changes)
 }

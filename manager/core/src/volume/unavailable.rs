@@ -1,6 +1,7 @@
 //! The reasons why a task waits for its data, each with its remedy.
 
 use super::describe;
+use crate::store::{Store, Volume};
 
 /// The reason why no node can provide a mount's data. In the variants, `name` is a volume name or
 /// host path, `node` is a node name, and `choices` is the [advice](super::advice::choices).
@@ -50,12 +51,22 @@ pub(crate) enum Unavailable {
          clone again, or start empty with \"ctl volume reset {name}\""
     )]
     Unfilled { name: String, stack: String },
+    #[error("the restored backup lacks the data of {}; {choices}", describe(.name))]
+    Unrestored { name: String, choices: String },
     #[error("volume {name}: {reason}")]
     Mirror { name: String, reason: String },
     #[error("waiting for the {kind} of volume {name}")]
     Held { name: String, kind: shoal_proto::v1::VolumeOperationKind },
     #[error("the service has {count} mounts, and the limit is {limit}; remove some of them")]
     TooManyMounts { count: usize, limit: usize },
+}
+
+impl Unavailable {
+    /// Returns the reason for a volume whose data was missing from the backup of its stack.
+    pub(crate) fn unrestored(store: &Store, volume: &Volume) -> Self {
+        let choices = super::advice::choices(store, volume, '"');
+        Self::Unrestored { name: volume.name.clone(), choices }
+    }
 }
 
 /// Describes the commands that give up the current copy.

@@ -9,7 +9,7 @@ use shoal_proto::v1::{BackupSummary, ClusterRecovery};
 
 use crate::store::{Service, Store};
 
-/// Returns `base`, followed by the last complete backup of each stack between it and `at`.
+/// Returns `base`, followed by the last backup of each stack without a failure between it and `at`.
 #[must_use]
 pub fn candidates<'a>(
     all: &'a [BackupSummary],
@@ -20,7 +20,7 @@ pub fn candidates<'a>(
     let later = all.iter().rev().take_while(|backup| backup.id != base.id).filter(|backup| {
         backup.instance == base.instance
             && !backup.stack.is_empty()
-            && !backup.incomplete
+            && !backup.has_failed_for(&backup.stack)
             && backup.is_trusted()
             && (at.is_none()
                 || backup.created_at.as_ref().map(system_time) <= at.as_ref().map(system_time))

@@ -214,6 +214,19 @@ fn failed_restore_never_falls_back_to_the_drill_and_can_be_repeated() {
 }
 
 #[test]
+fn volume_without_a_snapshot_starts_empty_only_if_it_was_never_written() {
+    for (empty, expected) in [(true, State::Empty), (false, State::Failed)] {
+        let world = World::restored_after(|world| {
+            drop(world.cluster.put(Volume { empty, ..world.data() }))
+        });
+        let recovery = world.cluster.store.recovery().unwrap();
+        let mut entry = recovery.volumes[0].clone();
+        choose_snapshot(&world.cluster.store, recovery, &mut entry, &[]);
+        assert_eq!(entry.state(), expected);
+    }
+}
+
+#[test]
 fn only_snapshots_of_the_original_are_chosen() {
     let store = World::restored().cluster.store;
     let mut recovery = store.recovery().unwrap().clone();

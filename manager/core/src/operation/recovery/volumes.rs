@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use shoal_proto::api::time::system_time;
+use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::v1::{
     BackupJob, BackupPolicy, ClusterRecovery, ReadSnapshotsRequest, RecoveredVolume,
     RecoveredVolumeState as State, RecoveryMode, VolumeMirror, VolumeSnapshot, VolumeState,
@@ -128,6 +129,9 @@ pub fn choose_snapshot(
             (State::Unspecified, "it has no backup, and is unused or a stopped clone's")
         }
         _ if is_excluded => (State::Empty, "it is excluded from backups"),
+        _ if is_system_path(&volume.name) && !is_drill => {
+            (State::Unspecified, "it belongs to the operating system")
+        }
         Some(chosen) if chosen.inconsistent => (State::Pending, inconsistency.as_str()),
         Some(_) if follows_deploy => {
             (State::Pending, "it is from a later deploy; repeat that deploy")
@@ -136,6 +140,7 @@ pub fn choose_snapshot(
         None if !entry.snapshot_id.is_empty() => {
             (State::Failed, "its repository lacks the snapshot")
         }
+        None if entry.unwritten => (State::Empty, "nothing had been written to it"),
         None if is_uncovered_in_drill() || volume.per_node => (State::Empty, "it has no backup"),
         None => (State::Failed, "it has no backup"),
     };
@@ -237,9 +242,20 @@ fn describe_omission(recovery: &ClusterRecovery, omitted: &[VolumeSnapshot]) -> 
     ))
 }
 
-/// Returns whether another record has the volume's name on `node`.
+/// Returns whether another record has the volume's name on `node`, or a global service's mount.
 fn is_taken(store: &Store, volume: &Volume, node: &Node) -> bool {
+    let has_same_mount = |other: &Volume| {
+        other.anonymous_mounts.iter().any(|theirs| {
+            let mut own = volume.anonymous_mounts.iter();
+            own.any(|own| (&own.service, &own.target) == (&theirs.service, &theirs.target))
+        })
+    };
+    let mut others = store.node_volumes(node.id).filter(|other| {
+        let is_arriving = other.running_operation().is_some();
+        other.id != volume.id && (other.node == Some(node.id) || is_arriving)
+    });
     store.volume_on(&volume.name, node.id).is_some_and(|other| other.id != volume.id)
+        || (volume.per_node && others.any(|other| has_same_mount(other)))
 }
 
 /// Points the next volume record at the copy from which the plan starts: the original's copy, or

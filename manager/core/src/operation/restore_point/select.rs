@@ -58,7 +58,7 @@ pub fn select<'a>(
     }
 
     let is_usable = |backup: &&BackupSummary| {
-        backup.instance == latest.instance && !backup.lacks_part_of(stack)
+        backup.instance == latest.instance && !backup.has_failed_for(stack)
     };
     let chosen = all.into_iter().rfind(is_usable).unwrap_or(latest);
 
@@ -90,7 +90,13 @@ fn warnings(
 
     let lacks_part_of_cluster = stack.is_empty() && chosen.incomplete;
     if chosen.lacks_part_of(stack) || lacks_part_of_cluster {
-        warnings.push(format!("backup {} lacks a volume or an image", describe(chosen)));
+        let reasons = chosen.reasons.iter().filter(|(name, _)| stack.is_empty() || *name == stack);
+        let reasons: Vec<&str> = reasons.map(|(_, reason)| reason.as_str()).collect();
+        let backup = describe(chosen);
+        warnings.push(match reasons.is_empty() {
+            true => format!("backup {backup} lacks a volume or an image"),
+            false => format!("backup {backup} is incomplete: {}", reasons.join("; ")),
+        });
     }
 
     if !instance.is_empty() && chosen.instance != instance {
@@ -173,6 +179,17 @@ mod tests {
             let found = found.map(|(backup, warnings)| (backup.id.as_str(), warnings.len()));
             assert_eq!(found, expected, "{names} at {at:?} with ID {id:?}");
         }
+    }
+
+    #[test]
+    fn undecided_data_does_not_turn_a_restore_back_to_an_older_backup() {
+        let mut all = backups("a1 a2");
+        all[1].add_omission("app", "path /srv/media is too large");
+        let (chosen, warnings) = select(&all, "app", None, "", "a").unwrap();
+        assert!(chosen.id == "a2" && warnings[0].ends_with("is too large"), "{warnings:?}");
+
+        all[1].add_failure("app", "cannot back up app_data");
+        assert_eq!(select(&all, "app", None, "", "a").unwrap().0.id, "a1");
     }
 
     #[test]

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_proto::NodeId;
-use shoal_proto::v1::{BackupJob, Mount, MountType, VolumeState};
-use shoal_proto::volume::SINGLE_FILE;
+use shoal_proto::v1::{AnonymousMount, BackupJob, Mount, MountType, VolumeState};
+use shoal_proto::volume::{SINGLE_FILE, TARGET_HASH_LEN, target_hash};
+use shoal_proto::{NodeId, TaskId, stable_hash};
 
 use super::{CloneError, Original};
 use crate::clock_random::Context;
 use crate::deploy::CloneNames;
 use crate::rules::lookup;
 use crate::store::{Changes, Object, Service, Store, Volume};
-use crate::volume::describe;
 use crate::volume::mounts::{self, FIRST_SLOT};
+use crate::volume::{describe, renumbering};
 use crate::volume_operation::backup::policy;
 use crate::volume_operation::restore::{self, Fill};
 use crate::volume_operation::start_copy;
@@ -55,13 +55,22 @@ impl Original<'_> {
     /// Returns whether the clone must receive the data of `record`.
     pub(super) fn has_data(&self, record: &Volume) -> bool {
         match self.backup {
-            Some(_) => {
-                self.job(record).is_some()
-                    || (!record.is_unwritten() && policy::has_policy(self.store, record))
+            Some(point) => {
+                let is_expected = policy::has_policy(self.store, record) && point.lacks(record);
+                self.job(record).is_some() || is_expected
             }
             // The data of an import, or of another clone, may still be on its way.
             None => !record.is_unwritten() || record.operation.is_some(),
         }
+    }
+
+    /// Works like [`Self::has_data`] for an anonymous volume. A node may not have reported the first
+    /// write yet, so only an unreachable volume is trusted to be empty.
+    fn has_anonymous_data(&self, record: &Volume) -> bool {
+        let is_lost = self.backup.is_none()
+            && restore::reachable_node(self.store, record).is_none()
+            && (record.per_node || !record.holds_data());
+        self.has_data(record) && !is_lost
     }
 }
 
@@ -159,14 +168,6 @@ fn pairs(
     let mut without_data = BTreeMap::new();
     for old in original.services() {
         let new = lookup::service(store, &names.own(&old.spec.name))?;
-        let mut tasks = original.store.service_tasks(old.id);
-        if tasks.any(|task| !task.status.anonymous_volumes.is_empty()) {
-            warnings.push(format!(
-                "the anonymous volumes of {} are not copied; give them names to copy them",
-                old.spec.name
-            ));
-        }
-
         for (from, to) in matching_mounts(old, new) {
             without_data.insert(&to.source, &from.source);
             for record in
@@ -185,12 +186,75 @@ fn pairs(
         }
     }
 
+    add_anonymous_volumes(store, original, names, &mut pairs, warnings, context);
+
     without_data.retain(|name, _| pairs.values().all(|(_, copy)| copy.source != **name));
     let holder = if original.backup.is_some() { "backup" } else { "cluster" };
     warnings.extend(without_data.iter().map(|(to, from)| {
         format!("volume {to} starts empty, because the {holder} has no data of {}", describe(from))
     }));
     Ok(pairs.into_values().collect())
+}
+
+/// Gives the clone's slots copies of the volumes that the original's slots get without naming them.
+/// `pairs` has the copies of the named volumes, by their unique names.
+fn add_anonymous_volumes(
+    store: &Store,
+    original: &Original<'_>,
+    names: CloneNames<'_>,
+    pairs: &mut BTreeMap<String, Pair>,
+    warnings: &mut Vec<String>,
+    context: &mut Context<'_>,
+) {
+    for old in original.services() {
+        let Some(new) = store.service_by_name(&names.own(&old.spec.name)) else { continue };
+        for record in original.store.service_volumes(&old.spec.name) {
+            let renumbered = renumbering::apply(original.store, record, |_| None);
+            let mounts = renumbered.anonymous_mounts.iter();
+            let mounts: Vec<_> =
+                mounts.filter(|mount| mount.service == old.spec.name && !mount.unmounted).collect();
+            if mounts.is_empty() {
+                continue;
+            }
+            if !original.has_anonymous_data(record) {
+                warnings.extend(original.backup.filter(|point| point.lacks(record)).map(|_| {
+                    let name = &new.spec.name;
+                    format!(
+                        "service {name} starts empty, because the backup has no data of {record}"
+                    )
+                }));
+                continue;
+            }
+
+            let known = pairs.iter().find(|(_, (source, _))| source.id == record.id);
+            let key = known.map(|(key, _)| key.clone());
+            let pair = match key {
+                Some(key) => pairs.get_mut(&key),
+                None => anonymous_copy(store, &renumbered, context).map(|copy| {
+                    pairs.entry(copy.unique_name()).or_insert((Arc::clone(record), copy))
+                }),
+            };
+            let Some((_, copy)) = pair else { continue };
+
+            for mount in mounts {
+                copy.add_user(&new.spec.name, renumbered.slot, &mount.target);
+                copy.anonymous_mounts.push(AnonymousMount {
+                    service: new.spec.name.clone(),
+                    service_id: new.id.to_string(),
+                    stack: names.clone.to_owned(),
+                    ..mount.clone()
+                });
+            }
+        }
+    }
+}
+
+/// Returns a record with a new anonymous name for the copy of `old`.
+fn anonymous_copy(store: &Store, old: &Volume, context: &mut Context<'_>) -> Option<Volume> {
+    let hash = target_hash(&old.name)
+        .map_or_else(|| format!("{:0TARGET_HASH_LEN$x}", stable_hash(&old.name)), str::to_owned);
+    let name = format!("{}-{hash}", TaskId::from_random(context.bits()));
+    placed_like(store, old, Volume::new(&name, context))
 }
 
 /// Returns the node-local volume mounts of the clone's service `new`, each after the mount that the
@@ -228,6 +292,11 @@ fn record_of_copy(
 
     let mut new = Volume::new(&name, context);
     new.source.clone_from(&mount.source);
+    placed_like(store, old, new)
+}
+
+/// Gives `new` the slot of `old`, and its node if each node has its own volume.
+fn placed_like(store: &Store, old: &Volume, mut new: Volume) -> Option<Volume> {
     new.slot = old.slot;
     new.replicas = old.replicas;
     if old.per_node {

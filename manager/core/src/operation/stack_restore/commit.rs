@@ -8,7 +8,7 @@ use shoal_proto::v1::{
     StackRestoreState, StackSpec,
 };
 
-use super::{RestoreError, services};
+use super::{RestoreError, records, services, unsaved};
 use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::consequence::{self, ConsentRequired, Origin, Request};
@@ -30,7 +30,7 @@ pub(super) const COMPLETE_LABEL: &str = "shoal.restore.complete";
 /// never deployed.
 pub(super) const IMPOSED_LABEL: &str = "shoal.restore.imposed-constraints";
 
-/// Returns the changes that end a restore, except those to its volumes.
+/// Returns the changes that end a restore, and make its data and its revision current.
 pub(super) fn finish(
     store: &Store,
     restore: &Restore,
@@ -48,6 +48,10 @@ pub(super) fn finish(
     for (name, result) in batch.operations().flat_map(|operation| &operation.results) {
         status.warnings.extend(result.warnings.iter().map(|warning| format!("{name}: {warning}")));
     }
+
+    batch.advance(store, context, &mut changes)?;
+    records::bind_anonymous_mounts(store, plan, context, &mut changes);
+    status.missing_data = unsaved::hold(store, plan, context, &mut changes);
     changes.update(context, Restore { status, plan: None, ..restore.clone() });
     Ok(changes)
 }

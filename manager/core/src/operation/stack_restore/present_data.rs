@@ -76,36 +76,6 @@ fn has_variables(point: &RestorePoint) -> bool {
     has_environment || is_interpolated || has_stored_values
 }
 
-/// Describes the anonymous volumes of the services that the restore creates again, with the names of
-/// those services. A new service never finds the anonymous volumes of a removed service.
-pub(super) fn abandoned_anonymous_volumes(
-    store: &Store,
-    point: &RestorePoint,
-) -> BTreeSet<(String, String)> {
-    let mut found = BTreeSet::new();
-    for service in services(&point.store, &point.revision.snapshot.name) {
-        let name = &service.spec.name;
-        // The volumes of a job belong to one run.
-        if service.is_job() || store.service_by_name(name).is_some() {
-            continue;
-        }
-
-        let tasks = point.store.service_tasks(service.id);
-        for task in tasks.filter(|task| task.has_anonymous_volumes() && !task.storage_superseded) {
-            let Some(node) = task.node.and_then(|id| point.store.node(id)) else { continue };
-            let description = format!(
-                "starts service {name} on new empty anonymous volumes, instead of the data in {} \
-                 on node {} (the removal has kept those that were not empty; copy their data to a \
-                 named volume)",
-                task.status.anonymous_volumes.join(", "),
-                node.spec.name
-            );
-            found.insert((name.clone(), description));
-        }
-    }
-    found
-}
-
 /// Returns a warning if the restore of a removed stack replaces data that it could keep.
 pub(super) fn alternative(store: &Store, point: &RestorePoint) -> Option<String> {
     let name = &point.revision.snapshot.name;
@@ -135,7 +105,7 @@ fn gone<'a>(store: &Store, point: &'a RestorePoint) -> Vec<&'a Volume> {
     }
 
     volumes.retain(|volume| {
-        let had_own_data = !volume.is_unwritten() && !volume.storage.backup_only;
+        let had_own_data = volume.holds_data() && !volume.storage.backup_only;
         had_own_data && !volume.per_node && !exists(store, volume)
     });
     volumes.sort_by_key(|volume| volume.id);
@@ -146,7 +116,8 @@ fn gone<'a>(store: &Store, point: &'a RestorePoint) -> Vec<&'a Volume> {
 /// Returns whether a node of the cluster has data for `saved`, a record in a backup.
 fn exists(store: &Store, saved: &Volume) -> bool {
     let has_node = |volume: &Volume| volume.node.and_then(|id| store.node(id)).is_some();
-    let records: Vec<_> = store.volumes_named(&saved.name).collect();
+    let of_slot = super::records::current(store, saved).filter(|_| saved.is_anonymous());
+    let records: Vec<_> = store.volumes_named(&saved.name).chain(of_slot).collect();
     if !records.is_empty() {
         return records.iter().any(|record| {
             matches!(record.state, VolumeState::Ready | VolumeState::Adopting) && has_node(record)

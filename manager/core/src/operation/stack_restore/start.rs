@@ -1,13 +1,14 @@
 //! Validates a stack's restore, and starts the downloads of its volumes.
 
 use shoal_proto::api::consequence::Consent;
+use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::v1::{
     Access, Author, ConsequenceKind, DumpLoader, NodeAvailability, RestoredVolume, StackRestore,
     StackRestorePlan, StackRestoreState, StackSpec,
 };
 use shoal_proto::{NodeId, StackId};
 
-use super::{RestoreError, commit, constraints, present_data, services, version};
+use super::{RestoreError, commit, constraints, present_data, records, services, unsaved, version};
 use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::consequence::{self, Origin, Request};
@@ -18,7 +19,7 @@ use crate::orchestrator::finished_work;
 use crate::rules::lookup;
 use crate::rules::placement::image_platforms;
 use crate::stack::history::{self, RollbackOptions, applied};
-use crate::store::{Change, Changes, Meta, Object, Restore, Service, StackRevision, Store, Volume};
+use crate::store::{Change, Changes, Meta, Object, Restore, Service, StackRevision, Store};
 use crate::volume::{data_time, mounts};
 use crate::volume_operation::backup::{policy, run};
 use crate::volume_operation::restore::{self, Fill, loader, reachable_node};
@@ -79,10 +80,23 @@ pub fn start(
     status.changes = history::describe_changes(store, &next, name);
     commit::add_warnings(&mut status, warnings);
 
-    let mut fills = Vec::new();
+    if !requester.keep_data && point.backup.is_some() {
+        unsaved::plan(store, point, &mut plan, &mut status);
+    }
+
+    let mut fills: Vec<Fill> = Vec::new();
     for saved in point.volumes.iter().filter(|_| !requester.keep_data) {
+        let volume = records::renumbered(store, point, &saved.volume);
+        let saved = &VolumePoint { volume, ..saved.clone() };
         let mut fill = fill_for(store, saved, node, context);
-        if !may_replace(store, &point.revision.snapshot, &fill, &mut status.warnings)? {
+        let is_filled = fills.iter().any(|other| other.volume.id == fill.volume.id);
+        if is_filled {
+            status
+                .warnings
+                .push(format!("{} is not restored, because another takes its place", saved.volume));
+        }
+        if is_filled || !may_replace(store, &point.revision.snapshot, &fill, &mut status.warnings)?
+        {
             continue;
         }
 
@@ -92,6 +106,7 @@ pub fn start(
         }
         let loader = checked_loader(&next, &fill, requester.access)?;
         plan.loaders.extend(loader.map(|loader| (fill.volume.name.clone(), loader)));
+        plan.anonymous.extend(records::planned_mounts(&fill.volume, &saved.volume));
         fills.push(fill);
     }
 
@@ -129,9 +144,6 @@ fn record_reviewed(
         let rollback =
             Request { origin: Origin::Rollback, named_as: Some(Origin::Restore), ..request };
         let mut verdict = consequence::review(store, deploy, rollback)?;
-        for (service, description) in present_data::abandoned_anonymous_volumes(store, point) {
-            verdict.add(rollback, ConsequenceKind::OtherData, service, description);
-        }
         if let Some(description) = present_data::earlier_secrets(store, point) {
             let stack = restore.status.stack.clone();
             verdict.add(rollback, ConsequenceKind::RevertedVariable, stack, description);
@@ -355,30 +367,7 @@ fn fill_for(
     context: &mut Context<'_>,
 ) -> Fill {
     let old = &saved.volume;
-    let has_same_user = |other: &Volume| {
-        !old.per_node
-            && old.slot == other.slot
-            && old.services().any(|service| other.user(service).is_some())
-    };
-    let current = store.volume_by_name(&old.unique_name()).or(store.volume(old.id));
-    // A project directory may have been deployed from another node since.
-    let current = store.volumes_named(&old.name).find(|other| has_same_user(other)).or(current);
-
-    let mut volume = match current {
-        Some(current) => Volume::clone(current),
-        None => Volume {
-            source: old.source.clone(),
-            slot: old.slot,
-            per_node: old.per_node,
-            replicas: old.replicas,
-            storage: old.storage.clone(),
-            ..Volume::new(&old.name, context)
-        },
-    };
-    for user in old.users.iter().filter(|user| !user.former) {
-        volume.users.retain(|other| other.service != user.service);
-        volume.users.push(user.clone());
-    }
+    let volume = records::current_or_new(store, old, context);
 
     let is_active = |id: &NodeId| {
         store.node(*id).is_some_and(|node| node.spec.availability() == NodeAvailability::Active)
@@ -399,6 +388,13 @@ fn may_replace(
     warnings: &mut Vec<String>,
 ) -> Result<bool, RestoreError> {
     let volume = &fill.volume;
+    if is_system_path(&volume.name) {
+        warnings.push(format!(
+            "{volume} belongs to the operating system and is not replaced; get its files with \
+             \"ctl volume restore --as\""
+        ));
+        return Ok(false);
+    }
     if volume.per_node && fill.node.is_none() {
         warnings
             .push(format!("{volume} of a global service is not restored on an unavailable node"));

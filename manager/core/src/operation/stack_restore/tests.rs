@@ -1,6 +1,8 @@
 //! Restores a database and its client, which have volumes on two nodes. A new leader takes every
 //! step.
 
+mod unnamed_data;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -631,30 +633,6 @@ fn mount_path_that_changes_back_is_other_data_only_if_the_backup_lacks_the_volum
         });
         let warnings = started.unwrap().warnings;
         assert_eq!(warnings.concat().contains("other data"), !is_saved, "{warnings:?}");
-    }
-}
-
-#[test]
-fn present_data_in_an_anonymous_volume_of_a_removed_service_needs_consent() {
-    for is_removed in [false, true] {
-        let (mut site, mut point) = Site::new();
-        let mut saved = site.0.clone();
-        let task = saved.store.tasks().find(|task| task.is_live()).unwrap();
-        let mut status = task.status.clone();
-        status.anonymous_volumes = vec!["unnamed".to_owned()];
-        let report = store::Change::Report { task: task.id, status };
-        saved.apply(vec![report]);
-        point.store = saved.store.clone();
-        if is_removed {
-            site.remove();
-        }
-
-        let requester = Requester { keep_data: true, ..Requester::default() };
-        let (started, _) = site.0.propose(|store, context, changes| {
-            start(store, (&point, ""), requester, context, changes)
-        });
-        let refusal = started.err().map(|error| error.to_string()).unwrap_or_default();
-        assert_eq!(refusal.contains("the data in unnamed on node"), is_removed, "{refusal}");
     }
 }
 

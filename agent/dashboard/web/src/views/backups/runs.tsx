@@ -55,12 +55,15 @@ export function RestoreStackDialog({ backup, stacks }: { backup: string; stacks:
   );
   const start: SubmitHandler = async (_, consent) => {
     const started = (await api.stacks.restoreStack({ stack, backup }, consent)).restore;
-    const { id, state, error, warnings } = await waitFor(async () => {
+    const { id, state, error, warnings, missingData } = await waitFor(async () => {
       const { restore } = await api.stacks.getStackRestore({ stack });
       return restore && restore.state >= StackRestoreState.COMMITTED && restore;
     });
     if (id !== started?.id) throw new Error(`Another restore of ${stack} has started`);
     if (state === StackRestoreState.FAILED) throw new Error(`No data was changed: ${error}`);
+    if (missingData.length > 0) {
+      throw new Error(`${stack} was restored, but services wait: ${missingData.join("; ")}`);
+    }
     return [
       `${stack} is starting on the restored data`,
       ...warnings.slice(started.warnings.length),
