@@ -28,7 +28,6 @@ use super::node::Node;
 use super::task::release_run;
 use crate::host::memory_limits::MemoryLimit;
 use crate::host::random_bits;
-pub(crate) use host_files::find_program;
 
 /// Maximum number of processes and threads.
 const MAX_PIDS: i64 = 4096;

@@ -1,7 +1,10 @@
 //! The current problems of the agent's host, which the node reports to the managers.
 //!
 //! Like the log, the list belongs to the process, so that any module can report a problem where it
-//! notices it. Each finding is logged once, when it appears. Depends only on `shoal-proto`.
+//! notices it. Each finding is logged once, when it appears. [`program`] finds the host's programs.
+//! Depends only on `shoal-proto`.
+
+pub mod program;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -125,9 +125,9 @@ pub enum NetworkError {
     /// The overlay must be encrypted, but the tunnel could not be created.
     #[error("network encryption is on, but this node has no WireGuard tunnel")]
     NoTunnel,
-    /// The `nft` binary cannot parse the engine's rules. Holds its version.
-    #[error("nft {0} is too old; install nftables 1.0.2 or later, or use iptables")]
-    OldNft(String),
+    /// A program of the host is missing or too old.
+    #[error(transparent)]
+    Program(#[from] shoal_findings::program::ProgramError),
     /// A call to firewalld failed.
     #[error("firewall-cmd failed: {0}")]
     Firewalld(String),

@@ -7,7 +7,7 @@ mod parts;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 
-use shoal_tests::{Agent, GitFixture, GitServer, Output, TestCluster, until};
+use shoal_tests::{Agent, GitFixture, GitServer, Output, Switch, TestCluster, until};
 
 const SERVICE: &str = "command: [sleep, '1000'], init: true, stop_grace_period: 0s";
 
@@ -165,4 +165,26 @@ fn new_leader_does_not_rebuild_an_unchanged_image() {
     repository.commit("Add a README", &[("README", "")]);
     assert_output(sync(agent), 0, "shop-web:latest is up to date");
     assert_eq!(agent.running("shop"), tasks);
+}
+
+/// On SUSE, the file that Git's TLS library reads is in `/var/lib/ca-certificates`.
+#[test]
+#[ignore = "make acceptance"]
+fn trust_store_below_var_lib_is_used() {
+    let switch = Switch::new();
+    let server = GitServer::start(&switch);
+    let mut agent = Agent::on(switch.host(1), &[]);
+    agent.separate_files();
+    let script = "mount -t tmpfs tmpfs /var/lib; mkdir /var/lib/ca-certificates
+        cp \"$0\" /var/lib/ca-certificates/ca-bundle.pem; mount -t tmpfs tmpfs /etc/ssl/certs
+        ln -s /var/lib/ca-certificates/ca-bundle.pem /etc/ssl/certs/ca-certificates.crt";
+    let prepared = Output::of(agent.on_node("sh").args(["-ec", script, &server.ca_file()]));
+    assert_output(prepared, 0, "");
+    agent.restart();
+    agent.import_busybox();
+
+    let repository = server.repository("shop");
+    repository.commit("Start", &[("compose.yaml", &compose("image: busybox"))]);
+    let token = agent.file("token", GitServer::TOKEN);
+    assert_output(deploy(&agent, &repository.private_url, &["--git-token-file", &token]), 0, "");
 }

@@ -4,13 +4,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
 
+use shoal_findings::program::{GIT, Program, RESTIC, WIREGUARD_GO, find_in_path};
 use shoal_mirror::drbd::missing_capability;
 use shoal_proto::v1::HostCheck::{Cgroups, Kernel, Programs, Security};
 use shoal_proto::v1::{Finding, HostFeature, MirrorCapability, WireguardKind};
 use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
-
-use crate::helper::find_program;
 
 /// The inode number of the initial user namespace (`PROC_USER_INIT_INO` in the kernel).
 const HOST_USER_NAMESPACE: u64 = 0xEFFF_FFFD;
@@ -74,9 +73,16 @@ fn kernel() -> Vec<Finding> {
         findings.push(Kernel.note("the kernel has no IPv6", fix).lacking(HostFeature::Ipv6));
     }
     if shoal_network::wireguard_kind() == WireguardKind::None {
-        let problem = "WireGuard is missing, which encryption between nodes needs";
-        let fix = "install the kernel module wireguard or the package wireguard-go";
-        findings.push(Kernel.note(problem, fix).lacking(HostFeature::Wireguard));
+        let outdated = WIREGUARD_GO.find().err().filter(|error| error.found.is_some());
+        let finding = match outdated {
+            Some(error) => Programs
+                .note(format!("{} for encryption between nodes", error.problem()), error.fix()),
+            None => Kernel.note(
+                "WireGuard is missing, which encryption between nodes needs",
+                "install the kernel module wireguard or the package wireguard-go",
+            ),
+        };
+        findings.push(finding.lacking(HostFeature::Wireguard));
     }
     if shoal_runtime::userns_disabled() {
         let problem = "user namespaces are disabled, so user IDs cannot be remapped and mounts cannot \
@@ -139,22 +145,23 @@ fn to_capability(missing: Option<&Finding>) -> MirrorCapability {
 }
 
 fn programs() -> Vec<Finding> {
-    let all = [
-        ("restic", HostFeature::Restic, "backups and restores"),
-        ("git", HostFeature::Git, "builds and deploys from Git"),
-    ];
-    let missing = all.into_iter().filter(|(name, ..)| find_program(name).is_none());
-    let finding = |(name, feature, users): (&str, HostFeature, &str)| {
-        let problem = format!("{name} is not installed, which {users} need");
-        let fix = format!("run \"apt install {name}\" or \"dnf install {name}\"");
-        Programs.note(problem, fix).lacking(feature)
+    let check = |program: &'static Program, feature: HostFeature, users: &str| {
+        let error = program.find().err()?;
+        let problem = match error.found {
+            Some(_) => format!("{} for {users}", error.problem()),
+            None => format!("{}, which {users} need", error.problem()),
+        };
+        Some(Programs.note(problem, error.fix()).lacking(feature))
     };
-    let lacks_ssh = ["ssh", "ssh-keyscan"].into_iter().any(|name| find_program(name).is_none());
+    let restic = check(&RESTIC, HostFeature::Restic, "backups and restores");
+    let git = check(&GIT, HostFeature::Git, "builds and deploys from Git");
+
+    let lacks_ssh = ["ssh", "ssh-keyscan"].into_iter().any(|name| find_in_path(name).is_none());
     let ssh = lacks_ssh.then(|| {
         Programs.note(
             "the OpenSSH client is not installed, which Git repositories with SSH URLs need",
             "run \"apt install openssh-client\" or \"dnf install openssh-clients\"",
         )
     });
-    missing.map(finding).chain(ssh).collect()
+    [restic, git, ssh].into_iter().flatten().collect()
 }

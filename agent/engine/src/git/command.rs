@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use shoal_files::free_space::{FreeSpaceGuard, has_free_space};
 use shoal_files::truncate_text::excerpt;
 use shoal_files::{SafeDir, Walk};
+use shoal_findings::program::{GIT, find_in_path};
 use shoal_runtime::ConsoleEvent;
 
 use super::FetchError;
-use crate::helper::{HelperCommand, HelperProcess, find_program};
+use crate::helper::{HelperCommand, HelperProcess};
 use crate::host::memory_limits::Helper;
 use crate::node::Node;
 
@@ -96,7 +97,7 @@ impl Output {
 }
 
 pub(super) fn find(name: &'static str) -> Result<PathBuf, FetchError> {
-    find_program(name).ok_or(FetchError::NotInstalled(name))
+    find_in_path(name).ok_or(FetchError::NotInstalled(name))
 }
 
 /// Returns a command that has no network, files or capabilities.
@@ -111,6 +112,7 @@ pub(super) fn program(name: &'static str, args: &[&str]) -> Result<HelperCommand
 pub(super) fn git(args: &[&str]) -> Result<HelperCommand, FetchError> {
     let settings = SETTINGS.map(|setting| ["-c", setting]);
     let mut command = program("git", &[settings.as_flattened(), args].concat())?;
+    GIT.find()?;
     // Git runs its subcommands by name.
     let path = command.program.parent().unwrap_or(Path::new("/")).display().to_string();
     let env = [("PATH", path.as_str()), ("HOME", "/"), ("GIT_TERMINAL_PROMPT", "0")];

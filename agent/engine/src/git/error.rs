@@ -15,6 +15,9 @@ pub enum FetchError {
     /// The host lacks a program.
     #[error("{0} is not installed on the leader; install it on every manager")]
     NotInstalled(&'static str),
+    /// The host's Git is too old.
+    #[error(transparent)]
+    Program(#[from] shoal_findings::program::ProgramError),
     /// The server cannot be reached, or the request has failed.
     #[error("{0}")]
     Remote(String),

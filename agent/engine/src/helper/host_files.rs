@@ -17,7 +17,7 @@ const LOADER_CACHE: &str = "/etc/ld.so.cache";
 /// Maximum length of the loader's path in a program, in bytes. It is Linux's `PATH_MAX`.
 const MAX_LOADER_PATH_LEN: usize = 4096;
 /// Resolver settings, and the CA certificates of common distributions with their symlink targets.
-const NETWORK_PATHS: [&str; 10] = [
+const NETWORK_PATHS: [&str; 12] = [
     "/etc/hosts",
     "/etc/resolv.conf",
     "/etc/ssl/certs",
@@ -28,14 +28,11 @@ const NETWORK_PATHS: [&str; 10] = [
     "/etc/ca-certificates",
     "/usr/share/ca-certificates",
     "/usr/local/share/ca-certificates",
+    // SUSE's OpenSSL looks only here.
+    "/var/lib/ca-certificates",
+    // The default file of Fedora's and RHEL's OpenSSL.
+    "/etc/pki/tls/cert.pem",
 ];
-
-/// Looks for a program in the absolute directories of the agent's `PATH`.
-pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    let mut programs = std::env::split_paths(&path).map(|dir| dir.join(name));
-    programs.find(|program| program.is_absolute() && program.is_file())
-}
 
 /// Returns `program`, its shared libraries and, with `has_network`, the files for name resolution
 /// and TLS.

@@ -81,7 +81,7 @@ impl Device {
             let message = LinkWireguard::new(&self.name).build();
             host.link().add(message).execute().await.map_err(failed())?;
         } else {
-            let program = userspace::program().ok_or(NetworkError::NoWireguard)?;
+            let program = shoal_findings::program::WIREGUARD_GO.find()?.path;
             userspace::start(&program, &self.name).await.map_err(NetworkError::Wireguard)?;
         }
         let message = LinkUnspec::new_with_index(link::index(&self.name)?);

@@ -15,20 +15,9 @@ use tokio::process::Command;
 use super::config::{Change, KEEPALIVE_INTERVAL, State, handshake_time};
 use super::keys::PrivateKey;
 
-/// Names of the binary. Some Debian and Ubuntu releases install it as `wireguard`.
-const PROGRAMS: [&str; 2] = ["wireguard-go", "wireguard"];
 /// Timeout for the process to start or to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Searches `PATH` for wireguard-go.
-pub(super) fn program() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    PROGRAMS.iter().find_map(|name| {
-        let dirs = std::env::split_paths(&path).filter(|dir| dir.is_absolute());
-        dirs.map(|dir| dir.join(name)).find(|file| file.is_file())
-    })
-}
 
 /// Returns the path of the control socket, which is fixed in wireguard-go.
 pub(super) fn socket(device: &str) -> PathBuf {

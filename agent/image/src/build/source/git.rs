@@ -299,6 +299,7 @@ impl Git {
 
     /// Runs Git to completion. Kills it if the disk runs out of space.
     async fn run(&self, args: &[&str]) -> io::Result<()> {
+        shoal_findings::program::GIT.find().map_err(io::Error::other)?;
         let mut command = self.command(args);
         let mut git = self.workdir.spawn(command.kill_on_drop(true))?;
         // Make Git the first OOM victim instead of inheriting the agent's protection. It may

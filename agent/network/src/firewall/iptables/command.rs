@@ -9,6 +9,7 @@ pub(crate) const WAIT: &str = "--wait=20";
 
 /// Checks that the IPv4 binaries and kernel tables are available. IPv6 is checked separately.
 pub(super) async fn check() -> Result<(), NetworkError> {
+    shoal_findings::program::IPTABLES.check_banner(&run("iptables", &["--version"], "").await?)?;
     restore(Family::V4, "*nat\nCOMMIT\n*filter\nCOMMIT\n").await?;
     save(Family::V4).await.map(drop)
 }
