@@ -6,14 +6,17 @@
 mod dump;
 mod earlier_keys;
 mod error;
+mod listing;
 mod load;
 mod locks;
+mod refused_labels;
 mod restic;
 mod save;
 mod secrets;
 mod snapshots;
 pub(crate) mod state;
 mod watchdog;
+mod xattrs;
 
 use std::io::Read;
 use std::path::Path;
@@ -21,6 +24,7 @@ use std::time::Duration;
 
 use shoal_files::SafeDir;
 use shoal_files::free_space::has_free_space;
+use shoal_findings::program::Version;
 use shoal_proto::v1::{BackupJob, BackupSecrets, VolumeSnapshot};
 use shoal_proto::volume::snapshot::{SelectError, select};
 
@@ -28,6 +32,7 @@ use super::helper::MountAccess;
 use super::node::Node;
 use super::volume::MAX_RECORD_BYTES;
 pub(crate) use error::BackupError;
+use listing::Listing;
 pub(crate) use load::{Staged, load};
 use restic::Restic;
 pub(crate) use save::{Backup, Source};
@@ -40,6 +45,13 @@ const METADATA_DIR: &str = "/shoal";
 const DELIVERED_FILES: &str = "project-files.json";
 /// Makes a check read this much randomly chosen data.
 const READ_SAMPLE: &str = "--read-data-subset=256M";
+/// The fatal errors with which `restic check` reports damage. Its exit code is the same if it could
+/// not check at all.
+const DAMAGE_VERDICTS: [&str; 3] =
+    ["repository contains errors", "LoadIndex returned errors", "repository having size 0"];
+/// The first releases of restic with `--sparse` and with `--exclude-xattr`.
+const SPARSE_SINCE: Version = Version([0, 15, 0]);
+const XATTR_FILTER_SINCE: Version = Version([0, 18, 0]);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 fn location(job: &BackupJob) -> &str {
@@ -52,22 +64,30 @@ pub(crate) async fn list(
     node: &Node,
     location: &str,
     secrets: &BackupSecrets,
-) -> Result<Vec<VolumeSnapshot>, BackupError> {
+) -> Result<Listing, BackupError> {
     earlier_keys::list_all(&Restic::new(node, location, secrets, MountAccess::Read)?).await
+}
+
+/// The outcome of [`restore`].
+pub(crate) struct Restored {
+    pub(crate) snapshot: VolumeSnapshot,
+    /// The snapshot's record of delivered project files, which may be empty.
+    pub(crate) delivered_files: Vec<u8>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Restores a snapshot into the empty directory `dir` and verifies the files. A dump becomes the
 /// file `dump`.
-/// Also returns the snapshot's record of delivered project files, which may be empty.
 pub(crate) async fn restore(
     node: &Node,
     job: &BackupJob,
     secrets: &BackupSecrets,
     dir: &Path,
-) -> Result<(VolumeSnapshot, Vec<u8>), BackupError> {
+) -> Result<Restored, BackupError> {
     let restic = Restic::new(node, location(job), secrets, MountAccess::Read)?;
     let listed = earlier_keys::list_all(&restic).await?;
-    let snapshot = select(&listed, &job.snapshot, &job.instance)?.clone();
+    let selected = select(&listed.snapshots, &job.snapshot, &job.instance);
+    let snapshot = selected.cloned().map_err(|error| unless_unreadable(&listed, error.into()))?;
     if snapshot.dump && !job.accept_dump {
         return Err(BackupError::IsDump(snapshot.id));
     }
@@ -76,7 +96,22 @@ pub(crate) async fn restore(
     download(restic, &snapshot.id, root, &[], dir).await?;
     let metadata = restic.metadata_dir()?;
     let delivered = tokio::task::block_in_place(|| read_delivered_files(&metadata));
-    Ok((snapshot, delivered.unwrap_or_default()))
+
+    let mut warnings = listed.warnings();
+    let unsupported = tokio::task::block_in_place(|| xattrs::restore(&metadata, dir))
+        .map_err(|source| BackupError::Attributes { action: "restore", source })?;
+    if unsupported > 0 {
+        warnings.push(format!(
+            "the filesystem does not support {unsupported} extended attributes of the files, such \
+             as ACLs"
+        ));
+    }
+    Ok(Restored { snapshot, delivered_files: delivered.unwrap_or_default(), warnings })
+}
+
+/// Returns the unreadable snapshots of `listed` as the likely cause of `error`, if there are any.
+fn unless_unreadable(listed: &Listing, error: BackupError) -> BackupError {
+    listed.unreadable.clone().map_or(error, BackupError::Unreadable)
 }
 
 /// Reads a downloaded record, which in a forged snapshot may be a symlink or have any size.
@@ -114,24 +149,30 @@ async fn download(
     // Name what to restore, because a forged snapshot can contain other paths than it declares,
     // such as files in /proc.
     let includes: Vec<String> = match paths {
-        [] => {
-            vec![format!("--include={root}"), format!("--include={METADATA_DIR}/{DELIVERED_FILES}")]
-        }
+        [] => vec![
+            format!("--include={root}"),
+            format!("--include={METADATA_DIR}/{DELIVERED_FILES}"),
+            format!("--include={METADATA_DIR}/{}", xattrs::LIST_FILE),
+        ],
         _ => paths.iter().map(|path| format!("--include={root}/{path}")).collect(),
     };
 
     let mut args = vec!["restore", "--no-lock", "--quiet", "--verify", "--target=/"];
     args.extend(includes.iter().map(String::as_str));
-    // Available since restic 0.15.
-    if restic.run(&["restore", "--help"]).await?.contains("--sparse") {
+    if restic.program.is_at_least(SPARSE_SINCE) {
         args.push("--sparse");
+    }
+    // restic may neither set these attributes, nor remove the labels that the host gives new files.
+    if restic.program.is_at_least(XATTR_FILTER_SINCE) {
+        args.extend(["--exclude-xattr=security.*", "--exclude-xattr=!security.capability"]);
     }
     args.extend(["--", id]);
 
-    tokio::select! {
-        done = restic.output(&args, Some((dir, root, MountAccess::Write))) => done?.success().map(drop),
-        () = until_disk_full(dir) => Err(BackupError::DiskFull),
-    }
+    let done = tokio::select! {
+        done = restic.output(&args, Some((dir, root, MountAccess::Write))) => done?,
+        () = until_disk_full(dir) => return Err(BackupError::DiskFull),
+    };
+    if done.failed_only_on_labels { Ok(()) } else { done.success().map(drop) }
 }
 
 /// Deletes snapshots of any owner. Deletes none unless all exist.
@@ -143,10 +184,19 @@ pub(crate) async fn delete(
 ) -> Result<(), BackupError> {
     let restic = Restic::new(node, location, secrets, MountAccess::Write)?;
     let listed = earlier_keys::list_all(&restic).await?;
-    if let Some(id) = ids.iter().find(|id| listed.iter().all(|snapshot| snapshot.id != **id)) {
-        return Err(BackupError::NoSnapshot(id.clone()));
+    let is_listed = |id: &&String| listed.snapshots.iter().any(|snapshot| snapshot.id == **id);
+    if let Some(id) = ids.iter().find(|id| !is_listed(id)) {
+        return Err(match listed.unreadable {
+            Some(unreadable) if unreadable.ids.contains(id) => unreadable.into(),
+            _ => BackupError::NoSnapshot(id.clone()),
+        });
     }
-    earlier_keys::delete(&restic, ids).await
+
+    // restic forgets the snapshots, but frees nothing that an unreadable snapshot may need.
+    earlier_keys::delete(&restic, ids).await.map_err(|error| match error {
+        BackupError::Restic { .. } => unless_unreadable(&listed, error),
+        other => other,
+    })
 }
 
 /// Verifies a repository's structure and a sample or all of its data. Returns the damage, if any.
@@ -182,7 +232,10 @@ fn has_no_snapshots(outcome: &Result<Option<String>, BackupError>) -> bool {
 /// Checks the repository of one recovery key.
 async fn check_one(restic: &Restic<'_>, read_all: bool) -> Result<Option<String>, BackupError> {
     let _reading = restic.local.data.read().await;
-    let before = snapshots::list(restic).await?;
+    let Listing { snapshots: before, unreadable } = listing::list(restic).await?;
+    if let Some(unreadable) = unreadable {
+        return Ok(Some(unreadable.to_string()));
+    }
     if before.is_empty() {
         return Err(SelectError::Empty.into());
     }
@@ -190,12 +243,13 @@ async fn check_one(restic: &Restic<'_>, read_all: bool) -> Result<Option<String>
     let args =
         ["check", "--no-lock", "--quiet", if read_all { "--read-data" } else { READ_SAMPLE }];
     let done = restic.output(&args, None).await?;
-    if done.code != restic::EXIT_FAILURE {
+    let has_verdict = DAMAGE_VERDICTS.iter().any(|verdict| done.message.contains(verdict));
+    if done.code != restic::EXIT_FAILURE || !has_verdict {
         return done.success().map(|_| None);
     }
 
     // The check also fails if the server has gone away, or if another node has deleted data.
-    let after = snapshots::list(restic).await?;
+    let after = listing::list(restic).await?.snapshots;
     match before.iter().all(|snapshot| after.contains(snapshot)) {
         true => Ok(Some(done.message)),
         false => Err(BackupError::Busy),

@@ -144,7 +144,7 @@ impl Api {
         let mut snapshots = match self.read_unmarked_snapshots(&node, request).await {
             // The first backup creates the repository.
             Err(_) if entry.snapshot_id.is_empty() => Vec::new(),
-            listed => listed?,
+            listed => listed?.snapshots,
         };
         recovery::mark_snapshots(store, entry, &location, &mut snapshots, SystemTime::now());
         Ok(snapshots)

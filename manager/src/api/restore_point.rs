@@ -53,7 +53,7 @@ impl Api {
         if contents::repository(store).is_none() || prefers_own && id.is_empty() {
             return own;
         }
-        let backups = self.backups(store).await?;
+        let (backups, unreadable) = self.backups(store).await?;
         let (backup, warnings) =
             match restore_point::select(&backups, stack, at, id, store.instance()) {
                 Err(_) if prefers_own => return own,
@@ -63,7 +63,7 @@ impl Api {
         let archived = state_backups::read(client, snapshot_request(store, backup)).await?;
         let mut point =
             RestorePoint::from_backup(store, &archived, backup, stack).map_err(point_status)?;
-        point.warnings.extend(warnings);
+        point.warnings.extend(warnings.into_iter().chain(unreadable));
         Ok(point)
     }
 
@@ -88,7 +88,7 @@ impl Api {
         };
         let request =
             ReadSnapshotsRequest { location: repository.location, secrets: Some(secrets) };
-        self.read_snapshots(store, node, request).await
+        Ok(self.read_snapshots(store, node, request).await?.snapshots)
     }
 
     /// Stores the images of `point` on this manager, from which the other nodes pull them.

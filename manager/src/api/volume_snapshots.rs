@@ -17,6 +17,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::volume::recovery_key::VOLUME_REPOSITORIES;
 use shoal_proto::volume::snapshot::{CLUSTER_REPOSITORY, select, skipped_warning};
+use shoal_rpc::client::MAX_MESSAGE;
 use tonic::Status;
 
 use super::Api;
@@ -58,11 +59,11 @@ impl Api {
         store: &Store,
         node: &Node,
         request: ReadSnapshotsRequest,
-    ) -> Result<Vec<VolumeSnapshot>, Status> {
+    ) -> Result<VolumeSnapshots, Status> {
         let location = request.location.clone();
-        let mut snapshots = self.read_unmarked_snapshots(node, request).await?;
-        record::mark_snapshots(store, &location, &mut snapshots, SystemTime::now());
-        Ok(snapshots)
+        let mut listed = self.read_unmarked_snapshots(node, request).await?;
+        record::mark_snapshots(store, &location, &mut listed.snapshots, SystemTime::now());
+        Ok(listed)
     }
 
     /// Lists the snapshots in one repository as a node reports them.
@@ -70,23 +71,25 @@ impl Api {
         &self,
         node: &Node,
         request: ReadSnapshotsRequest,
-    ) -> Result<Vec<VolumeSnapshot>, Status> {
+    ) -> Result<VolumeSnapshots, Status> {
         let path = "/shoal.v1.Volumes/ReadSnapshots";
         let channel = node_client::connect(&self.shared.credentials, node, path).await?;
-        let listed = VolumesClient::new(channel).read_snapshots(request).await;
-        Ok(listed.map_err(|status| node_client::failed(node, &status))?.into_inner().snapshots)
+        let mut client = VolumesClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
+        let listed = client.read_snapshots(request).await;
+        Ok(listed.map_err(|status| node_client::failed(node, &status))?.into_inner())
     }
 
     async fn snapshots_in(
         &self,
         store: &Store,
         source: &BackupSource,
-    ) -> Result<Vec<VolumeSnapshot>, Status> {
+    ) -> Result<VolumeSnapshots, Status> {
         let (node, request) = self.repository_query(store, source)?;
         let shared = policy::keyed_repository(store, VOLUME_REPOSITORIES);
         let is_shared =
             shared.is_some_and(|repository| request.location.starts_with(&repository.location));
-        let mut snapshots = self.read_snapshots(store, node, request).await?;
+        let mut listed = self.read_snapshots(store, node, request).await?;
+        let snapshots = &mut listed.snapshots;
 
         // A deleted volume of the same name may have belonged to another stack.
         if is_shared && self.is_deployer() && !snapshots.is_empty() {
@@ -99,7 +102,7 @@ impl Api {
                 ));
             }
         }
-        Ok(snapshots)
+        Ok(listed)
     }
 
     fn is_deployer(&self) -> bool {
@@ -119,13 +122,15 @@ impl Api {
 
         let mut snapshots = Vec::new();
         let mut errors = Vec::new();
+        let mut warnings = Vec::new();
         let mut seen = BTreeSet::new();
         for (from, result) in sources.iter().zip(results) {
             let repository = from.repository.as_ref().filter(|_| source.repository.is_none());
             match result {
                 Ok(listed) => {
-                    let new =
-                        listed.into_iter().filter(|snapshot| seen.insert(snapshot.id.clone()));
+                    warnings.extend(listed.warnings);
+                    let listed = listed.snapshots.into_iter();
+                    let new = listed.filter(|snapshot| seen.insert(snapshot.id.clone()));
                     snapshots.extend(new.map(|snapshot| VolumeSnapshot {
                         repository: repository.cloned(),
                         ..snapshot
@@ -138,6 +143,7 @@ impl Api {
         if errors.len() == sources.len() {
             return Err(errors.remove(0));
         }
+        warnings.extend(errors.iter().map(|status| status.message().to_owned()));
         snapshots.sort_by_key(|snapshot: &VolumeSnapshot| {
             snapshot.created_at.map(|at| (at.seconds, at.nanos))
         });
@@ -149,7 +155,7 @@ impl Api {
                 CLUSTER_REPOSITORY => store.instance().to_owned(),
                 _ => volume.map(|volume| volume.history().to_owned()).unwrap_or_default(),
             },
-            warnings: errors.iter().map(|status| status.message().to_owned()).collect(),
+            warnings,
         })
     }
 

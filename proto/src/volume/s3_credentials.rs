@@ -31,6 +31,12 @@ pub fn secret_key(credentials: &[u8]) -> Option<String> {
     value(credentials, &["AWS_SECRET_ACCESS_KEY", "AWS_SECRET_KEY"])
 }
 
+/// Returns the bucket's region.
+#[must_use]
+pub fn region(credentials: &[u8]) -> Option<String> {
+    value(credentials, &["AWS_DEFAULT_REGION", "AWS_REGION"])
+}
+
 /// Returns whether there is any part of an access key, and not only a region.
 #[must_use]
 pub fn has_key(credentials: &[u8]) -> bool {

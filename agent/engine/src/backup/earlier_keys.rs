@@ -5,22 +5,23 @@
 
 use shoal_proto::v1::VolumeSnapshot;
 
+use super::listing::{self, Listing};
 use super::restic::Restic;
 use super::{BackupError, snapshots};
 
 /// Lists the snapshots of all keys, oldest first. Succeeds before the current key's first backup.
-pub(super) async fn list_all(restic: &Restic<'_>) -> Result<Vec<VolumeSnapshot>, BackupError> {
-    let (mut all, missing) = match snapshots::list(restic).await {
-        Err(missing @ BackupError::NoRepository { .. }) => (Vec::new(), Some(missing)),
+pub(super) async fn list_all(restic: &Restic<'_>) -> Result<Listing, BackupError> {
+    let (mut all, missing) = match listing::list(restic).await {
+        Err(missing @ BackupError::NoRepository { .. }) => (Listing::default(), Some(missing)),
         listed => (listed?, None),
     };
     for earlier in &restic.earlier {
-        all.extend(readable_snapshots(earlier).await?);
+        all.snapshots.extend(readable_snapshots(earlier).await?);
     }
 
-    snapshots::sort(&mut all);
+    snapshots::sort(&mut all.snapshots);
     match missing {
-        Some(missing) if all.is_empty() => Err(missing),
+        Some(missing) if all.snapshots.is_empty() => Err(missing),
         _ => Ok(all),
     }
 }
@@ -59,7 +60,7 @@ fn has(listed: &[VolumeSnapshot], id: &str) -> bool {
 
 /// Lists the repository of a replaced key. A missing or damaged one has no snapshots.
 async fn readable_snapshots(earlier: &Restic<'_>) -> Result<Vec<VolumeSnapshot>, BackupError> {
-    match snapshots::list(earlier).await {
+    match listing::list(earlier).await {
         Err(BackupError::NoRepository { .. }) => Ok(Vec::new()),
         Err(
             error @ (BackupError::WrongPassword { .. }
@@ -71,6 +72,6 @@ async fn readable_snapshots(earlier: &Restic<'_>) -> Result<Vec<VolumeSnapshot>,
             tracing::warn!(%error, "cannot read the backups of a replaced recovery key");
             Ok(Vec::new())
         }
-        listed => listed,
+        listed => Ok(listed?.snapshots),
     }
 }

@@ -4,8 +4,10 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use shoal_findings::program::ProgramError;
 use shoal_proto::volume::snapshot::SelectError;
 
+use super::listing::UnreadableSnapshots;
 use super::secrets::ALLOWED_VARIABLES;
 use crate::helper::HelperError;
 use crate::helper::scratch::ScratchError;
@@ -14,10 +16,8 @@ use crate::host::memory_limits::MemoryLimit;
 /// Why a backup, a restore or a listing of snapshots failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
-    #[error(
-        "restic is not installed; install it on every node, for example with \"apt install restic\""
-    )]
-    NotInstalled,
+    #[error(transparent)]
+    Program(#[from] ProgramError),
     #[error("the repository must be an absolute directory or start with s3:")]
     Location,
     #[error("cannot run restic: {0}")]
@@ -74,6 +74,10 @@ pub(crate) enum BackupError {
     Dump(String),
     #[error("cannot parse restic's list of snapshots: {0}")]
     Listing(#[from] serde_json::Error),
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableSnapshots),
+    #[error("cannot {action} the extended attributes of the files: {source}")]
+    Attributes { action: &'static str, source: io::Error },
     #[error(transparent)]
     Select(#[from] SelectError),
     #[error("the repository has no snapshot with the full ID {0:.64}")]

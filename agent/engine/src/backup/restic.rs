@@ -1,5 +1,4 @@
-//! Runs restic in a helper container with one repository and at most one volume. Works with restic
-//! 0.14 and later.
+//! Runs restic in a helper container with one repository and at most one volume.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -7,15 +6,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use shoal_findings::program::{Installed, RESTIC};
 use shoal_proto::v1::BackupSecrets;
 use shoal_proto::volume::recovery_key::{KEY_DIRECTORY_PREFIX, VOLUME_REPOSITORIES};
 use shoal_runtime::ConsoleEvent;
 
 use super::locks::LocalLocks;
+use super::refused_labels::RefusedLabels;
 use super::watchdog::Watchdog;
 use super::{BackupError, secrets};
 use crate::helper::scratch::Scratch;
-use crate::helper::{self, HelperCommand, HelperProcess, MountAccess};
+use crate::helper::{HelperCommand, HelperProcess, MountAccess};
 use crate::host::memory_limits::{Helper, MemoryLimit};
 use crate::node::Node;
 
@@ -42,10 +43,14 @@ const EXIT_LOCKED: i32 = 11;
 const EXIT_WRONG_PASSWORD: i32 = 12;
 /// The start of restic's message that it will ask for the repository's configuration again.
 const CONFIG_RETRY: &str = "Stat(<config/>) returned error, retrying";
-/// Parts of the S3 errors `NoSuchBucket`, `SignatureDoesNotMatch` and `InvalidAccessKeyId`.
+/// Part of the S3 error `NoSuchBucket`.
 const NO_BUCKET: &str = "bucket does not exist";
-const WRONG_CREDENTIALS: [&str; 2] =
-    ["does not match the signature you provided", "does not exist in our records"];
+/// Parts of the S3 errors `SignatureDoesNotMatch` and `InvalidAccessKeyId`, and Cloudflare R2's
+/// answer to an unknown or expired key.
+const WRONG_CREDENTIALS: [&str; 3] =
+    ["does not match the signature you provided", "does not exist in our records", "Unauthorized"];
+/// The answers to a `HEAD` request that is signed for another region. They have no body.
+const WRONG_REGION: [&str; 2] = ["400 Bad Request", "301 Moved Permanently"];
 /// The commands that do not load the repository's index.
 const QUERIES: [&str; 6] = ["cat", "init", "key", "list", "snapshots", "unlock"];
 /// Allowance for thread stacks and for heap that Go has released but keeps mapped.
@@ -61,8 +66,8 @@ pub(super) type Files<'a> = Option<(&'a Path, &'a str, MountAccess)>;
 /// The restic program, configured for one repository.
 pub(super) struct Restic<'a> {
     pub(super) node: &'a Node,
-    program: PathBuf,
-    location: String,
+    pub(super) program: Installed,
+    pub(super) location: String,
     access: MountAccess,
     secrets: Vec<(String, String)>,
     pub(super) scratch: Scratch,
@@ -79,6 +84,10 @@ pub(super) struct Output {
     pub(super) stdout: String,
     /// A one-line summary of standard error.
     pub(super) message: String,
+    /// Whether restic wrote to standard error. It may do so and still exit with 0.
+    pub(super) has_warnings: bool,
+    /// Whether restic failed only because it may not set or remove `security.*` attributes.
+    pub(super) failed_only_on_labels: bool,
 }
 
 impl Output {
@@ -117,7 +126,7 @@ impl<'a> Restic<'a> {
 
         Ok(Self {
             node,
-            program: helper::find_program("restic").ok_or(BackupError::NotInstalled)?,
+            program: RESTIC.find()?,
             location: location.to_owned(),
             access,
             secrets: secrets::variables(secrets)?,
@@ -213,6 +222,7 @@ impl<'a> Restic<'a> {
         let mut stdout = Vec::new();
         let mut stderr = Vec::new();
         let mut allocation_failed = false;
+        let mut refused_labels = RefusedLabels::default();
 
         let status = loop {
             let stalled = async {
@@ -248,6 +258,7 @@ impl<'a> Restic<'a> {
                     }
                     // Go's stack traces would push this message out of the tail.
                     allocation_failed |= reports_failed_allocation(&text);
+                    refused_labels.read(&data);
                     keep_tail(&mut stderr, data, MAX_STDERR_BYTES);
                 }
                 ConsoleEvent::Exited(status) => break status,
@@ -266,6 +277,8 @@ impl<'a> Restic<'a> {
             code,
             stdout: String::from_utf8_lossy(&stdout).into_owned(),
             message: self.summary(&stderr).unwrap_or_else(|| format!("exit code {code}")),
+            has_warnings: !stderr.is_empty(),
+            failed_only_on_labels: code == EXIT_FAILURE && refused_labels.are_the_only_errors(),
         })
     }
 
@@ -301,7 +314,12 @@ impl<'a> Restic<'a> {
     }
 
     fn summary(&self, stderr: &[u8]) -> Option<String> {
-        summarize(&String::from_utf8_lossy(stderr), &self.secrets)
+        let summary = summarize(&String::from_utf8_lossy(stderr), &self.secrets)?;
+        let region = self.secrets.iter().find(|(name, _)| name == "AWS_DEFAULT_REGION");
+        Some(match region.filter(|_| WRONG_REGION.iter().any(|text| summary.contains(text))) {
+            Some((_, region)) => format!("{summary}; check that the bucket's region is {region}"),
+            None => summary,
+        })
     }
 
     fn unreachable(&self, stderr: &[u8], waited: Duration) -> BackupError {
@@ -337,7 +355,7 @@ impl<'a> Restic<'a> {
         let inherit = |name: &str| Some((name.to_owned(), std::env::var(name).ok()?));
         env.extend(PROXY_VARIABLES.into_iter().filter_map(inherit));
         Ok(HelperCommand {
-            program: self.program.clone(),
+            program: self.program.path.clone(),
             args: args.iter().map(|&arg| arg.to_owned()).collect(),
             env,
             mounts,

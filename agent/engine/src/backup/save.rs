@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::std_duration;
+use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{BackupJob, BackupPolicy, BackupResult, BackupSecrets, VolumeSnapshot};
 use shoal_proto::volume::RESTORE_DIR_PREFIX;
 use tokio::sync::Notify;
 
-use super::restic::Restic;
+use super::restic::{EXIT_FAILURE, Output, Restic};
 use super::{
-    BackupError, DELIVERED_FILES, DUMP_DIR, FILES_DIR, METADATA_DIR, dump, location, locks,
-    snapshots,
+    BackupError, DELIVERED_FILES, DUMP_DIR, FILES_DIR, METADATA_DIR, dump, listing, location,
+    locks, snapshots, xattrs,
 };
 use crate::directory_size::dir_size;
 use crate::helper::MountAccess;
@@ -84,7 +84,7 @@ impl<'a> Backup<'a> {
 
     /// Checks that the repository opens, or creates it. Only needed to fail before expensive work.
     pub(crate) async fn prepare(&self) -> Result<(), BackupError> {
-        match snapshots::list(&self.restic).await {
+        match listing::list(&self.restic).await {
             Err(BackupError::NoRepository { .. }) => self.restic.init().await,
             listed => listed.map(drop),
         }
@@ -92,7 +92,7 @@ impl<'a> Backup<'a> {
 
     /// Lists the snapshots in the repository, oldest first.
     pub(crate) async fn snapshots(&self) -> Result<Vec<VolumeSnapshot>, BackupError> {
-        super::list(self.restic.node, location(&self.job), &self.secrets).await
+        Ok(super::list(self.restic.node, location(&self.job), &self.secrets).await?.snapshots)
     }
 
     /// Creates a snapshot of files.
@@ -138,8 +138,10 @@ impl<'a> Backup<'a> {
             labels: source.labels.clone(),
             ..VolumeSnapshot::default()
         };
-        let upload = || self.upload(&source, path, &snapshot);
-        let (snapshot_id, warning) = match upload().await {
+        let has_metadata = path == FILES_DIR && self.write_metadata(&source).await?;
+        let paths = if has_metadata { &[path, METADATA_DIR][..] } else { &[path] };
+        let upload = || self.upload(&source, paths, &snapshot);
+        let (snapshot_id, warnings) = match upload().await {
             Err(BackupError::NoRepository { .. }) => {
                 self.restic.init().await?;
                 upload().await?
@@ -149,37 +151,62 @@ impl<'a> Backup<'a> {
 
         Ok(BackupResult {
             snapshot_id,
-            warnings: Vec::from_iter(warning),
+            warnings,
             inconsistency: source.inconsistency,
             size_bytes: size_bytes.unwrap_or_default(),
             ..BackupResult::default()
         })
     }
 
-    /// Returns the ID of the new snapshot, which restic may abbreviate, and a warning.
+    /// Fills the snapshot's metadata directory. Returns whether it has any file.
+    async fn write_metadata(&self, source: &Source<'_>) -> Result<bool, BackupError> {
+        let metadata = self.restic.metadata_dir()?;
+        let has_delivered_files = !source.delivered_files.is_empty();
+        if has_delivered_files {
+            let path = metadata.join(DELIVERED_FILES);
+            let written = tokio::fs::write(&path, &source.delivered_files).await;
+            written.map_err(|source| BackupError::Write { path, source })?;
+        }
+
+        let dir = source.dir.to_owned();
+        let save = move || xattrs::save(&dir, &metadata.join(xattrs::LIST_FILE));
+        let saved = shoal_spawn::blocking(save).await.unwrap_or_else(|error| Err(error.into()));
+        let has_xattrs =
+            saved.map_err(|source| BackupError::Attributes { action: "save", source })?;
+        Ok(has_delivered_files || has_xattrs)
+    }
+
+    /// Saves `paths`, of which the first is that of `source`. Returns the ID of the new snapshot,
+    /// which restic may abbreviate, and warnings.
     async fn upload(
         &self,
         source: &Source<'_>,
-        path: &str,
+        paths: &[&str],
         snapshot: &VolumeSnapshot,
-    ) -> Result<(String, Option<String>), BackupError> {
+    ) -> Result<(String, Vec<String>), BackupError> {
         let options = snapshots::options(snapshot);
         let exclude = format!("--exclude={RESTORE_DIR_PREFIX}*");
-        let mut args = vec!["backup", "--json", "--quiet", &exclude, path];
-        if !source.delivered_files.is_empty() {
-            let path = self.restic.metadata_dir()?.join(DELIVERED_FILES);
-            let written = tokio::fs::write(&path, &source.delivered_files).await;
-            written.map_err(|source| BackupError::Write { path, source })?;
-            args.push(METADATA_DIR);
-        }
+        let mut args = vec!["backup", "--json", "--quiet", &exclude];
+        args.extend(paths);
         args.extend(options.iter().map(String::as_str));
         args.extend(source.flags);
-        let files = Some((source.dir, path, MountAccess::Read));
-        let done = locks::run_locking(&self.restic, &args, files).await?;
+        let files = Some((source.dir, paths[0], MountAccess::Read));
+        let mut done = locks::run_locking(&self.restic, &args, files).await?;
+
+        let mut warnings = Vec::new();
+        if let Some((parent, warning)) = self.parent_despite_damage(&done, paths[0]).await {
+            let args = [&args[..], &[parent.as_str()]].concat();
+            done = locks::run_locking(&self.restic, &args, files).await?;
+            warnings.push(warning);
+        }
+
         match (done.code, snapshots::created_id(&done.stdout)) {
-            (0, Some(id)) => Ok((id, None)),
+            (0, Some(id)) => Ok((id, warnings)),
             // Files in use may vanish while they are read, which is only a warning.
-            (EXIT_INCOMPLETE, Some(id)) if source.is_live => Ok((id, Some(done.message))),
+            (EXIT_INCOMPLETE, Some(id)) if source.is_live => {
+                warnings.push(done.message);
+                Ok((id, warnings))
+            }
             // Do not keep the snapshot of a failed backup.
             (_, Some(id)) => {
                 snapshots::delete(&self.restic, &[id]).await?;
@@ -187,6 +214,26 @@ impl<'a> Backup<'a> {
             }
             (_, None) => Err(done.into_error()),
         }
+    }
+
+    /// Returns the option that replaces restic's search for the previous snapshot, and a warning, if
+    /// the backup `done` of `path` has failed beside an unreadable snapshot. One stops that search.
+    async fn parent_despite_damage(&self, done: &Output, path: &str) -> Option<(String, String)> {
+        if done.code != EXIT_FAILURE || snapshots::created_id(&done.stdout).is_some() {
+            return None;
+        }
+        let listed = listing::list(&self.restic).await.ok()?;
+        let warning = listed.unreadable?.to_string();
+
+        let now = SystemTime::now();
+        let parent = listed.snapshots.iter().rfind(|snapshot| {
+            snapshot.instance == self.job.instance
+                && snapshot.dump == (path == DUMP_DIR)
+                && snapshot.created_at.is_some_and(|time| system_time(&time) <= now)
+        });
+        let option =
+            parent.map_or("--force".to_owned(), |parent| format!("--parent={}", parent.id));
+        Some((option, warning))
     }
 
     /// Deletes the snapshots with the full IDs `expired`, and adds the outcome to `result`.

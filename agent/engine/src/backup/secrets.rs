@@ -2,7 +2,7 @@
 
 use shoal_files::truncate_text::excerpt;
 use shoal_proto::v1::BackupSecrets;
-use shoal_proto::volume::s3_credentials::assignment;
+use shoal_proto::volume::s3_credentials::{self, assignment};
 
 use super::BackupError;
 
@@ -49,6 +49,13 @@ pub(super) fn variables(secrets: &BackupSecrets) -> Result<Vec<(String, String)>
         }
         variables.push((name.to_owned(), value.to_owned()));
     }
+
+    // restic reads the bucket's region only from AWS_DEFAULT_REGION.
+    if let Some(region) = s3_credentials::region(&secrets.credentials) {
+        variables.retain(|(name, _)| !name.ends_with("REGION"));
+        let names = ["AWS_DEFAULT_REGION", "AWS_REGION"];
+        variables.extend(names.map(|name| (name.to_owned(), region.clone())));
+    }
     Ok(variables)
 }
 
@@ -68,7 +75,12 @@ mod tests {
     #[test]
     fn accepts_only_a_password_and_the_listed_variables() {
         let parsed = parse("word\n", "# S3\n\nexport AWS_REGION=\"a-1\"\nAWS_SESSION_TOKEN=x=\n");
-        let expected = ["RESTIC_PASSWORD=word", "AWS_REGION=a-1", "AWS_SESSION_TOKEN=x="];
+        let expected = [
+            "RESTIC_PASSWORD=word",
+            "AWS_SESSION_TOKEN=x=",
+            "AWS_DEFAULT_REGION=a-1",
+            "AWS_REGION=a-1",
+        ];
         assert_eq!(parsed.unwrap(), expected);
         assert!(matches!(parse("\n", ""), Err(BackupError::Password)));
         for name in ["LD_PRELOAD", "AWS_SHARED_CREDENTIALS_FILE", "AWS_PROFILE"] {

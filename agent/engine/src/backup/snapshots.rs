@@ -1,4 +1,4 @@
-//! Lists and deletes snapshots, and keeps their properties in restic tags of the form `KEY=VALUE`.
+//! Parses and deletes snapshots, and keeps their properties in restic tags of the form `KEY=VALUE`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,15 +12,23 @@ use super::{BackupError, DUMP_DIR, FILES_DIR, locks};
 /// How long a deletion waits for this node's restores and checks.
 const READER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of IDs on one command line.
-const MAX_IDS: usize = 1000;
+pub(super) const MAX_IDS: usize = 1000;
 
+/// A snapshot in the output of `restic snapshots --json`.
 #[derive(Deserialize)]
-struct Listed {
-    id: String,
+pub(super) struct Listed {
+    pub(super) id: String,
     time: String,
     paths: Vec<String>,
     #[serde(default)]
     tags: Vec<String>,
+}
+
+#[cfg(test)]
+impl Listed {
+    pub(super) fn with_id(id: &str) -> Self {
+        Self { id: id.to_owned(), time: String::new(), paths: Vec::new(), tags: Vec::new() }
+    }
 }
 
 #[derive(Deserialize)]
@@ -64,11 +72,6 @@ pub(super) fn options(snapshot: &VolumeSnapshot) -> Vec<String> {
     tags.chain([host]).collect()
 }
 
-/// Lists the snapshots in one repository, oldest first. Takes no lock, so that read access is enough.
-pub(super) async fn list(restic: &Restic<'_>) -> Result<Vec<VolumeSnapshot>, BackupError> {
-    parse(&restic.run(&["snapshots", "--no-lock", "--json"]).await?)
-}
-
 /// Deletes snapshots in one repository, and frees their space.
 pub(super) async fn delete(restic: &Restic<'_>, ids: &[String]) -> Result<(), BackupError> {
     for ids in ids.chunks(MAX_IDS) {
@@ -81,17 +84,22 @@ pub(super) async fn delete(restic: &Restic<'_>, ids: &[String]) -> Result<(), Ba
     Ok(())
 }
 
-fn parse(output: &str) -> Result<Vec<VolumeSnapshot>, BackupError> {
-    let listed: Option<Vec<Listed>> = serde_json::from_str(output)?;
+/// Parses the output of `restic snapshots --json`.
+pub(super) fn parse(output: &str) -> Result<Vec<Listed>, BackupError> {
+    Ok(serde_json::from_str::<Option<Vec<Listed>>>(output)?.unwrap_or_default())
+}
+
+/// Returns the snapshots of volumes, oldest first.
+pub(super) fn restorable(listed: Vec<Listed>) -> Vec<VolumeSnapshot> {
     // Restoring a snapshot of other paths would produce an empty volume.
-    let restorable = listed.into_iter().flatten().filter(|snapshot| {
+    let restorable = listed.into_iter().filter(|snapshot| {
         snapshot.paths == [FILES_DIR]
             || snapshot.paths == [FILES_DIR, super::METADATA_DIR]
             || snapshot.paths == [DUMP_DIR]
     });
     let mut snapshots: Vec<_> = restorable.map(convert).collect();
     sort(&mut snapshots);
-    Ok(snapshots)
+    snapshots
 }
 
 /// Sorts snapshots by age, oldest first.
@@ -135,7 +143,7 @@ mod tests {
             {"id": "ab", "time": "2026-01-01T12:00:00+02:00", "paths": ["/data"]},
             {"id": "cc", "time": "2026-01-02T00:00:00Z", "paths": ["/home"]}
         ]"#;
-        let all = parse(output).unwrap();
+        let all = restorable(parse(output).unwrap());
         let found = Vec::from_iter(
             all.iter().map(|snapshot| (&*snapshot.id, snapshot.dump, &*snapshot.node)),
         );
@@ -162,7 +170,7 @@ mod tests {
         let mut options = options(&snapshot);
         assert_eq!(options.pop().unwrap(), "--host=shoal-i");
         let tags = options.iter().map(|option| option.replace("--tag=", "")).collect();
-        let listed = Listed { id: String::new(), time: String::new(), paths: Vec::new(), tags };
+        let listed = Listed { tags, ..Listed::with_id("") };
         assert_eq!(convert(listed), snapshot);
     }
 }

@@ -34,13 +34,13 @@ impl StateBackups for VolumesApi {
         &self,
         request: Request<ClusterRepositoryRequest>,
     ) -> Reply<v1::ReadBackupsResponse> {
-        let backups = match self.repository(request.get_ref()).list().await {
+        let listed = match self.repository(request.get_ref()).list_with_warnings().await {
             Err(error @ StateError::Missing(_)) => {
                 return Err(Status::not_found(error.to_string()));
             }
             listed => listed?,
         };
-        Ok(Response::new(v1::ReadBackupsResponse { backups }))
+        Ok(Response::new(listed))
     }
 
     async fn save_state(&self, request: Request<Streaming<StateChunk>>) -> Reply<v1::SavedState> {

@@ -8,11 +8,11 @@ use futures_util::future::try_join_all;
 use prost::Message;
 use rustix::fs::syncfs;
 use shoal_files::{SafeDir, atomic, tree_sync};
-use shoal_proto::v1::{BackupResult, DumpLoader, VolumeSnapshot};
+use shoal_proto::v1::{BackupResult, DumpLoader};
 use tokio::sync::Semaphore;
 
 use super::{Job, StepError};
-use crate::backup::{self, BackupError, Staged};
+use crate::backup::{self, BackupError, Restored, Staged};
 
 /// The only file in the snapshot of a dump.
 const DUMP_FILE: &str = "dump";
@@ -27,14 +27,17 @@ pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
         let permits = Semaphore::new(MAX_DOWNLOADS);
         let names = job.step.volumes.keys();
         let downloads: Vec<_> = names.clone().map(|name| download(job, name, &permits)).collect();
-        for (name, (dir, snapshot)) in names.zip(try_join_all(downloads).await?) {
+        for (name, (dir, restored)) in names.zip(try_join_all(downloads).await?) {
             dirs.insert(name.clone(), dir);
-            snapshots.push((name, snapshot));
+            snapshots.push((name, restored));
         }
         // A database may need the files of the other volumes.
-        for (name, snapshot) in &snapshots {
-            let mut result =
-                BackupResult { snapshot_id: snapshot.id.clone(), ..BackupResult::default() };
+        for (name, Restored { snapshot, warnings, .. }) in &snapshots {
+            let mut result = BackupResult {
+                snapshot_id: snapshot.id.clone(),
+                warnings: warnings.clone(),
+                ..BackupResult::default()
+            };
             if snapshot.dump {
                 result.warnings.extend(load(job, name, &mut dirs).await?);
             }
@@ -45,7 +48,8 @@ pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
             }
             job.set_result(name, result);
         }
-        let first = snapshots.first().map(|(_, snapshot)| snapshot.id.clone()).unwrap_or_default();
+        let first =
+            snapshots.first().map(|(_, first)| first.snapshot.id.clone()).unwrap_or_default();
         let marker = marker.clone();
         job.blocking(move |_| finish_restore(dirs.into_values(), &marker, first)).await
     })
@@ -57,13 +61,14 @@ async fn download(
     job: &Job,
     name: &str,
     permits: &Semaphore,
-) -> Result<(PathBuf, VolumeSnapshot), StepError> {
+) -> Result<(PathBuf, Restored), StepError> {
     let _permit = permits.acquire().await;
     let (parameters, secrets) = job.parameters(name)?;
     let dir = job.empty_staging_dir(name).await?;
-    let (snapshot, delivered) = backup::restore(job.node(), parameters, secrets, &dir).await?;
-    job.node().volumes.set_staged_delivered_files(&job.operation.id, name, &delivered)?;
-    Ok((dir, snapshot))
+    let restored = backup::restore(job.node(), parameters, secrets, &dir).await?;
+    let delivered = &restored.delivered_files;
+    job.node().volumes.set_staged_delivered_files(&job.operation.id, name, delivered)?;
+    Ok((dir, restored))
 }
 
 /// Replaces a staged dump with the files of the database that has loaded it. Returns any warning.
