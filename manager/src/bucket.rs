@@ -1,15 +1,17 @@
 //! Asks an S3 server what the bucket of the backups keeps of overwritten and deleted objects.
 
 mod minio;
+mod provider;
 
 use std::time::Duration;
 
-use reqwest::Url;
+use reqwest::{Client, Url};
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use shoal_proto::v1::{BucketProtection, BucketStatus};
 use shoal_proto::volume::s3_credentials;
 
 use crate::alerts::webhook::{self, WebhookError};
+use provider::Provider;
 
 /// Time after which the bucket's protection counts as unknown.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,6 +22,10 @@ const MAX_VALUE_LEN: usize = 64;
 const DEFAULT_REGION: &str = "us-east-1";
 /// The error code of `GetObjectLockConfiguration` for a bucket without Object Lock.
 const NO_LOCK: &str = "ObjectLockConfigurationNotFoundError";
+/// The error code of a server that lacks an operation.
+const NOT_IMPLEMENTED: &str = "NotImplemented";
+/// The header in which a server names a bucket's region, also when it refuses a request.
+const REGION_HEADER: &str = "x-amz-bucket-region";
 
 /// Why a setting of the bucket is unknown.
 #[derive(Debug, thiserror::Error)]
@@ -39,13 +45,24 @@ enum BucketError {
 /// Returns the protection of the bucket at a policy's `location`, or `None` for a directory.
 pub(crate) async fn inspect(location: &str, credentials: &[u8]) -> Option<BucketStatus> {
     let address = location.strip_prefix("s3:")?;
-    let asked = tokio::time::timeout(INSPECT_TIMEOUT, ask(address, credentials)).await;
+    let asking = async { ask(&webhook::client()?, address, credentials).await };
+    let asked = tokio::time::timeout(INSPECT_TIMEOUT, asking).await;
     let unknown =
         |error: BucketError| BucketStatus { detail: error.to_string(), ..BucketStatus::default() };
     Some(asked.unwrap_or(Err(BucketError::Timeout)).unwrap_or_else(unknown))
 }
 
-async fn ask(address: &str, variables: &[u8]) -> Result<BucketStatus, BucketError> {
+async fn ask(
+    client: &Client,
+    address: &str,
+    variables: &[u8],
+) -> Result<BucketStatus, BucketError> {
+    let mut bucket = parse(address, s3_credentials::region(variables))?;
+    // R2 refuses the question if the key may only access objects.
+    if Provider::of(bucket.base_url()) == Provider::CloudflareR2 {
+        return Ok(without_versioning("Cloudflare R2"));
+    }
+
     let key_id = s3_credentials::key_id(variables).ok_or(BucketError::NoKey)?;
     let secret = s3_credentials::secret_key(variables).ok_or(BucketError::NoKey)?;
     let credentials = match s3_credentials::value(variables, &["AWS_SESSION_TOKEN"]) {
@@ -53,17 +70,22 @@ async fn ask(address: &str, variables: &[u8]) -> Result<BucketStatus, BucketErro
         None => Credentials::new(key_id, secret),
     };
 
-    let region = s3_credentials::value(variables, &["AWS_DEFAULT_REGION", "AWS_REGION"]);
-    let mut bucket = parse(address, region.unwrap_or_else(|| DEFAULT_REGION.to_owned()))?;
-    let versioning = match get(&bucket, &credentials, "versioning").await {
-        // The answer to a signature for another region names the right one.
-        Err(BucketError::Refused { region: Some(region), .. }) if region != bucket.region() => {
-            bucket = parse(address, region)?;
-            get(&bucket, &credentials, "versioning").await?
+    let mut versioning = get(client, &bucket, &credentials, "versioning").await;
+    // The answer to a request for another region names the right one.
+    if let Err(BucketError::Refused { region: Some(region), .. }) = &versioning
+        && region != bucket.region()
+    {
+        bucket = parse(address, Some(region.clone()))?;
+        versioning = get(client, &bucket, &credentials, "versioning").await;
+    }
+    let versioning = match versioning {
+        Err(BucketError::Refused { code, .. }) if code == NOT_IMPLEMENTED => {
+            return Ok(without_versioning("the server"));
         }
         answer => answer?,
     };
-    let lock = get(&bucket, &credentials, "object-lock").await;
+
+    let lock = get(client, &bucket, &credentials, "object-lock").await;
     let status = classify(&versioning, lock)?;
     if status.protection() != BucketProtection::Locked {
         return Ok(status);
@@ -77,24 +99,40 @@ async fn ask(address: &str, variables: &[u8]) -> Result<BucketStatus, BucketErro
     Ok(BucketStatus { protection: BucketProtection::Versioned.into(), detail })
 }
 
-/// Parses `[SCHEME://]HOST/BUCKET[/PREFIX]`. As in restic, the scheme defaults to HTTPS.
-fn parse(address: &str, region: String) -> Result<Bucket, BucketError> {
+fn without_versioning(server: &str) -> BucketStatus {
+    let detail = format!("{server} has no versioning");
+    BucketStatus { protection: BucketProtection::None.into(), detail }
+}
+
+/// Parses `[SCHEME://]HOST/BUCKET[/PREFIX]`. As in restic, the scheme defaults to HTTPS, and an
+/// endpoint of AWS stands for that of the bucket's region.
+fn parse(address: &str, region: Option<String>) -> Result<Bucket, BucketError> {
     let scheme = if address.contains("://") { "" } else { "https://" };
     let mut url = Url::parse(&format!("{scheme}{address}")).map_err(|_| BucketError::Location)?;
     let name = url.path().split('/').nth(1).unwrap_or_default().to_owned();
     url.set_path("/");
+
+    let provider = Provider::of(&url);
+    let region = region.filter(|region| is_word(region)).or_else(|| provider.region());
+    let region = region.unwrap_or_else(|| DEFAULT_REGION.to_owned());
+    if let Some(host) = provider.host_for(&region) {
+        url.set_host(Some(&host)).map_err(|_| BucketError::Location)?;
+    }
     Bucket::new(url, UrlStyle::Path, name, region).map_err(|_| BucketError::Location)
 }
 
 /// Returns the XML document of a bucket's subresource.
 async fn get(
+    client: &Client,
     bucket: &Bucket,
     credentials: &Credentials,
     subresource: &'static str,
 ) -> Result<String, BucketError> {
-    let request = webhook::client()?.get(signed_url(bucket, credentials, subresource));
+    let request = client.get(signed_url(bucket, credentials, subresource));
     let response = request.send().await.map_err(WebhookError::from)?;
     let status = response.status();
+    let header = response.headers().get(REGION_HEADER).and_then(|value| value.to_str().ok());
+    let region = header.filter(|region| is_word(region)).map(str::to_owned);
     let body = webhook::read_body(response, MAX_RESPONSE_BYTES).await;
     let document = String::from_utf8_lossy(&body).into_owned();
     if status.is_success() {
@@ -103,7 +141,7 @@ async fn get(
 
     Err(BucketError::Refused {
         code: element(&document, "Code").map_or_else(|| status.to_string(), str::to_owned),
-        region: element(&document, "Region").map(str::to_owned),
+        region: region.or_else(|| element(&document, "Region").map(str::to_owned)),
     })
 }
 
@@ -154,13 +192,109 @@ fn default_retention(lock: &str) -> Option<String> {
 fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = document.split_once(&format!("<{name}>"))?;
     let (text, _) = rest.split_once('<')?;
-    let is_word = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    (is_word && (1..=MAX_VALUE_LEN).contains(&text.len())).then_some(text)
+    is_word(text).then_some(text)
+}
+
+fn is_word(text: &str) -> bool {
+    (1..=MAX_VALUE_LEN).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
     use super::*;
+
+    /// Asks a local server under the name `host`. `answer` maps the head of a request to the status,
+    /// any headers and the body of the response.
+    async fn ask_stand_in(host: &str, answer: fn(&str) -> (&str, &str)) -> BucketStatus {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let local = listener.local_addr().unwrap();
+        let serve = async {
+            loop {
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+                let mut head = String::new();
+                while stream.read_line(&mut head).await.unwrap() > "\r\n".len() {}
+                let (status, body) = answer(&head);
+                let response = format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n{body}");
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        };
+
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let mut client = Client::builder().no_proxy();
+        for name in [host, "s3.us-east-1.amazonaws.com", "s3.eu-west-1.amazonaws.com"] {
+            client = client.resolve(name, local);
+        }
+        let client = client.build().unwrap();
+        let address = format!("http://{host}:{}/backups", local.port());
+        let key = b"AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=secret";
+        tokio::select! {
+            status = ask(&client, &address, key) => status.unwrap(),
+            () = serve => unreachable!(),
+        }
+    }
+
+    /// AWS redirects a path-style request at another region's endpoint, and sends no `Location`.
+    #[tokio::test]
+    async fn follows_aws_to_the_region_of_the_bucket() {
+        fn aws(head: &str) -> (&str, &str) {
+            if !head.contains("s3.eu-west-1.amazonaws.com") || !head.contains("%2Feu-west-1%2F") {
+                let error = "<Error><Code>PermanentRedirect</Code></Error>";
+                ("301 Moved Permanently\r\nx-amz-bucket-region: eu-west-1", error)
+            } else if head.contains("versioning") {
+                ("200 OK", "<VersioningConfiguration><Status>Enabled</Status>")
+            } else {
+                (
+                    "404 Not Found",
+                    "<Error><Code>ObjectLockConfigurationNotFoundError</Code></Error>",
+                )
+            }
+        }
+        for host in ["s3.amazonaws.com", "s3.us-east-1.amazonaws.com", "s3.eu-west-1.amazonaws.com"]
+        {
+            let status = ask_stand_in(host, aws).await;
+            assert_eq!((status.protection(), &*status.detail), (BucketProtection::Versioned, ""));
+        }
+    }
+
+    #[tokio::test]
+    async fn server_without_versioning_does_not_protect_the_backups() {
+        let denied =
+            ask_stand_in("id.eu.r2.cloudflarestorage.com", |_| ("403 Forbidden", "")).await;
+        assert_eq!(denied, without_versioning("Cloudflare R2"));
+        let lacking = ask_stand_in("s3.example.com", |_| {
+            ("501 Not Implemented", "<Error><Code>NotImplemented</Code></Error>")
+        });
+        assert_eq!(lacking.await.protection(), BucketProtection::None);
+    }
+
+    #[test]
+    fn endpoint_and_region_fit_each_other() {
+        for (host, configured, expected_host, region) in [
+            ("s3.amazonaws.com", None, "s3.us-east-1.amazonaws.com", "us-east-1"),
+            ("s3.amazonaws.com", Some("eu-west-1"), "s3.eu-west-1.amazonaws.com", "eu-west-1"),
+            ("s3.amazonaws.com", Some("a.test/"), "s3.us-east-1.amazonaws.com", "us-east-1"),
+            ("s3-us-west-2.amazonaws.com", None, "s3.us-west-2.amazonaws.com", "us-west-2"),
+            (
+                "s3.dualstack.us-west-2.amazonaws.com",
+                Some("a"),
+                "s3.dualstack.a.amazonaws.com",
+                "a",
+            ),
+            ("s3-fips.us-east-2.amazonaws.com", Some("a"), "s3-fips.us-east-2.amazonaws.com", "a"),
+            ("fsn1.your-objectstorage.com", None, "fsn1.your-objectstorage.com", "fsn1"),
+            ("s3.amazonaws.com.example.com", Some("a"), "s3.amazonaws.com.example.com", "a"),
+        ] {
+            let bucket = parse(&format!("{host}/backups"), configured.map(str::to_owned)).unwrap();
+            assert_eq!(
+                (bucket.base_url().host_str(), bucket.region()),
+                (Some(expected_host), region)
+            );
+        }
+    }
 
     /// The documents and error codes were recorded from MinIO.
     #[test]
@@ -189,7 +323,7 @@ mod tests {
 
     #[test]
     fn request_is_for_the_bucket_without_the_prefix() {
-        let bucket = parse("s3.example.com/backups/shop", DEFAULT_REGION.to_owned()).unwrap();
+        let bucket = parse("s3.example.com/backups/shop", None).unwrap();
         let url = signed_url(&bucket, &Credentials::new("id", "secret"), "versioning");
         assert!(url.as_str().starts_with("https://s3.example.com/backups/?"), "{url}");
         assert!(url.query_pairs().any(|(name, _)| name == "versioning"), "{url}");
