@@ -69,8 +69,8 @@ pub use oci::signature_policy::{KeyError, PublicKey, Scope, Signers};
 pub use peers::upload::ServedPart;
 pub use progress::{LayerProgress, LayerState, PullEvent};
 pub use registry::{
-    ClientCertificate, Credentials, GuardedClient, HostConfig, Mirror, MirrorError, RegistryConfig,
-    RegistryCredentials, RegistryError, TlsFiles, tls_config,
+    ClientCertificate, Credentials, GuardedClient, HostConfig, LoginSource, Mirror, MirrorError,
+    RegistryConfig, RegistryCredentials, RegistryError, TlsFiles, tls_config,
 };
 pub use shoal_proto::spec::platform::{Platform, PlatformError};
 pub use store::blob_reader::OpenBlob;

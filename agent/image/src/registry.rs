@@ -12,6 +12,7 @@ mod credentials;
 mod error;
 mod guarded_client;
 mod login;
+mod login_fallback;
 mod manifests;
 mod mirror;
 mod mirror_fallback;
@@ -26,7 +27,7 @@ mod upload;
 pub(crate) mod url_fetch;
 
 pub use config::{ClientCertificate, HostConfig, RegistryConfig, TlsFiles};
-pub use credentials::{Credentials, RegistryCredentials};
+pub use credentials::{Credentials, LoginSource, RegistryCredentials};
 pub use error::RegistryError;
 pub use guarded_client::GuardedClient;
 pub use mirror::{Mirror, MirrorError};

@@ -1,8 +1,7 @@
-//! Selects registry credentials. Those in the request take precedence, then the service's, then the
-//! cluster-wide ones.
+//! Orders registry logins: those in the request, then the service's, then the cluster's.
 
 use prost::Message as _;
-use shoal_image::{Credentials, RegistryCredentials};
+use shoal_image::{Credentials, LoginSource, RegistryCredentials};
 use shoal_proto::v1::{Payload, PayloadKind, RegistryAuth, Task};
 
 use super::Node;
@@ -47,9 +46,21 @@ impl Node {
             payload.spec.as_ref().is_some_and(|spec| spec.kind() == PayloadKind::Login)
         };
         let (services, others): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_own);
-        let stored = services.into_iter().chain(others.into_iter().filter(is_clusters));
-        let stored = stored.filter_map(|payload| RegistryAuth::decode(&*payload.data).ok());
-        let all = own.into_iter().chain(stored);
-        all.map(|auth| (auth.registry.clone(), credentials(auth))).collect()
+        let clusters = others.into_iter().filter(is_clusters);
+
+        let mut all = RegistryCredentials::default();
+        let mut add = |source, auth: RegistryAuth| {
+            all.push(&auth.registry.clone(), source, credentials(auth));
+        };
+        own.into_iter().for_each(|auth| add(LoginSource::Request, auth));
+        let stored = services.into_iter().map(|payload| (LoginSource::Service, payload));
+        for (source, payload) in
+            stored.chain(clusters.map(|payload| (LoginSource::Cluster, payload)))
+        {
+            if let Ok(auth) = RegistryAuth::decode(&*payload.data) {
+                add(source, auth);
+            }
+        }
+        all
     }
 }

@@ -26,11 +26,32 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Credentials keyed by registry name. Each is sent only to its registry and to that registry's
-/// token service.
+/// Where a login comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum LoginSource {
+    /// The client has sent it with the request.
+    Request,
+    /// It is stored with the service (`--with-registry-auth`).
+    Service,
+    /// It is stored for the cluster (`ctl login --cluster`).
+    Cluster,
+}
+
+impl fmt::Display for LoginSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Request => "your login",
+            Self::Service => "the service's login from --with-registry-auth",
+            Self::Cluster => "the cluster's login",
+        })
+    }
+}
+
+/// The logins of each registry, in the order in which they are tried. Each is sent only to its
+/// registry and to that registry's token service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct RegistryCredentials {
-    by_registry: BTreeMap<String, Credentials>,
+    by_registry: BTreeMap<String, Vec<(LoginSource, Credentials)>>,
     /// Whether the image names may come from untrusted input.
     pub(super) untrusted_names: bool,
     /// Whether the image was created in the cluster, so that Docker Hub must not be queried for it.
@@ -40,13 +61,23 @@ pub struct RegistryCredentials {
 }
 
 impl RegistryCredentials {
-    pub(super) fn get(&self, registry: &str) -> Option<&Credentials> {
-        self.by_registry.get(registry)
+    pub(super) fn logins(&self, registry: &str) -> &[(LoginSource, Credentials)] {
+        self.by_registry.get(registry).map_or(&[], Vec::as_slice)
     }
 
-    /// Replaces the credentials for `registry`.
+    /// Adds a login that is tried after the present logins of `registry`, unless it is one of them.
+    pub fn push(&mut self, registry: &str, source: LoginSource, credentials: Credentials) {
+        let logins = self.by_registry.entry(registry.to_owned()).or_default();
+        if logins.iter().all(|(_, known)| *known != credentials) {
+            logins.push((source, credentials));
+        }
+    }
+
+    /// Adds a client's login that is tried before the present logins of `registry`.
     pub(crate) fn insert(&mut self, registry: &str, credentials: Credentials) {
-        self.by_registry.insert(registry.to_owned(), credentials);
+        let logins = self.by_registry.entry(registry.to_owned()).or_default();
+        logins.retain(|(_, known)| *known != credentials);
+        logins.insert(0, (LoginSource::Request, credentials));
     }
 
     /// Adapts the credentials to pulling a service's image of the given origin.
@@ -68,14 +99,14 @@ impl RegistryCredentials {
     }
 }
 
-/// If a registry appears more than once, the first entry wins.
+/// Collects a client's logins.
 impl FromIterator<(String, Credentials)> for RegistryCredentials {
     fn from_iter<T: IntoIterator<Item = (String, Credentials)>>(entries: T) -> Self {
-        let mut all = BTreeMap::new();
+        let mut all = Self::default();
         for (registry, credentials) in entries {
-            all.entry(registry).or_insert(credentials);
+            all.push(&registry, LoginSource::Request, credentials);
         }
-        Self { by_registry: all, ..Self::default() }
+        all
     }
 }
 

@@ -228,6 +228,11 @@ impl RegistryError {
         }
     }
 
+    /// Returns whether another login could succeed.
+    pub(super) const fn is_denial(&self) -> bool {
+        matches!(self, Self::Denied { .. } | Self::BadCredentials { .. })
+    }
+
     /// Returns whether the request body was too large (HTTP 413).
     pub(super) const fn is_too_large(&self) -> bool {
         matches!(self, Self::Status { status: 413, .. })

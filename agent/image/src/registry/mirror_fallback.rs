@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use tokio::sync::OnceCell;
 use tokio::sync::mpsc::Sender;
 
+use super::login_fallback::LoginFallback;
 use super::manifests::Fetched;
 use super::{Registries, RegistryCredentials, RegistryError, Session};
 use crate::layer::Feed;
@@ -33,14 +33,19 @@ struct Source {
     has_failed: AtomicBool,
     /// Whether the failure was an authentication error.
     has_denied: AtomicBool,
-    /// The session, opened on first use.
-    session: OnceCell<Arc<Session>>,
+    sessions: LoginFallback,
 }
 
 impl Source {
-    fn new(host: &str, repository: String, resolves_tags: bool) -> Self {
-        let (has_failed, has_denied, session) = Default::default();
-        Self { host: host.to_owned(), repository, resolves_tags, has_failed, has_denied, session }
+    fn new(
+        host: &str,
+        repository: String,
+        resolves_tags: bool,
+        auth: &RegistryCredentials,
+    ) -> Self {
+        let (has_failed, has_denied) = Default::default();
+        let sessions = LoginFallback::new(auth.logins(host));
+        Self { host: host.to_owned(), repository, resolves_tags, has_failed, has_denied, sessions }
     }
 }
 
@@ -63,29 +68,31 @@ impl Sources {
                         mirror.host(),
                         mirror.repository(repository),
                         mirror.resolves_tags(),
+                        credentials,
                     )
                 })
                 .collect(),
-            registry: Source::new(host, repository.to_owned(), true),
+            registry: Source::new(host, repository.to_owned(), true, credentials),
         }
     }
 
-    async fn session(
+    /// Runs `request` against one source.
+    async fn try_source<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         source: &Source,
         is_mirror: bool,
-    ) -> Result<Arc<Session>, RegistryError> {
-        let connect = || async {
-            let scopes = vec![format!("repository:{}:pull", source.repository)];
-            let host = &source.host;
-            let repository = &source.repository;
+        request: &impl Fn(Arc<Session>) -> F,
+    ) -> Result<T, RegistryError> {
+        let connect = |login| async move {
+            let Source { host, repository, .. } = source;
+            let scopes = vec![format!("repository:{repository}:pull")];
             // Do not retry a mirror, because there is a fallback.
             let retry = !is_mirror;
-            let connected =
-                self.registries.connect(host, repository, scopes, &self.credentials, retry).await;
-            connected.map(Arc::new)
+            let auth = (&self.credentials, login);
+            let connected = self.registries.connect(host, repository, scopes, auth, retry).await;
+            connected.map_err(|error| if is_mirror { error } else { self.with_denials(error) })
         };
-        source.session.get_or_try_init(connect).await.map(Arc::clone)
+        source.sessions.run(connect, request).await
     }
 
     /// Runs `request` against each source until one succeeds. `is_tag` skips mirrors that do not
@@ -99,24 +106,16 @@ impl Sources {
             if mirror.has_failed.load(Ordering::Relaxed) || (is_tag && !mirror.resolves_tags) {
                 continue;
             }
-            let result = match self.session(mirror, true).await {
-                Ok(session) => request(session).await,
-                Err(error) => Err(error),
-            };
+            let result = self.try_source(mirror, true, &request).await;
             let Err(error) = result else { return result };
 
             tracing::warn!(mirror = mirror.host, %error, "mirror failed, trying the next source");
             self.registries.note_failure(&mirror.host, &error);
             mirror.has_failed.store(true, Ordering::Relaxed);
-            let has_denied = matches!(
-                error,
-                RegistryError::Denied { .. } | RegistryError::BadCredentials { .. }
-            );
-            mirror.has_denied.store(has_denied, Ordering::Relaxed);
+            mirror.has_denied.store(error.is_denial(), Ordering::Relaxed);
         }
 
-        let session = self.session(&self.registry, false).await;
-        request(session.map_err(|error| self.with_denials(error))?).await
+        self.try_source(&self.registry, false, &request).await
     }
 
     /// Adds a mirror's access denial to the error if the registry is unreachable, because the

@@ -11,6 +11,7 @@ use reqwest::Url;
 use super::client::Client;
 use super::config::{RegistryConfig, TlsFiles, address, is_loopback};
 use super::credentials::{Credentials, RegistryCredentials};
+use super::login_fallback::name_refused;
 use super::ssrf_guard::{IsIsolated, RegistryTrust};
 use super::{Mirror, RegistryError, Session};
 use crate::oci::reference::Reference;
@@ -70,14 +71,33 @@ impl Registries {
         }
     }
 
-    /// Opens a session with push access.
+    /// Opens a session with push access, with the first login that the registry accepts.
     pub(crate) async fn session_to_push(
         &self,
         reference: &Reference,
         auth: &RegistryCredentials,
     ) -> Result<Session, RegistryError> {
-        let scopes = vec![format!("repository:{}:pull,push", reference.repository())];
-        self.connect(reference.registry(), reference.repository(), scopes, auth, true).await
+        let (host, repository) = (reference.registry(), reference.repository());
+        let connect = |login: Option<Credentials>| {
+            let scopes = vec![format!("repository:{repository}:pull,push")];
+            self.connect(host, repository, scopes, (auth, login), true)
+        };
+        let logins = auth.logins(host);
+        let Some(((_, last), preferred)) = logins.split_last() else { return connect(None).await };
+
+        for (source, login) in preferred {
+            // With Basic authentication, connecting does not send the password.
+            let error = match connect(Some(login.clone())).await {
+                Ok(session) => match session.check_login().await {
+                    Err(error) if error.is_denial() => error,
+                    _ => return Ok(session),
+                },
+                Err(error) if error.is_denial() => error,
+                Err(error) => return Err(error),
+            };
+            tracing::warn!(%error, %source, "continuing without a registry login that was refused");
+        }
+        connect(Some(last.clone())).await.map_err(|error| name_refused(error, logins))
     }
 
     /// Verifies that a registry accepts `credentials`.
@@ -86,12 +106,13 @@ impl Registries {
         registry: &str,
         credentials: Credentials,
     ) -> Result<(), RegistryError> {
-        let auth = RegistryCredentials::from_iter([(registry.to_owned(), credentials)]);
-        self.connect(registry, "", Vec::new(), &auth, true).await?.check_login().await
+        let auth = RegistryCredentials::from_iter([(registry.to_owned(), credentials.clone())]);
+        let session = self.connect(registry, "", Vec::new(), (&auth, Some(credentials)), true);
+        session.await?.check_login().await
     }
 
-    /// Connects to a registry and authenticates. Transient failures are retried if `retry` is
-    /// set.
+    /// Connects to a registry and authenticates with `login`, which is one of those in `auth`.
+    /// Transient failures are retried if `retry` is set.
     ///
     /// As in Docker, a loopback registry without a configured CA falls back to plain HTTP if TLS
     /// fails.
@@ -100,7 +121,7 @@ impl Registries {
         host: &str,
         repository: &str,
         scopes: Vec<String>,
-        auth: &RegistryCredentials,
+        (auth, login): (&RegistryCredentials, Option<Credentials>),
         retry: bool,
     ) -> Result<Session, RegistryError> {
         let settings = self.config.host(host);
@@ -119,8 +140,9 @@ impl Registries {
         };
         let base_url = base(schemes[0])?;
 
-        let is_trusted =
-            !auth.untrusted_names || auth.get(host).is_some() || self.config.is_configured(host);
+        let is_trusted = !auth.untrusted_names
+            || !auth.logins(host).is_empty()
+            || self.config.is_configured(host);
         let trust_level =
             if is_trusted { RegistryTrust::Trusted } else { RegistryTrust::Untrusted };
         let mut session = Session {
@@ -128,7 +150,7 @@ impl Registries {
             repository: repository.to_owned(),
             client: self.client(host, trust_level, &base_url, &trust)?,
             base: base_url,
-            credentials: auth.get(host).cloned(),
+            credentials: login,
             scopes,
             login: Mutex::default(),
             redirect_tokens: Mutex::default(),

@@ -4,7 +4,7 @@ mod profiles;
 mod stand_in;
 
 use shoal_image::{
-    Credentials, ImageError, LayerState, PullEvent, RegistryCredentials, RegistryError,
+    Credentials, ImageError, LayerState, LoginSource, PullEvent, RegistryCredentials, RegistryError,
 };
 
 use crate::image_fixtures::{LayerCompression, TestImage, image, layer};
@@ -143,6 +143,44 @@ async fn pull_outlives_its_token() {
             registry.state().expires_tokens = true;
             store.pull_as(&name, &credentials).await.unwrap();
         }
+    }
+}
+
+#[tokio::test]
+async fn expired_login_hides_neither_the_next_login_nor_anonymous_access() {
+    if skip_without_root() {
+        return;
+    }
+    let store = Store::new().await;
+    for profile in PROFILES {
+        let registry = start(profile).await;
+        let logins = |passwords: &[&str]| {
+            let mut all = RegistryCredentials::default();
+            for (source, text) in [LoginSource::Service, LoginSource::Cluster].iter().zip(passwords)
+            {
+                all.push(&registry.host, *source, password(text));
+            }
+            all
+        };
+        if profile.has_anonymous_pulls {
+            assert_pulls(&store, &registry, "public/app", &logins(&["expired"])).await;
+        }
+        let valid = logins(&["expired", "pass"]);
+        assert_pulls(&store, &registry, "team/app", &valid).await;
+        push(&store, &registry.name("team/app"), &registry.name("team/copy"), &valid)
+            .await
+            .unwrap();
+
+        let missing = store.pull_as(&registry.name("team/missing"), &valid).await;
+        let error = registry_error(profile.name, missing);
+        assert!(matches!(error, RegistryError::NotFound { .. }), "{error}");
+
+        registry.publish("team/secret", &app("secret"));
+        let dead = logins(&["expired", "revoked"]);
+        let refused = store.pull_as(&registry.name("team/secret"), &dead).await;
+        let message = registry_error(profile.name, refused).to_string();
+        let names = "tried the service's login from --with-registry-auth and the cluster's login";
+        assert!(message.contains(names), "{message}");
     }
 }
 

@@ -189,8 +189,11 @@ async fn responds_to_bearer_and_basic_challenges() {
         }
         let (right, wrong) = (credentials_for(&server, "pass"), credentials_for(&server, "wrong"));
         assert!(Store::new().await.pull_as(&name, &right).await.is_ok(), "{access:?}");
-        let error = Store::new().await.pull_as(&name, &wrong).await.unwrap_err().to_string();
-        assert!(error.contains("refused the user name and password"), "{access:?}: {error}");
+        let refused = Store::new().await.pull_as(&name, &wrong).await;
+        assert_eq!(refused.is_ok(), is_open, "{access:?}");
+        if let Err(error) = refused {
+            assert!(error.to_string().contains("refused the user name and password"), "{error}");
+        }
     }
 }
 

@@ -48,6 +48,12 @@ async fn assert_requires_credentials(registry: &Registry) {
             assert!(message.contains("login") && !message.contains("mistyped"), "{message}");
         }
     }
+
+    let mut fallback = ann("expired");
+    let valid = Credentials::Password { username: "ann".to_owned(), password: "pass".to_owned() };
+    fallback.push(&registry.host(), shoal_image::LoginSource::Cluster, valid);
+    push(&fallback).await.unwrap();
+    assert_eq!(other.pull_as(&name, &fallback).await.unwrap().id, image.id);
     assert_eq!(other.pull_as(&name, &ann("pass")).await.unwrap().id, image.id);
 }
 
