@@ -623,7 +623,7 @@ fn steps_are_limited_and_have_buildkits_environment() {
          RUN cat cpu.weight memory.max cpu/cpu.shares memory/memory.limit_in_bytes \
          /proc/self/oom_score_adj 2>/dev/null | xargs\n",
     );
-    let expected = ["5 268435456 1000\n", "128 268435456 1000\n"];
+    let expected = ["21 268435456 1000\n", "128 268435456 1000\n"];
     assert!(expected.contains(&limits.output.as_str()), "{limits:#?}");
     // A build can lower the node's limit, but not raise it.
     for (memory_bytes, expected) in [(64 << 20, "67108864\n"), (1 << 30, "268435456\n")] {

@@ -247,9 +247,7 @@ fn v2_cpu(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result
         && has_cpu(cpu.quota().is_some())?
     {
         if let Some(shares) = cpu.shares() {
-            // The usual mapping of 2..262144 shares to a weight of 1..10000.
-            let weight = 1 + (shares.clamp(2, 262_144) - 2) * 9_999 / 262_142;
-            write(path, "cpu.weight", weight)?;
+            write(path, "cpu.weight", cpu_weight(shares))?;
         }
         if let Some(quota) = cpu.quota() {
             let quota = if quota > 0 { quota.to_string() } else { "max".to_owned() };
@@ -257,6 +255,16 @@ fn v2_cpu(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result
         }
     }
     Ok(())
+}
+
+/// Converts v1 CPU shares to a v2 weight, with the same results as runc 1.3.2 and later.
+///
+/// The logarithm of the weight is the parabola through the minimums (2 and 1), the defaults (1024 and
+/// 100) and the maximums (262144 and 10000). In factored form, it is exact at those points.
+fn cpu_weight(shares: u64) -> u64 {
+    let doublings = (shares.clamp(2, 262_144) as f64).log2();
+    let digits = (doublings - 1.0) * (doublings + 126.0) / 612.0;
+    10_f64.powf(digits).ceil() as u64
 }
 
 fn v2_cpuset(
@@ -326,4 +334,15 @@ fn v2_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError>
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_weight_matches_runc() {
+        let shares = [0, 2, 128, 512, 1024, 2048, 262_144, u64::MAX];
+        assert_eq!(shares.map(cpu_weight), [1, 1, 21, 59, 100, 174, 10_000, 10_000]);
+    }
 }
