@@ -2,6 +2,7 @@
 
 mod alerts;
 mod host_problems;
+mod journald;
 mod log_retention;
 mod log_shipping;
 mod metrics;

@@ -1,4 +1,4 @@
-//! Ships container logs to collectors, for the `syslog`, `gelf`, `fluentd` and `loki` drivers.
+//! Ships container logs for the `journald`, `syslog`, `gelf`, `fluentd` and `loki` drivers.
 //!
 //! Containers only ever write to their local log. One task per container follows that log from a
 //! saved cursor, so a collector can block nothing else. The task ends once the container has
@@ -8,6 +8,7 @@ mod collector;
 mod fluentd;
 mod follower;
 mod gelf;
+mod journald;
 mod loki;
 mod socket;
 mod source;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_proto::spec::log::REMOTE_DRIVERS;
+use shoal_proto::spec::log::DRIVERS;
 use shoal_proto::v1::NodeWarnings;
 use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use journald::JOURNAL_SOCKET;
 pub(crate) use source::LogSource;
 
 /// Maximum number of undelivered logs of removed containers. The oldest are discarded first.
@@ -42,7 +44,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct LogCounters {
     /// Lines that were delivered.
     pub shipped: u64,
-    /// Lines that were deleted before their delivery, or that the collector rejected.
+    /// Lines that were deleted before their delivery, or that the collector rejected. Loki does not
+    /// say how many lines of a batch it has rejected, so all of them count.
     pub dropped: u64,
     /// Failed attempts to deliver.
     pub failures: u64,
@@ -145,7 +148,7 @@ impl LogShipper {
     /// Returns the counters of each driver that has been used.
     pub fn counters(&self) -> Vec<(&'static str, LogCounters)> {
         let state = self.state.lock();
-        let drivers = REMOTE_DRIVERS.into_iter();
+        let drivers = DRIVERS.into_iter();
         drivers.filter_map(|driver| Some((driver, *state.counters.get(driver)?))).collect()
     }
 

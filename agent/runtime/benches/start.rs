@@ -78,12 +78,7 @@ fn time_runtime(runtime: &Runtime, image: &Path, layer: &Path) -> f64 {
     let request = CreateRequest {
         spec: spec::build(options).unwrap(),
         rootfs: Rootfs::Overlay { lower: vec![image.to_owned()], upper, work, is_volatile: false },
-        log: LogConfig {
-            path: layer.join("log"),
-            max_size: 1 << 20,
-            max_files: 2,
-            ..LogConfig::default()
-        },
+        log: LogConfig { path: layer.join("log"), max_size: 1 << 20, max_files: 2 },
         user: String::new(),
         secret_env: None,
         held_socket: None,

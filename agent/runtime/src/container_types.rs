@@ -17,9 +17,6 @@ pub struct LogConfig {
     /// Log file path, or empty to disable file logging. Rotated files get the suffixes `.1`, `.2`
     /// and so on.
     pub path: PathBuf,
-    /// Fields to add to journald entries, as `NAME=value` lines, or empty to disable journald
-    /// logging.
-    pub journal: String,
     /// Maximum size of one log file in bytes.
     pub max_size: u64,
     /// Maximum number of log files, including the current file.

@@ -187,9 +187,8 @@ impl<'a> Shim<'a> {
         let signals = sys::signal_fd(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
             .context("cannot block signals")?;
 
-        let sink =
-            Sink::open(&settings.log, settings.log_size, settings.log_files, &settings.journal)
-                .with_context(|| format!("cannot open the log {}", settings.log.display()))?;
+        let sink = Sink::open(&settings.log, settings.log_size, settings.log_files)
+            .with_context(|| format!("cannot open the log {}", settings.log.display()))?;
         let layer = claim_layer(settings)?;
 
         let listener = shim_protocol::listen(&settings.dir).context("listen")?;

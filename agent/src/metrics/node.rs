@@ -115,7 +115,11 @@ fn log_shipping(page: &mut Page<'_>, node: &Node) -> fmt::Result {
     let shipped = drivers.clone().map(|(labels, counters)| (labels, counters.shipped as f64));
     page.series("shoal_log_lines_shipped_total", "Log lines sent to a collector.", shipped)?;
     let dropped = drivers.clone().map(|(labels, counters)| (labels, counters.dropped as f64));
-    page.series("shoal_log_lines_dropped_total", "Log lines that were never shipped.", dropped)?;
+    page.series(
+        "shoal_log_lines_dropped_total",
+        "Log lines that may not have been shipped.",
+        dropped,
+    )?;
     let failures = drivers.map(|(labels, counters)| (labels, counters.failures as f64));
     page.series("shoal_log_delivery_failures_total", "Failed attempts to ship logs.", failures)
 }

@@ -13,7 +13,7 @@ use shoal_rpc::unverified_tls::AcceptAnyCertificate;
 use shoal_runtime::CursorReader;
 
 use super::socket::Socket;
-use super::{LogSource, fluentd, gelf, loki, syslog};
+use super::{LogSource, fluentd, gelf, journald, loki, syslog};
 
 /// Encoded size in bytes at which a batch is complete.
 const MAX_BATCH_BYTES: usize = 128 << 10;
@@ -117,8 +117,12 @@ impl Collector {
             let transport = Transport::Loki(loki::Client::new(source)?);
             return Ok(Self { format: Box::new(loki::Push::new(source)), transport });
         }
-        let address = Address::parse(driver, source.option(&format!("{driver}-address")))?;
+        let address = match driver {
+            "journald" => journald::address(),
+            _ => Address::parse(driver, source.option(&format!("{driver}-address")))?,
+        };
         let format: Box<dyn Format> = match driver {
+            "journald" => Box::new(journald::Journal::new(source)),
             "syslog" => Box::new(syslog::Syslog::new(source, address.scheme)?),
             "gelf" => Box::new(gelf::Gelf::new(source, address.scheme)),
             _ => Box::new(fluentd::Forward::new(source)),
@@ -152,7 +156,7 @@ impl Collector {
         Ok(batch)
     }
 
-    /// Sends a batch. Returns the number of its lines that can never be delivered.
+    /// Sends a batch. Returns how many of its lines, at most, can never be delivered.
     pub(super) async fn send(&mut self, batch: Batch) -> Result<u64, ShipError> {
         match &mut self.transport {
             Transport::Socket(socket) => socket.send(&batch).await.map(|()| batch.oversized),

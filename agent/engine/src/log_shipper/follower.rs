@@ -202,7 +202,7 @@ impl Follower {
         if dropped > 0 {
             tracing::warn!(
                 container.id = %self.id,
-                lines = dropped,
+                up_to = dropped,
                 fix = "check the collector, or raise the log option max-size",
                 "log lines were not shipped"
             );

@@ -108,7 +108,8 @@ impl Client {
         Ok(Self { http: builder.build()?, url, tenant })
     }
 
-    /// Posts a batch. Returns the number of its lines if Loki will never accept it, or else 0.
+    /// Posts a batch. Returns the number of its lines if Loki will never accept all of them, or else
+    /// 0. With status 400, Loki has still stored the valid lines.
     pub(super) async fn push(&self, batch: Batch) -> Result<u64, ShipError> {
         let mut request = self.http.post(&self.url).header("content-type", "application/json");
         if let Some(tenant) = &self.tenant {
@@ -121,7 +122,7 @@ impl Client {
             StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => {
                 let body = response.chunk().await.ok().flatten().unwrap_or_default();
                 let reason = String::from_utf8_lossy(&body[..body.len().min(256)]);
-                tracing::warn!(?reason, "Loki rejected log lines");
+                tracing::warn!(?reason, up_to = batch.lines, "Loki rejected log lines");
                 Ok(batch.lines)
             }
             status => Err(ShipError::Status(status)),

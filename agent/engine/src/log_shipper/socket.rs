@@ -1,4 +1,4 @@
-//! The connection to a syslog, GELF or Fluentd collector.
+//! The connection to journald, or to a syslog, GELF or Fluentd collector.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::spec::log::{self, LogConfigError, TagContext};
 use shoal_proto::v1::LogDriver;
 
-use super::{fluentd, gelf, loki};
+use super::{fluentd, gelf, journald, loki};
 
 const FILE: &str = "shipping.json";
 
@@ -40,6 +40,7 @@ impl LogSource {
         let fields = match name.as_str() {
             "gelf" => gelf::fields(container, &tag, args, extra),
             "fluentd" => fluentd::fields(container, extra),
+            "journald" => journald::fields(container, &tag, extra),
             "loki" => loki::labels(container, &options, extra)?,
             _ => BTreeMap::new(),
         };

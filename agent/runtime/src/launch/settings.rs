@@ -41,8 +41,6 @@ pub(crate) struct Settings {
     pub(crate) log: PathBuf,
     pub(crate) log_size: u64,
     pub(crate) log_files: u32,
-    /// Fields added to journald entries. Empty disables journald logging.
-    pub(crate) journal: String,
     pub(crate) streams: StreamSettings,
     /// Namespaces to create, as `CLONE_*` flags.
     pub(crate) namespaces: u64,
@@ -129,7 +127,6 @@ impl Settings {
             self.log.clone().into(),
             self.log_size.to_string().into(),
             self.log_files.to_string().into(),
-            self.journal.replace('\0', " ").into(),
             self.streams.to_arg().into(),
             self.namespaces.to_string().into(),
             self.oom_file.clone().into(),
@@ -152,7 +149,6 @@ impl Settings {
         let log = args.next()?.into();
         let log_size = args.next()?.to_str()?.parse().ok()?;
         let log_files = args.next()?.to_str()?.parse().ok()?;
-        let journal = args.next()?.into_string().ok()?;
         let streams = StreamSettings::from_arg(args.next()?.to_str()?);
         let namespaces = args.next()?.to_str()?.parse().ok()?;
         let oom_file = args.next()?.into();
@@ -171,7 +167,6 @@ impl Settings {
             log,
             log_size,
             log_files,
-            journal,
             streams,
             namespaces,
             oom_file,
@@ -195,7 +190,6 @@ mod tests {
             log: "/var/log".into(),
             log_size: 20,
             log_files: 3,
-            journal: "NAME=box\n".to_owned(),
             streams: StreamSettings { terminal: false, stdin: true, stdin_once: true },
             namespaces: 1 << 40,
             oom_file: "/sys/events".into(),

@@ -40,7 +40,7 @@ fn lines(reader: &mut LogReader) -> Vec<String> {
 fn a_log_reads_back_through_rotation_and_split_writes() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
-    let mut writer = Sink::open(&path, 400, 4, "").unwrap();
+    let mut writer = Sink::open(&path, 400, 4).unwrap();
     let mut reader = LogReader::open(&path, LogQuery::default()).unwrap();
     let mut expected = Vec::new();
     let mut seen = Vec::new();
@@ -64,7 +64,7 @@ fn a_log_reads_back_through_rotation_and_split_writes() {
 fn the_end_of_a_log_without_a_newline_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
-    let mut writer = Sink::open(&path, 1 << 20, 2, "").unwrap();
+    let mut writer = Sink::open(&path, 1 << 20, 2).unwrap();
     writer.write(Stream::Stderr, b"no end\xff");
     let mut reader = LogReader::open(&path, LogQuery::default()).unwrap();
     assert!(lines(&mut reader).is_empty());
@@ -76,7 +76,7 @@ fn the_end_of_a_log_without_a_newline_is_kept() {
 fn long_lines_are_split_without_loss() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
-    let mut writer = Sink::open(&path, 64 << 20, 2, "").unwrap();
+    let mut writer = Sink::open(&path, 64 << 20, 2).unwrap();
     let at_limit = "x".repeat(MAX_LINE);
     // The limit falls inside a multi-byte character.
     let longer = format!("{}ü{}", "y".repeat(MAX_LINE - 1), "z".repeat(10));
@@ -99,7 +99,7 @@ fn a_follower_gets_every_line_whatever_the_rotation() {
     for (size, files) in [(200, 1), (200, 2), (5000, 1), (5000, 3)] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let mut writer = Sink::open(&path, size, files, "").unwrap();
+        let mut writer = Sink::open(&path, size, files).unwrap();
         let mut reader = LogReader::open(&path, LogQuery::default()).unwrap();
         let write = std::thread::spawn(move || {
             for number in 0..20_000 {
@@ -122,7 +122,7 @@ fn a_follower_gets_every_line_whatever_the_rotation() {
         assert_eq!((missing, seen.len()), (None, 20_000), "{files} files of {size} bytes");
         drop(reader);
         // The backlog kept for the reader is deleted at the next rotation.
-        let mut writer = Sink::open(&path, size, files, "").unwrap();
+        let mut writer = Sink::open(&path, size, files).unwrap();
         (0..1000).for_each(|_| writer.write(Stream::Stdout, b"more\n"));
         assert_eq!(dir.path().read_dir().unwrap().count(), files as usize);
     }
@@ -132,7 +132,7 @@ fn a_follower_gets_every_line_whatever_the_rotation() {
 fn stalled_reader_gets_gap_marker() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
-    let mut writer = Sink::open(&path, 100, 1, "").unwrap();
+    let mut writer = Sink::open(&path, 100, 1).unwrap();
     writer.write(Stream::Stdout, b"first\n");
     let mut reader = LogReader::open(&path, LogQuery::default()).unwrap();
     assert_eq!(lines(&mut reader), ["first"]);
@@ -161,7 +161,7 @@ fn stalled_reader_gets_gap_marker() {
 fn non_following_reader_stops_at_initial_end() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
-    let mut writer = Sink::open(&path, 1 << 20, 2, "").unwrap();
+    let mut writer = Sink::open(&path, 1 << 20, 2).unwrap();
     let mut written = Vec::new();
     for (line, tail) in [("one", None), ("two", Some(5)), ("three", Some(5))] {
         writer.write(Stream::Stdout, format!("{line}\n").as_bytes());
@@ -180,7 +180,7 @@ fn followed_tail_includes_every_line_written_after_opening() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let write = |text: &str| {
-            Sink::open(&path, 1 << 20, 2, "").unwrap().write(Stream::Stdout, text.as_bytes());
+            Sink::open(&path, 1 << 20, 2).unwrap().write(Stream::Stdout, text.as_bytes());
         };
         if !before.is_empty() {
             write(before);
@@ -200,7 +200,7 @@ fn reader_detects_removed_log() {
     for (count, is_cut_short) in [(1, false), (20, true)] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let mut writer = Sink::open(&path, 400, 10, "").unwrap();
+        let mut writer = Sink::open(&path, 400, 10).unwrap();
         (0..count).for_each(|_| writer.write(Stream::Stdout, b"line\n"));
         let query = LogQuery { until_now: true, ..LogQuery::default() };
         let mut reader = LogReader::open(&path, query).unwrap();

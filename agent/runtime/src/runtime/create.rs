@@ -162,7 +162,6 @@ impl Runtime {
             log: log.path.clone(),
             log_size: log.max_size,
             log_files: log.max_files,
-            journal: log.journal.clone(),
             streams: StreamSettings {
                 terminal: request.streams.terminal,
                 stdin: request.streams.stdin,

@@ -76,12 +76,7 @@ impl Fixture {
                 work,
                 is_volatile: false,
             },
-            log: LogConfig {
-                path: self.log(id),
-                max_size: 1 << 20,
-                max_files: 3,
-                ..LogConfig::default()
-            },
+            log: LogConfig { path: self.log(id), max_size: 1 << 20, max_files: 3 },
             user: String::new(),
             secret_env: None,
             held_socket: None,
