@@ -24,7 +24,10 @@ pub(super) fn parse_address(text: &str) -> Option<SocketAddr> {
 pub(super) async fn host_resolvers() -> Vec<SocketAddr> {
     let text = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
     let lines = text.lines().filter_map(|line| line.strip_prefix("nameserver"));
-    lines.filter_map(|rest| parse_address(rest.split_whitespace().next()?)).collect()
+    // systemd-resolved appends the index of the interface to a link-local address.
+    let parse =
+        |text: &str| parse_address(text).or_else(|| parse_address(&format!("[{text}]:{DNS_PORT}")));
+    lines.filter_map(|rest| parse(rest.split_whitespace().next()?)).collect()
 }
 
 /// Asks one server. Returns `None` unless it says whether the records exist.

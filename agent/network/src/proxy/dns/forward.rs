@@ -3,24 +3,27 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hickory_proto::op::{Header, ResponseCode};
+use hickory_proto::op::{Header, Message, Query, ResponseCode};
 use hickory_proto::serialize::binary::BinDecodable;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use super::cache::Cache;
-use super::locked;
 use super::resolvers::Resolvers;
 use super::socket_pool::SocketPool;
+use super::{answer, locked};
+use crate::kernel::link;
 
 /// Timeout for one query to one resolver.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
+/// The address of systemd-resolved's stub resolver (systemd-resolved.service(8)).
+const RESOLVED_STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 /// Maximum number of resolvers to try, as in libc.
 const MAX_SERVERS: usize = 3;
 /// Interval after which resolv.conf is read again. The host can change networks even while the
@@ -154,7 +157,8 @@ impl Forwarder {
             };
             match timeout(UPSTREAM_TIMEOUT, upstream).await {
                 Ok(Some(response)) if is_refusal(&response) => {
-                    refusal.get_or_insert(response);
+                    refusal
+                        .get_or_insert(missing_single_label(*server, question).unwrap_or(response));
                 }
                 Ok(Some(response)) => return Some(response),
                 _ => {}
@@ -162,6 +166,22 @@ impl Forwarder {
         }
         refusal
     }
+}
+
+/// Returns NXDOMAIN in place of systemd-resolved's refusal of a name without a dot.
+///
+/// It asks no DNS server for the address of such a name, and responds with SERVFAIL or REFUSED.
+/// Containers try the bare name first (`ndots:0`). After a failure, musl retries until its timeout,
+/// and older versions of c-ares skip the search domains.
+fn missing_single_label(server: SocketAddr, question: &QueryKey) -> Option<Vec<u8>> {
+    if server.ip() != RESOLVED_STUB {
+        return None;
+    }
+    let packet = [&[0, 0], &question.rest[..]].concat();
+    let is_single_label =
+        |query: &Query| query.name().num_labels() == 1 && query.query_type().is_ip_addr();
+    let is_affected = Message::from_vec(&packet).ok()?.queries.first().is_some_and(is_single_label);
+    is_affected.then(|| answer::no_such_name(&packet))?
 }
 
 /// Returns whether the response code is SERVFAIL, NOTIMP or REFUSED (RFC 1035, section 4.1.1).
@@ -176,18 +196,66 @@ fn read_nameservers(resolv_conf: &Path) -> Vec<SocketAddr> {
     let text = String::from_utf8_lossy(&text);
     let lines = text.lines().filter_map(|line| {
         let mut words = line.split_ascii_whitespace();
-        (words.next()? == "nameserver").then(|| words.next()?.parse::<IpAddr>().ok()).flatten()
+        (words.next()? == "nameserver").then(|| parse_nameserver(words.next()?)).flatten()
     });
-    lines.take(MAX_SERVERS).map(|address| SocketAddr::from((address, 53))).collect()
+    lines.take(MAX_SERVERS).collect()
+}
+
+/// Parses a resolver's address. A link-local address has a zone: systemd-resolved writes the index
+/// of the interface, and other programs its name.
+fn parse_nameserver(text: &str) -> Option<SocketAddr> {
+    let Some((address, zone)) = text.split_once('%') else {
+        return Some(SocketAddr::new(text.parse().ok()?, 53));
+    };
+    let index = zone.parse().ok().or_else(|| link::index(zone).ok())?;
+    Some(SocketAddrV6::new(address.parse().ok()?, 53, 0, index).into())
 }
 
 #[cfg(test)]
 mod tests {
     use hickory_proto::op::MessageType;
+    use hickory_proto::rr::RecordType;
     use tokio::net::UdpSocket;
 
     use super::super::testing::message;
     use super::*;
+
+    #[test]
+    fn only_a_single_label_that_resolved_refuses_does_not_exist() {
+        for (server, name, kind, is_missing) in [
+            ("127.0.0.53:53", "db.", RecordType::A, true),
+            ("127.0.0.53:53", "db.", RecordType::AAAA, true),
+            ("127.0.0.53:53", "com.", RecordType::NS, false),
+            ("127.0.0.53:53", "example.com.", RecordType::A, false),
+            ("192.0.2.53:53", "db.", RecordType::A, false),
+        ] {
+            let mut query = Message::query();
+            query.add_query(Query::query(name.parse().unwrap(), kind));
+            let rest = query.to_vec().unwrap().split_off(2);
+            let question = QueryKey { client: None, servers: Vec::new(), datagram: true, rest };
+
+            let response = missing_single_label(server.parse().unwrap(), &question);
+            let code =
+                response.map(|bytes| Header::from_bytes(&bytes).unwrap().metadata.response_code);
+            assert_eq!(
+                code,
+                is_missing.then_some(ResponseCode::NXDomain),
+                "{server} {name} {kind}"
+            );
+        }
+    }
+
+    #[test]
+    fn nameserver_keeps_its_zone() {
+        for (text, expected) in [
+            ("127.0.0.53", Some("127.0.0.53:53")),
+            ("fe80::1%2", Some("[fe80::1%2]:53")),
+            ("fe80::1%lo", Some("[fe80::1%1]:53")),
+            ("fe80::1%missing", None),
+        ] {
+            assert_eq!(parse_nameserver(text), expected.map(|text| text.parse().unwrap()));
+        }
+    }
 
     #[tokio::test]
     async fn deduplicates_concurrent_queries() {
