@@ -14,6 +14,7 @@ pub(crate) mod name;
 pub(crate) mod port_holders;
 pub(crate) mod port_index;
 pub(crate) mod port_range;
+pub(crate) mod relay;
 pub(crate) mod session_affinity;
 pub(crate) mod switch_port;
 #[cfg(test)]

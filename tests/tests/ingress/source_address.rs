@@ -51,7 +51,7 @@ fn only_the_node_and_its_ingress_connect_from_the_gateway() {
         (node, "10.77.0.9:8080", "10.77.0.1"),
         (node, "[fd00:77::9]:8080", "fd00:77::1"),
         (node, ipv6_port.as_str(), "10.78.0.1"),
-        (&outside, ipv6_port.as_str(), node.address()),
+        (&outside, ipv6_port.as_str(), "192.0.0.8"),
     ] {
         let request = || {
             let mut curl = client.command("curl");

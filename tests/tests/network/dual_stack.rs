@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
-use shoal_tests::{Agent, Host, TestCluster, serial_guard, skip, until};
+use shoal_tests::{Agent, Host, Output, TestCluster, serial_guard, skip, until};
 
 fn exec(agent: &Agent, container: &str, command: &str) -> Option<String> {
     let output = agent.ctl(&["exec", container, "sh", "-c", command]);
@@ -54,6 +54,8 @@ fn dual_stack_connectivity_on_all_nodes() {
     let placement =
         ["--constraint", "node.labels.web==yes", "--stop-grace-period", "0s", "--detach"];
     manager.must(&[&service[..], &placement, &["shoal-hello", "/hello", "web"]].concat());
+    let four = ["service", "create", "--name", "four", "-p", "8081:8080"];
+    manager.must(&[&four[..], &placement, &["shoal-hello", "/hello", "web"]].concat());
     // The web service depends on the counter service for its page view count.
     let counter = ["service", "create", "--name", "counter", "--network", "six"];
     manager.must(&[&counter[..], &placement[2..], &["shoal-hello", "/hello", "counter"]].concat());
@@ -110,6 +112,16 @@ fn dual_stack_connectivity_on_all_nodes() {
             until(&format!("{what}: via {address}"), response, |response| {
                 response.contains(&expected)
             });
+
+            // A network without IPv6 sees an address that is no neighbor's.
+            let relayed = || {
+                let (mut curl, url) =
+                    (client.command("curl"), format!("http://[{address}]:8081/whoami"));
+                Output::of(curl.args(["-gsS", "-m", "5", "--noproxy", "*", &url])).stdout
+            };
+            until(&format!("{what}: relayed by {address}"), relayed, |response| {
+                response.contains(r#""client":"192.0.0.8""#)
+            });
         }
         for agent in cluster.agents() {
             assert!(get(&agent.host, "::1").is_some(), "{what}: via loopback");
@@ -149,7 +161,7 @@ fn dual_stack_connectivity_on_all_nodes() {
     for (agent, (own, _, _)) in cluster.agents().into_iter().zip(&all) {
         agent.must(&["rm", "-f", own, &format!("{own}-shut")]);
     }
-    cluster.managers[0].must(&["service", "rm", "web", "counter"]);
+    cluster.managers[0].must(&["service", "rm", "web", "counter", "four"]);
 }
 
 /// Hairpin NAT: an application calls its own public address through a proxy that is on several

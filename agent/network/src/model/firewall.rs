@@ -64,6 +64,11 @@ pub(crate) struct FirewallModel {
     pub(crate) http_backends: Option<OrdSet<SocketAddrV4>>,
     /// Whether containers are denied access to cloud metadata services, except for DNS.
     pub(crate) block_cloud_metadata: bool,
+    /// The containers that may reach cloud metadata services nevertheless.
+    pub(crate) metadata_clients: BTreeSet<IpAddr>,
+    /// The containers that may connect only within their networks. `None` if there are none, which
+    /// saves the rules.
+    pub(crate) offline: Option<BTreeSet<IpAddr>>,
 }
 
 /// Observed state of the host and its peers.
@@ -226,6 +231,14 @@ impl Family {
             is_shared,
             dns,
         })
+    }
+
+    /// Returns the address that stands for all addresses of the family.
+    pub(crate) fn unspecified(self) -> IpAddr {
+        match self {
+            Self::V4 => Ipv4Addr::UNSPECIFIED.into(),
+            Self::V6 => std::net::Ipv6Addr::UNSPECIFIED.into(),
+        }
     }
 
     /// Returns the loopback addresses in CIDR notation.

@@ -1,12 +1,10 @@
 //! TCP proxy for published ports.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::sys::socket::setsockopt;
-use nix::sys::socket::sockopt::IpBindAddressNoPort;
 use rustix::net::sockopt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -57,13 +55,11 @@ async fn forward(
         (true, Err(_)) => return,
     };
 
+    // With the PROXY protocol, the backend must trust the proxy, and learns the real client.
+    let ttl = if backends.proxy_protocol { None } else { relay_source::ttl_for(address) };
+
     for target in backends.order(address.ip().to_canonical(), counter) {
-        // With the PROXY protocol, the backend must trust the proxy, and learns the real client.
-        let source = match backends.proxy_protocol {
-            true => None,
-            false => relay_source::for_client(address, target),
-        };
-        let connect = tokio::time::timeout(CONNECT_TIMEOUT, connect_from(source, target));
+        let connect = tokio::time::timeout(CONNECT_TIMEOUT, connect_with(ttl, target));
         let Ok(Ok(mut server)) = connect.await else { continue };
 
         for side in [&client, &server] {
@@ -91,13 +87,11 @@ async fn forward(
     let _ = client.set_zero_linger();
 }
 
-/// Connects to `target`, from the IPv4 address `source` if there is one.
-async fn connect_from(source: Option<IpAddr>, target: SocketAddr) -> io::Result<TcpStream> {
-    let Some(source) = source else { return TcpStream::connect(target).await };
+/// Connects to the IPv4 address `target`, with `ttl` if there is one.
+async fn connect_with(ttl: Option<u32>, target: SocketAddr) -> io::Result<TcpStream> {
+    let Some(ttl) = ttl else { return TcpStream::connect(target).await };
     let socket = TcpSocket::new_v4()?;
-    // Binding would otherwise reserve a port for all destinations, and clients could exhaust them.
-    setsockopt(&socket, IpBindAddressNoPort, &true)?;
-    socket.bind(SocketAddr::new(source, 0))?;
+    sockopt::set_ip_ttl(&socket, ttl)?;
     socket.connect(target).await
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,10 +109,9 @@ async fn relay(
     target: SocketAddr,
     mut packets: mpsc::Receiver<Vec<u8>>,
 ) {
-    let source = relay_source::for_client(client, target);
-    let source = source.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-    let Ok(inside) = UdpSocket::bind((source, 0)).await else { return };
-    if inside.connect(target).await.is_err() {
+    let Ok(inside) = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await else { return };
+    let marked = relay_source::ttl_for(client).map_or(Ok(()), |ttl| inside.set_ttl(ttl));
+    if marked.is_err() || inside.connect(target).await.is_err() {
         return;
     }
 

@@ -7,6 +7,7 @@ mod filter;
 mod guard;
 mod mirrors;
 mod nat;
+mod offline;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -48,6 +49,7 @@ impl Rules {
             builder.untrack_auth_header();
         }
         builder.block_cloud_metadata();
+        builder.confine_offline_containers();
         builder.vouch();
         builder.protect_overlay_address();
         builder.confine_mirrors();

@@ -5,6 +5,7 @@ mod chains;
 mod cloud_metadata;
 mod load_balance;
 mod mirrors;
+mod offline;
 mod pools;
 mod port_ranges;
 mod sets;
@@ -15,6 +16,7 @@ use crate::model::conntrack_marks;
 use crate::model::firewall::{Family, FirewallModel, Subnet};
 use crate::model::masquerade::SYN_ACK_LABEL;
 use crate::model::name::InstanceNames;
+use crate::model::relay;
 use crate::overlay;
 use chains::{
     ANTISPOOF, BLOCK_CONTAINER_VXLAN, BLOCK_HOST_VXLAN, BLOCK_RELAYED_VXLAN, CHAINS,
@@ -39,6 +41,7 @@ fn static_chains(names: &InstanceNames, view: &FirewallModel) -> String {
 
     mirrors::append(&mut text, names, view);
     cloud_metadata::append(&mut text, names, view);
+    offline::append(&mut text, view);
     confine_ingress_proxy(&mut text, view);
     family.expand(&text)
 }
@@ -88,7 +91,10 @@ fn insert_optional_rules(template: &str, view: &FirewallModel) -> String {
         Family::V6 => ("", NEIGHBOURS, UNTRACK_AUTH_HEADER),
     };
 
+    let relayed_clients = if family == Family::V4 { chains::RELAYED_CLIENTS } else { "" };
+
     template
+        .replace("    RELAYED_CLIENTS\n", relayed_clients)
         .replace("    DOCKER_RESOLVER\n", &docker_resolver(family))
         .replace("LOOPBACK", family.loopback())
         .replace("    RESTRICT_HOST_FORWARDING\n", restricted)
@@ -133,6 +139,8 @@ fn insert_values(template: &str, names: &InstanceNames, view: &FirewallModel) ->
         .replace("VERIFIED_MARK", &format!("{:#x}", conntrack_marks::VERIFIED_MARK))
         .replace("HOST_BITS", &format!("{:#x}", !conntrack_marks::MARK_MASK))
         .replace("NO_ADDRESS", no_address)
+        .replace("RELAY_SOURCE", &relay::SOURCE.to_string())
+        .replace("RELAY_TTL", &relay::TTL.to_string())
         .replace("SYN_ACK_LABEL", &SYN_ACK_LABEL.to_string())
         .replace(
             "EPHEMERAL",

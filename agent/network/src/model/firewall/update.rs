@@ -13,7 +13,7 @@ use crate::model::collections::{
     CountedSet, OrdMap, OrdSet, entry_changes, map_changes, set_changes, set_entry,
 };
 use crate::model::conntrack_marks::Marks;
-use crate::model::desired::{Desired, HostPort, Overlay, Protocol};
+use crate::model::desired::{Desired, HostPort, Outbound, Overlay, Protocol};
 use crate::model::masquerade::SourcePortIndex;
 use crate::model::port_range::PortRange;
 
@@ -48,6 +48,20 @@ impl FirewallModels {
         }
         models
     }
+}
+
+/// Returns the addresses of the local containers that have the exception `outbound`.
+fn addresses_with(
+    outbound: Outbound,
+    addressing: &Addressing,
+    desired: &Desired,
+) -> BTreeSet<IpAddr> {
+    let containers = desired.containers.iter();
+    containers
+        .filter(|container| desired.outbound.get(&container.id) == Some(&outbound))
+        .flat_map(|container| &container.attachments)
+        .filter_map(|attachment| addressing.address(&attachment.network, attachment.address))
+        .collect()
 }
 
 /// The last inputs for one address family, and the collections derived from them.
@@ -120,6 +134,13 @@ impl FamilyState {
                 Family::V6 => OrdSet::new(),
             }),
             block_cloud_metadata: desired.block_cloud_metadata,
+            metadata_clients: if desired.block_cloud_metadata {
+                addresses_with(Outbound::CloudMetadata, addressing, desired)
+            } else {
+                BTreeSet::new()
+            },
+            offline: Some(addresses_with(Outbound::Offline, addressing, desired))
+                .filter(|addresses| !addresses.is_empty()),
         }
     }
 

@@ -14,6 +14,7 @@ use crate::model::desired::Protocol;
 use crate::model::firewall::{Family, Frontend, OverlayPeers, Subnet};
 use crate::model::masquerade::SourcePorts;
 use crate::model::name::node_mac;
+use crate::model::relay;
 
 impl RuleBuilder<'_> {
     /// Marks overlay connections that fail the reverse path check with the forwarding node, so that
@@ -197,6 +198,7 @@ impl RuleBuilder<'_> {
 
     /// Adds SNAT rules for outbound and hairpin connections.
     pub(super) fn snat(&mut self) {
+        self.relay_snat();
         self.hairpin_snat();
 
         let view = self.view;
@@ -233,6 +235,29 @@ impl RuleBuilder<'_> {
         self.add_per_network(Table::Nat, "NO-SNAT", |Subnet { subnet, .. }| {
             format!("-s {subnet} -d {subnet} -j ACCEPT")
         });
+    }
+
+    /// Translates the source of the proxy's connections for remote clients ([`relay`]).
+    fn relay_snat(&mut self) {
+        if self.view.family != Family::V4 {
+            return;
+        }
+        // The TTL is the first byte of the word at offset 8. `u32` is required already, `ttl` is not.
+        let relayed = format!("-m u32 --u32 \"0x8>>0x18={:#x}\" {FROM_LOCAL_PROCESS}", relay::TTL);
+        let chain = self.chains.named("RELAY-SNAT");
+        for device in [self.veths(), self.names.overlay()] {
+            self.add(Table::Nat, "POSTROUTING", format!("-o {device} {relayed} -j {chain}"));
+        }
+
+        let (first, last) = self.view.source_ports.possible.clone().into_inner();
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            let source = format!("{}:{first}-{last}", relay::SOURCE);
+            self.add(
+                Table::Nat,
+                "RELAY-SNAT",
+                format!("-p {protocol} -j SNAT --to-source {source}"),
+            );
+        }
     }
 
     /// Adds hairpin NAT: a container that is load balanced to itself sees the gateway as the

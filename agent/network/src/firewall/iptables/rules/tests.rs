@@ -60,6 +60,8 @@ fn view(networks: Vec<Subnet>) -> FirewallModel {
         targets: BTreeSet::new(),
         http_backends: None,
         block_cloud_metadata: false,
+        metadata_clients: BTreeSet::new(),
+        offline: None,
     }
 }
 

@@ -95,6 +95,7 @@ pub(super) const CHAINS: &str = r#"
   }
   chain within_network {
     type nat hook postrouting priority srcnat - 1; policy accept;
+    RELAYED_CLIENTS
     FAMILY saddr . FAMILY daddr @hairpin snat FAMILY to FAMILY saddr map @gateway_of
     FAMILY saddr @gateways return
     oifname "VETHS" FAMILY saddr . FAMILY daddr @same_network snat FAMILY to FAMILY saddr
@@ -197,6 +198,10 @@ pub(super) const CHAINS: &str = r#"
     RESTRICT_HOST_FORWARDING
   }
 "#;
+
+/// Translates the source of the proxy's connections for remote clients ([`crate::model::relay`]).
+pub(super) const RELAYED_CLIENTS: &str = "    ip ttl RELAY_TTL ip daddr @subnets FROM_LOCAL_PROCESS \
+     meta l4proto { tcp, udp } snat ip to RELAY_SOURCE:EPHEMERAL\n";
 
 /// Chains that route replies back through the overlay.
 ///

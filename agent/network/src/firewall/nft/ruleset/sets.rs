@@ -29,6 +29,8 @@ const SETS: &[(&str, &str)] = &[
     ("no_forward", "type ifname;"),
     ("bridges", "type ifname . ifname;"),
     ("cloud_metadata", "type ADDRESS;"),
+    ("metadata_clients", "type ADDRESS;"),
+    ("offline", "type ADDRESS;"),
     ("peers", "type ipv4_addr;"),
     ("peer_marks", "type ether_addr : mark;"),
     // The zone type has no name in nft.
@@ -71,6 +73,8 @@ pub(super) fn without_tasks(view: &FirewallModel) -> FirewallModel {
     rest.forwarded_ports.clear();
     rest.endpoints.clear();
     rest.throttled.clear();
+    rest.metadata_clients.clear();
+    rest.offline.iter_mut().for_each(BTreeSet::clear);
     rest.refused.clear();
     rest.targets.clear();
     rest.source_ports.preserved.clear();
@@ -133,6 +137,14 @@ pub(super) fn task_changes(old: &FirewallModel, new: &FirewallModel, change: &mu
     let mut record = |element: Element, is_added: bool| change.record([element], is_added);
     for (at, is_added) in changes(&old.local_addresses, &new.local_addresses) {
         record(Element::new("hairpin", [Address(at), Address(at)]), is_added);
+    }
+    for (at, is_added) in changes(&old.metadata_clients, &new.metadata_clients) {
+        record(Element::new("metadata_clients", [Address(at)]), is_added);
+    }
+    if let (Some(old), Some(new)) = (&old.offline, &new.offline) {
+        for (at, is_added) in changes(old, new) {
+            record(Element::new("offline", [Address(at)]), is_added);
+        }
     }
     for (at, is_added) in changes(&old.throttled, &new.throttled) {
         record(Element::new("throttled", [Address(at)]), is_added);
