@@ -553,6 +553,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
         state_dir: config.run_dir.join("network"),
         // The key belongs to the node's identity, so a reset must delete it too.
         key_file: config.data_dir.join("node/wireguard.key"),
+        kept_ports_file: Some(config.data_dir.join(data_version::KEPT_PORTS_FILE)),
         resolv_conf: PathBuf::from("/etc/resolv.conf"),
         program: runtime.binary_path(),
         firewall: config.firewall,

@@ -1,9 +1,12 @@
 //! Container networking on one host and across nodes: DNS, published ports and firewalls.
 
 mod booted_hosts;
+mod clone_outbound;
+mod closed_ports;
 mod cloud_metadata;
 mod dual_stack;
 mod encryption;
+mod encryption_default;
 mod encryption_faults;
 mod gateways;
 mod host_firewalls;

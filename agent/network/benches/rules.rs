@@ -96,6 +96,7 @@ async fn measure() {
         let config = EngineConfig {
             instance: "bench".to_owned(),
             key_file: dir.path().join("key"),
+            kept_ports_file: None,
             state_dir: dir.path().to_owned(),
             resolv_conf: "/etc/resolv.conf".into(),
             program: "/proc/self/exe".into(),

@@ -33,7 +33,7 @@ use rtnetlink::Handle;
 use shoal_proto::net::NODE_SUBNET;
 use shoal_proto::v1::NodeEncryption;
 use shoal_spawn::sync::{Modify as _, Mutex, MutexGuard};
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{Notify, OnceCell, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -42,16 +42,14 @@ use crate::endpoint::antispoof::{Antispoof, LoadClassifier};
 use crate::endpoint::guard::Guard;
 use crate::endpoint::switch::Switch;
 use crate::error::NetworkError;
-use crate::firewall::coexist::Coexist;
+use crate::firewall::coexist::{Coexist, InputRules};
 use crate::firewall::{Firewall, FirewallKind, PreviousBackend};
 use crate::kernel::namespace::AddressEvents;
 use crate::kernel::route_events::RouteEvents;
 use crate::kernel::{link, sysctl};
 use crate::model::desired::{Desired, MirrorPorts, Network, Peer, PublishedPort};
 use crate::model::effective::EffectiveState;
-use crate::model::firewall::{
-    Device, Family, FirewallModel, FirewallModels, HostState, ServiceSnapshot,
-};
+use crate::model::firewall::{Device, Family, FirewallModel, FirewallModels, HostState};
 use crate::model::lan::{self, DnsLeases};
 use crate::model::name::InstanceNames;
 use crate::model::port_holders::PortHolder;
@@ -84,6 +82,8 @@ pub struct EngineConfig {
     pub state_dir: PathBuf,
     /// File for the node's WireGuard key, in an existing directory that survives a reboot.
     pub key_file: PathBuf,
+    /// File for [`crate::keep_published_ports_open`] that survives a reboot, if the node has one.
+    pub kept_ports_file: Option<PathBuf>,
     /// Path to the host's resolv.conf.
     pub resolv_conf: PathBuf,
     /// Executable for the proxy process. It must exist for the engine's lifetime, and its `main`
@@ -119,6 +119,8 @@ struct Shared {
     has_ipv6_firewall: bool,
     coexist: Mutex<Coexist>,
     traffic: parking_lot::Mutex<TrafficSources>,
+    /// Signals that a port has been published.
+    new_port: Notify,
     netlink: Handle,
     /// Connection for background deletions of interfaces. Each blocks it for tens of milliseconds.
     deletions: Handle,
@@ -155,6 +157,7 @@ struct Shared {
 
 struct Applied {
     firewall: Firewall,
+    input_rules: InputRules,
     previous_backend: Option<PreviousBackend>,
     overlay: Overlay,
     tunnel: Tunnel,
@@ -206,7 +209,9 @@ impl Applied {
         overlay: Overlay,
         tunnel: Tunnel,
     ) -> Result<Self, NetworkError> {
+        let names = InstanceNames::new(&config.instance);
         Ok(Self {
+            input_rules: InputRules::new(&names, &firewall, config.kept_ports_file.clone()),
             firewall,
             previous_backend,
             overlay,
@@ -314,6 +319,7 @@ impl Engine {
             has_ipv6_firewall: firewall.has_ipv6(),
             coexist: Mutex::new(Coexist::new(&names, &firewall)),
             traffic: TrafficSources::open(&config.state_dir).into(),
+            new_port: Notify::new(),
             names,
             netlink,
             deletions: link::connect()?,
@@ -459,7 +465,7 @@ impl Engine {
             applied.next_retry = Some(Instant::now() + PORT_RETRY_INTERVAL);
         }
 
-        self.shared.traffic.lock().proxied.update(ServiceSnapshot::new(&reachable, &applied.host));
+        self.filter_published_ports(applied, &reachable, &views).await;
         let traffic = host_firewall::traffic_of(&reachable, &views);
         self.apply_rules(applied, &views, traffic).await?;
 

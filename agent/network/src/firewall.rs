@@ -111,7 +111,7 @@ pub async fn check_firewall(
     let mut findings = coexist::preview(&names, &traffic).await;
     if let Err(error) = Firewall::choose(&names, choice).await {
         let fix = match choice {
-            None => "install the package iptables, or nftables 1.0.2 or later",
+            None => "install or upgrade the package nftables or iptables",
             Some(_) => {
                 "remove the agent's `firewall` setting, so that it uses any backend that works"
             }
@@ -239,14 +239,18 @@ impl Firewall {
     }
 
     /// Reapplies the rules if they were modified externally, and returns whether they were.
+    /// `prepare` runs first, and only if the rules need to be restored.
     ///
     /// # Errors
     ///
     /// Returns an error if the rules cannot be restored.
-    pub(crate) async fn restore(&mut self) -> Result<bool, NetworkError> {
+    pub(crate) async fn restore(
+        &mut self,
+        prepare: impl Future<Output = ()>,
+    ) -> Result<bool, NetworkError> {
         match self {
-            Self::Nft(nft) => nft.restore().await,
-            Self::Iptables(iptables) => iptables.restore().await,
+            Self::Nft(nft) => nft.restore(prepare).await,
+            Self::Iptables(iptables) => iptables.restore(prepare).await,
         }
     }
 }

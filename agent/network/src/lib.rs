@@ -25,14 +25,15 @@ pub use engine::{
     PortConflict,
 };
 pub use error::NetworkError;
+pub use firewall::coexist::keep_published_ports_open;
 pub use firewall::{FirewallKind, UnknownFirewall, check_firewall};
 pub use floating::{AddressKeeper, run_if_keeper};
 pub use kernel::drivers::missing_drivers;
 pub use kernel::port_owner::owner as port_owner;
 pub use model::collections::{CountedSet, OrdMap, OrdSet, map_changes, set_changes, set_entry};
 pub use model::desired::{
-    Attachment, Container, Desired, Endpoint, Exposure, MirrorPorts, Network, NetworkId, Overlay,
-    Peer, PortMode, Protocol, PublishedPort, Service, TrafficPolicy,
+    Attachment, Container, Desired, Endpoint, Exposure, MirrorPorts, Network, NetworkId, Outbound,
+    Overlay, Peer, PortMode, Protocol, PublishedPort, Service, TrafficPolicy,
 };
 pub use model::encryption::{Encryption, PeerKey, PublicKey};
 pub use model::name::hardware_address;

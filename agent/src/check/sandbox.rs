@@ -81,6 +81,7 @@ async fn run_containers(
         instance: "check".to_owned(),
         state_dir: "/run/network".into(),
         key_file: "/run/wireguard.key".into(),
+        kept_ports_file: None,
         resolv_conf: "/dev/null".into(),
         program: runtime.binary_path(),
         firewall,

@@ -13,6 +13,8 @@ use shoal_image::ImageStore;
 use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
 
 const FILE: &str = "format";
+/// The published ports that stay open after the upgrade to version 12.
+pub(crate) const KEPT_PORTS_FILE: &str = "kept-ports.json";
 /// Entries that may exist in an otherwise unused data directory.
 const IGNORED_ENTRIES: [&str; 2] = ["agent.lock", "lost+found"];
 
@@ -26,7 +28,11 @@ const MIGRATIONS: [Migration; (PROTOCOL_VERSION - OLDEST_DATA_VERSION) as usize]
     |_| Ok(()),
     // So does version 11.
     |_| Ok(()),
-    complete_images_and_mirrors,
+    |data_dir| {
+        complete_images_and_mirrors(data_dir)?;
+        // From this version, published ports obey the host's firewall.
+        Ok(shoal_network::keep_published_ports_open(&data_dir.join(KEPT_PORTS_FILE))?)
+    },
 ];
 
 /// Adds the owners of images from release 0.1, and the position files of mirrors from release 0.2.

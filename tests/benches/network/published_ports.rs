@@ -3,6 +3,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use shoal_tests::Host;
 use shoal_tests::bench_stats::{Report, wait};
 
 use crate::docker::Docker;
@@ -60,4 +61,25 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
             report.add(&name, figures, theirs.map(|_| peers), "");
         }
     }
+    measure_behind_firewall(report, node, &outside);
+}
+
+/// Measures new connections that pass the last of 20 rules for single ports in the host's firewall.
+fn measure_behind_firewall(report: &mut Report, node: &Host, outside: &HttpTarget) {
+    let denied: String = (5000..5019).map(|port| format!("tcp dport {port} drop; ")).collect();
+    let table = format!(
+        "table inet bench {{ chain input {{ type filter hook input priority 0; \
+         ct state established,related accept; {denied}tcp dport {PORT} accept; }}; }}"
+    );
+    let nft = |script: &str| assert!(node.command("nft").arg(script).status().unwrap().success());
+    nft(&table);
+    wait("the rules are copied", || node.run("nft", &["list", "tables"]).contains(".input.bench"));
+
+    let figures =
+        (0..report.runs).map(|_| http::rate(&outside.client, outside.to, false)).collect();
+    let name = "published port behind a host firewall: connection per request, requests/s";
+    report.add(name, figures, None, "");
+
+    nft("delete table inet bench");
+    wait("the copy is removed", || !node.run("nft", &["list", "tables"]).contains(".input.bench"));
 }

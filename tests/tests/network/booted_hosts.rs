@@ -91,7 +91,7 @@ fn works_with_firewalld(theirs: &str, ours: &str) {
     worker.sh(&format!(
         "sed -i 's/^FirewallBackend=.*/FirewallBackend={theirs}/' /etc/firewalld/firewalld.conf
          sed -i '1i firewall = \"{ours}\"' /etc/shoal/agent.toml; systemctl restart shoal
-         {OPEN_NODE_PORTS}"
+         {OPEN_NODE_PORTS} --add-port=8080/tcp"
     ));
     deploy(manager);
     for step in
@@ -163,7 +163,8 @@ fn ports_that_ufw_blocks_raise_an_alert_with_the_command() {
     until("the route is blocked", routes, |all| all.contains(" blocked") && all.contains(command));
     let alerts = || manager.must(&["alerts", "--format", "api"]);
     until("an alert has the command", alerts, |alerts| alerts.contains(command));
-    hosts.iter().for_each(|host| apply_fixes(manager, host, 1));
+    // One command is for the ingress, and one for the published port.
+    hosts.iter().for_each(|host| apply_fixes(manager, host, 2));
     wait_for_traffic(&lab, worker, "traffic passes");
     until("the route is ready", routes, |all| all.contains(" ready") && !all.contains("ufw"));
 }

@@ -11,7 +11,7 @@ const DOCKER: &str = "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD DROP [0:0]\n:OUTPUT
     :DOCKER - [0:0]\n:DOCKER-USER - [0:0]\n-A FORWARD -j DOCKER-USER\n-A FORWARD -o docker0 -j DOCKER\n\
     -A FORWARD -i docker0 -j ACCEPT\n-A DOCKER ! -i docker0 -o docker0 -j DROP\nCOMMIT\n";
 
-/// ufw's rules with one open port, omitting its ICMP rules.
+/// ufw's rules with two open ports, omitting its ICMP rules.
 const UFW: &str = "*filter\n:INPUT DROP [0:0]\n:FORWARD DROP [0:0]\n:OUTPUT ACCEPT [0:0]\n\
     :ufw-before-input - [0:0]\n:ufw-not-local - [0:0]\n:ufw-user-input - [0:0]\n\
     :ufw-before-forward - [0:0]\n:ufw-user-forward - [0:0]\n:ufw-reject-forward - [0:0]\n\
@@ -21,7 +21,7 @@ const UFW: &str = "*filter\n:INPUT DROP [0:0]\n:FORWARD DROP [0:0]\n:OUTPUT ACCE
     -A ufw-before-input -m conntrack --ctstate INVALID -j DROP\n\
     -A ufw-before-input -j ufw-not-local\n-A ufw-before-input -j ufw-user-input\n\
     -A ufw-not-local -m addrtype --dst-type LOCAL -j RETURN\n-A ufw-not-local -j DROP\n\
-    -A ufw-user-input -p tcp -m tcp --dport 22 -j ACCEPT\n\
+    -A ufw-user-input -p tcp -m multiport --dports 22,8080 -j ACCEPT\n\
     -A ufw-before-forward -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n\
     -A ufw-before-forward -j ufw-user-forward\nCOMMIT\n";
 
@@ -219,7 +219,8 @@ fn commands_in_findings_open_a_foreign_nftables_table() {
         let quoted = nodes.split('`').filter(|text| text.starts_with("nft "));
         quoted.map(|command| command.replace('\\', "")).collect()
     };
-    let fixes = until("both chains are reported", commands, |commands| commands.len() == 2);
+    let what = "both chains and the published port are reported";
+    let fixes = until(what, commands, |commands| commands.len() == 3);
     let check = site.agent.expect_exit(1, &["network", "check"]).stderr;
     assert!(check.contains("blocks the traffic of containers"), "{check}");
     for command in fixes {

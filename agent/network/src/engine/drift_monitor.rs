@@ -10,7 +10,11 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs the repair loop. Never returns.
 pub(crate) async fn run(engine: Engine) {
     // Calls to another firewall can be slow, and must not delay the repairs.
-    tokio::join!(repeat(|| engine.repair()), repeat(|| engine.check_host_firewall()));
+    tokio::join!(
+        repeat(|| engine.repair()),
+        repeat(|| engine.check_host_firewall()),
+        engine.check_new_ports()
+    );
 }
 
 async fn repeat<F: Future<Output = ()>>(pass: impl Fn() -> F) {

@@ -2,22 +2,27 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use shoal_proto::net::WIREGUARD_PORT;
 
-use super::Engine;
 use super::persisted_state::Persisted;
-use crate::model::collections::OrdSet;
+use super::{Applied, Engine};
+use crate::model::collections::{OrdSet, only_in};
 use crate::model::desired::{Desired, Protocol};
-use crate::model::firewall::{Family, FirewallModel};
-use crate::model::traffic::{Listener, ProxiedPorts, Purpose, Traffic};
+use crate::model::firewall::{Family, FirewallModel, ServiceSnapshot};
+use crate::model::traffic::{Listener, PublishedListeners, Purpose, Traffic};
 use crate::overlay;
+
+/// Minimum time between two checks that new published ports cause.
+const NEW_PORT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The parts of the node's [`Traffic`], which change independently.
 pub(super) struct TrafficSources {
     /// The traffic of the applied state. `None` before the first apply and after a removal.
     applied: Option<Traffic>,
-    pub(super) proxied: ProxiedPorts,
+    pub(super) published: PublishedListeners,
+    pub(super) kept_ports: Vec<Listener>,
     agent: Vec<Listener>,
     /// Saved because the ingress keeps serving while a restarted agent waits for a manager.
     http_ports: Persisted<Vec<u16>>,
@@ -26,7 +31,13 @@ pub(super) struct TrafficSources {
 impl TrafficSources {
     pub(super) fn open(state_dir: &Path) -> Self {
         let http_ports = Persisted::open(state_dir.join("http-ports"));
-        Self { applied: None, proxied: ProxiedPorts::default(), agent: Vec::new(), http_ports }
+        Self {
+            applied: None,
+            published: PublishedListeners::default(),
+            kept_ports: Vec::new(),
+            agent: Vec::new(),
+            http_ports,
+        }
     }
 }
 
@@ -51,6 +62,13 @@ impl Engine {
 
     /// Updates the findings about the host's other firewalls now.
     pub async fn recheck_firewall(&self) {
+        let mut applied = self.shared.applied.lock().await;
+        if applied.desired.is_some() {
+            applied.input_rules.check_now().await;
+            self.shared.traffic.lock().kept_ports = applied.input_rules.kept_ports();
+        }
+        drop(applied);
+
         let mut coexist = self.shared.coexist.lock().await;
         // Findings are reported only once two passes in a row agree.
         if let Some(traffic) = self.traffic()
@@ -66,6 +84,36 @@ impl Engine {
         let mut coexist = self.shared.coexist.lock().await;
         if let Some(traffic) = self.traffic() {
             coexist.check(&traffic).await;
+        }
+    }
+
+    /// Applies the host's input rules to the published ports of `desired`. Call this before they
+    /// are forwarded.
+    pub(super) async fn filter_published_ports(
+        &self,
+        applied: &mut Applied,
+        desired: &Desired,
+        views: &[FirewallModel],
+    ) {
+        applied.input_rules.cover(desired, views).await;
+
+        let mut sources = self.shared.traffic.lock();
+        sources.kept_ports = applied.input_rules.kept_ports();
+        let before = sources.published.listeners(true);
+        sources.published.update(ServiceSnapshot::new(desired, &applied.host));
+        if only_in(&sources.published.listeners(true), &before).next().is_some() {
+            self.shared.new_port.notify_one();
+        }
+    }
+
+    /// Reports at once if another firewall blocks a new published port, so that its deploy can say
+    /// so. Never returns.
+    pub(super) async fn check_new_ports(&self) {
+        loop {
+            self.shared.new_port.notified().await;
+            self.shared.coexist.lock().await.end_pause();
+            self.check_host_firewall().await;
+            tokio::time::sleep(NEW_PORT_INTERVAL).await;
         }
     }
 
@@ -101,15 +149,15 @@ impl Engine {
         let http = http.map(|port| Listener::new(Purpose::Http, Protocol::Tcp, *port));
         let own = traffic.listeners.iter().chain(&sources.agent).copied().chain(http);
         let has_peers = !traffic.peers.is_empty();
-        let mut listeners = sources.proxied.listeners(has_ipv6);
+        let mut listeners = sources.published.listeners(has_ipv6);
         listeners.extend(own.filter(|listener| {
             (has_peers || !listener.is_for_peers()) && listener.is_external(has_ipv6)
         }));
-        Some(Traffic { listeners, ..traffic.clone() })
+        Some(Traffic { listeners, kept_ports: sources.kept_ports.clone(), ..traffic.clone() })
     }
 }
 
-/// Returns the traffic of a desired state, except for the [`ProxiedPorts`].
+/// Returns the traffic of a desired state, except for the [`PublishedListeners`].
 pub(super) fn traffic_of(desired: &Desired, views: &[FirewallModel]) -> Traffic {
     let families = |is_included: fn(&FirewallModel) -> bool| -> Vec<Family> {
         views.iter().filter(|view| is_included(view)).map(|view| view.family).collect()
@@ -124,5 +172,6 @@ pub(super) fn traffic_of(desired: &Desired, views: &[FirewallModel]) -> Traffic 
         peers: desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied()).collect(),
         mirror_ports: views.iter().flat_map(|view| view.mirrors()).map(|(port, _)| *port).collect(),
         listeners: OrdSet::unit(overlay),
+        kept_ports: Vec::new(),
     }
 }

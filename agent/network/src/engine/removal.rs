@@ -99,6 +99,7 @@ impl Engine {
         let tunnel = applied.tunnel.remove().await;
         self.withdraw().await;
         let table = self.clear_rules(&mut applied).await;
+        applied.input_rules.clear().await;
         let devices = self.delete_own_devices().await;
         let forwarding = self.release_forwarding().await;
         let guard = self.ensure_guard(&mut applied).await;

@@ -52,7 +52,14 @@ impl Engine {
     }
 
     async fn repair_rules(&self, applied: &mut Applied) -> Result<(), NetworkError> {
-        let restored = applied.firewall.restore().await;
+        // Before the first apply, the copies belong to the rules of the previous run.
+        if applied.desired.is_some() {
+            applied.input_rules.check().await;
+            self.shared.traffic.lock().kept_ports = applied.input_rules.kept_ports();
+        }
+
+        // A flush also deletes the copy of the input rules, without which no port may be forwarded.
+        let restored = applied.firewall.restore(applied.input_rules.check_now()).await;
         self.shared.are_rules_lost.store(restored.is_err(), Ordering::Relaxed);
         if restored? {
             tracing::warn!("restored firewall rules that were modified externally");

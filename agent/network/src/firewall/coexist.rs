@@ -10,11 +10,13 @@
 //! to the engine's table.
 //!
 //! The engine also registers with firewalld. Other nftables tables, and the policy for the agent's
-//! own ports, are never modified. Traffic that they block is reported as a finding.
+//! own ports, are never modified. Traffic that they block is reported as a finding. Published
+//! ports obey the host's input rules through [`InputRules`].
 
 mod diagnosis;
 mod firewalld;
 mod host_iptables;
+mod input_rules;
 mod iptables_parser;
 mod nft_parser;
 mod ruleset;
@@ -24,7 +26,7 @@ mod tests;
 
 use std::time::Duration;
 
-use shoal_findings::{Finding, HostCheck};
+use shoal_findings::{Finding, FindingSeverity, HostCheck};
 use tokio::time::Instant;
 
 use crate::error::NetworkError;
@@ -36,6 +38,8 @@ use crate::model::traffic::Traffic;
 
 use diagnosis::Diagnosis;
 use firewalld::Zones;
+pub(crate) use input_rules::InputRules;
+pub use input_rules::keep_published_ports_open;
 use ruleset::Ruleset;
 use survey::Survey;
 pub(crate) use survey::has_nat_rules;
@@ -60,6 +64,8 @@ pub(crate) struct Coexist {
     next_check: Instant,
     /// The findings of the last check, which may not be reported yet.
     findings: Vec<Finding>,
+    /// The reported warnings and errors.
+    confirmed: Vec<Finding>,
 }
 
 impl Coexist {
@@ -74,6 +80,7 @@ impl Coexist {
             zones: Zones::default(),
             next_check: Instant::now(),
             findings: Vec::new(),
+            confirmed: Vec::new(),
         }
     }
 
@@ -91,6 +98,11 @@ impl Coexist {
         if !is_verified && self.next_check <= Instant::now() {
             self.reconcile_cached(traffic).await;
         }
+    }
+
+    /// Makes the next check run without a pause.
+    pub(crate) fn end_pause(&mut self) {
+        self.next_check = Instant::now();
     }
 
     /// Admits `traffic` where the engine may do so, and withdraws what it admitted for any other.
@@ -114,6 +126,11 @@ impl Coexist {
         };
         let pause = (begin.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
 
+        // The deploy of a blocked port may end before the slow calls of `firewall-cmd` do.
+        if survey.firewalld().is_some() {
+            self.report(&diagnose(&self.names, traffic, &self.zones, &survey));
+        }
+
         let results = [
             (self.sync_iptables(&survey, traffic).await, "iptables", "iptables-save"),
             (self.sync_firewalld(&survey, traffic).await, "firewalld", "firewall-cmd --state"),
@@ -130,10 +147,12 @@ impl Coexist {
             Some(HostCheck::Firewall.warning(problem, format!("check that `{command}` works")))
         }));
 
-        let is_stable = findings.iter().all(|finding| self.findings.contains(finding));
+        let problems = || findings.iter().filter(|finding| !is_note(finding));
+        let is_stable = problems().all(|finding| self.findings.contains(finding));
         if is_stable {
-            shoal_findings::set("host-firewall", findings.clone());
+            self.confirmed = problems().cloned().collect();
         }
+        self.report(&findings);
         self.findings = findings;
 
         self.survey = generation.filter(|_| !has_failed).map(|generation| (generation, survey));
@@ -143,6 +162,13 @@ impl Coexist {
         self.next_check =
             if has_failed && is_stable { Instant::now() + MAX_PAUSE } else { begin + pause };
         is_stable
+    }
+
+    /// Reports the confirmed problems, and the notes among `findings`. Notes need no confirmation,
+    /// because they raise no alert, and a deploy looks for those about its ports.
+    fn report(&self, findings: &[Finding]) {
+        let notes = findings.iter().filter(|finding| is_note(finding));
+        shoal_findings::set("host-firewall", self.confirmed.iter().chain(notes).cloned());
     }
 
     /// Reconciles the accept rules in the host's iptables chains. Returns whether any changed.
@@ -179,7 +205,7 @@ impl Coexist {
         traffic: &Traffic,
     ) -> Result<bool, NetworkError> {
         // Each call of `firewall-cmd` takes a few hundred milliseconds.
-        let state = survey.firewalld().map(|rules| (rules.clone(), traffic.clone()));
+        let state = survey.firewalld().map(|rules| (rules.clone(), firewalld::relevant(traffic)));
         if state.is_none() || state == self.registered {
             return Ok(false);
         }
@@ -215,6 +241,10 @@ pub(crate) async fn preview(names: &InstanceNames, traffic: &Traffic) -> Vec<Fin
         table.chains.retain(|chain| chain.table != "firewalld" || chain.hook == "input");
     }
     diagnose(names, traffic, &zones, &survey)
+}
+
+fn is_note(finding: &Finding) -> bool {
+    finding.severity() == FindingSeverity::Note
 }
 
 fn diagnose(

@@ -158,7 +158,10 @@ impl Iptables {
     /// # Errors
     ///
     /// Returns an error if the rules cannot be listed or restored.
-    pub(crate) async fn restore(&mut self) -> Result<bool, NetworkError> {
+    pub(crate) async fn restore(
+        &mut self,
+        prepare: impl Future<Output = ()>,
+    ) -> Result<bool, NetworkError> {
         let Some(rules) = &self.rules else { return Ok(false) };
         let begin = Instant::now();
         if self.next_check.is_some_and(|next| begin < next) {
@@ -184,6 +187,7 @@ impl Iptables {
 
         self.baseline = None;
         self.is_dirty = true;
+        prepare.await;
         for (listing, rules) in listings.iter().zip(rules) {
             let change = restore_script::full_rewrite(&self.chains, listing, rules);
             command::restore(rules.family, &change).await?;

@@ -19,22 +19,9 @@ use crate::model::firewall::Family;
 pub(crate) use connection::Connection;
 pub(crate) use driver::Nft;
 
-/// The oldest `nft` that is known to parse the ruleset. Version 0.9.8 lacks NAT maps with ports.
-const MIN_VERSION: [u32; 3] = [1, 0, 2];
-
 /// Checks that `nft` can parse the engine's rules.
 pub(super) async fn check_version() -> Result<(), NetworkError> {
-    match outdated_version(&run(&["--version"], "").await?) {
-        Some(version) => Err(NetworkError::OldNft(version.to_owned())),
-        None => Ok(()),
-    }
-}
-
-fn outdated_version(banner: &str) -> Option<&str> {
-    let version = banner.split_whitespace().nth(1)?.strip_prefix('v')?;
-    let parts: Vec<u32> =
-        version.split('.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
-    (parts[..] < MIN_VERSION[..]).then_some(version)
+    Ok(shoal_findings::program::NFT.check_banner(&run(&["--version"], "").await?)?)
 }
 
 /// Checks that `nft` is installed and that the kernel supports nftables.
@@ -43,7 +30,7 @@ async fn check() -> Result<(), NetworkError> {
 }
 
 /// Applies an nft script.
-async fn apply(script: &str) -> Result<(), NetworkError> {
+pub(crate) async fn apply(script: &str) -> Result<(), NetworkError> {
     run(&["-f", "-"], script).await.map(drop)
 }
 
@@ -56,6 +43,35 @@ pub(crate) async fn list_chains() -> Result<String, NetworkError> {
 /// longer exists.
 pub(crate) async fn list_table(family: &str, table: &str) -> Option<String> {
     run(&["-j", "-t", "list", "table", family, table], "").await.ok()
+}
+
+/// Lists a set in JSON. Returns `None` if it no longer exists.
+pub(crate) async fn list_set(family: &str, table: &str, set: &str) -> Option<String> {
+    run(&["-j", "list", "set", family, table, set], "").await.ok()
+}
+
+/// How much of a table a listing has. Each level includes the previous ones.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Detail {
+    Rules,
+    /// The elements of named sets.
+    Elements,
+    /// Counters, and the time until elements expire.
+    State,
+}
+
+/// Lists a table as a script with numeric priorities.
+pub(crate) async fn list_source(
+    family: &str,
+    table: &str,
+    detail: Detail,
+) -> Result<String, NetworkError> {
+    let options = match detail {
+        Detail::Rules => "-yst",
+        Detail::Elements => "-ys",
+        Detail::State => "-y",
+    };
+    run(&[options, "list", "table", family, table], "").await
 }
 
 /// Lists all tables, without the elements of their named sets.
@@ -85,17 +101,4 @@ async fn run(args: &[&str], input: &str) -> Result<String, NetworkError> {
 
 fn missing(source: std::io::Error) -> NetworkError {
     NetworkError::NoProgram { program: "nft", package: "nftables", source }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn recognizes_outdated_versions() {
-        assert_eq!(outdated_version("nftables v0.9.8 (E.D.S.)\n"), Some("0.9.8"));
-        for banner in ["nftables v1.0.2 (Lester Gooch)", "nftables v1.0.10", "nftables v1.1", ""] {
-            assert_eq!(outdated_version(banner), None, "{banner}");
-        }
-    }
 }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use shoal_proto::net::port::addresses_overlap;
+
 use crate::model::collections::{CountedSet, OrdSet};
 use crate::model::desired::{PortMode, Protocol};
 use crate::model::firewall::{Family, ServiceSnapshot};
@@ -19,9 +21,11 @@ pub(crate) struct Traffic {
     /// TCP ports on the overlay address on which peers replicate volumes.
     pub(crate) mirror_ports: Vec<u16>,
     pub(crate) listeners: OrdSet<Listener>,
+    /// Published ports that stay open after an upgrade, although the host's policy is to drop.
+    pub(crate) kept_ports: Vec<Listener>,
 }
 
-/// Ports on which the host itself receives connections. Displayed as `443/tcp`.
+/// Ports on which the node receives connections. Displayed as `443/tcp`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Listener {
     pub(crate) purpose: Purpose,
@@ -40,8 +44,11 @@ pub(crate) enum Purpose {
     Vxlan,
     /// The HTTP ingress.
     Http,
-    /// A published port that the proxy serves.
+    /// A published port.
     Published,
+    /// The part of a published port whose remote clients the proxy serves: all clients with the
+    /// PROXY protocol, and otherwise those that use IPv6.
+    Proxied,
     /// A port in the agent's configuration that the cluster can work without.
     Agent,
 }
@@ -63,26 +70,36 @@ impl Listener {
         self.address.is_none_or(|at| !at.is_loopback() && (has_ipv6 || at.is_ipv4()))
     }
 
+    /// Returns whether the listener shares a port and an address with any of `others`.
+    pub(crate) fn is_among(&self, others: &[Self]) -> bool {
+        others.iter().any(|other| {
+            other.protocol == self.protocol
+                && other.ports.overlaps(self.ports)
+                && addresses_overlap(other.address, self.address)
+        })
+    }
+
     /// Returns whether only other nodes connect to the port.
     pub(crate) fn is_for_peers(&self) -> bool {
         matches!(self.purpose, Purpose::Cluster | Purpose::Vxlan)
     }
 }
 
-/// The published ports whose remote clients the proxy serves: all clients with the PROXY protocol,
-/// and otherwise those that use IPv6. A port that another process holds is left out.
+/// The published ports that other hosts can reach. A port that another process holds is left out.
 #[derive(Default)]
-pub(crate) struct ProxiedPorts {
+pub(crate) struct PublishedListeners {
     snapshot: ServiceSnapshot,
     with_ipv6: CountedSet<Listener>,
     without_ipv6: CountedSet<Listener>,
 }
 
-impl ProxiedPorts {
+impl PublishedListeners {
     pub(crate) fn update(&mut self, now: ServiceSnapshot) {
         for id in now.changed_since(&self.snapshot) {
-            self.with_ipv6.replace(proxied(&self.snapshot, id, true), proxied(&now, id, true));
-            self.without_ipv6.replace(proxied(&self.snapshot, id, false), proxied(&now, id, false));
+            self.with_ipv6
+                .replace(listeners_of(&self.snapshot, id, true), listeners_of(&now, id, true));
+            self.without_ipv6
+                .replace(listeners_of(&self.snapshot, id, false), listeners_of(&now, id, false));
         }
         self.snapshot = now;
     }
@@ -93,25 +110,33 @@ impl ProxiedPorts {
     }
 }
 
-fn proxied(snapshot: &ServiceSnapshot, id: &str, has_ipv6: bool) -> Vec<Listener> {
+fn listeners_of(snapshot: &ServiceSnapshot, id: &str, has_ipv6: bool) -> Vec<Listener> {
     let mut listeners = Vec::new();
     let Some(service) = snapshot.services.get(id) else { return listeners };
     let is_local = service.endpoints.iter().any(|endpoint| endpoint.is_published_locally());
 
-    for port in service.ports.iter().filter(|port| port.published != 0 && port.is_bound()) {
+    for port in service.ports.iter().filter(|port| port.published != 0) {
         if port.mode == PortMode::Host && !is_local {
             continue;
         }
-        let address = match port.host_ip {
-            address if port.proxy_protocol => address,
-            // Without the PROXY protocol, the proxy serves only IPv6 clients.
-            Some(address) if address.is_ipv4() => continue,
-            address => address.or(Some(Ipv6Addr::UNSPECIFIED.into())),
+        let parts = snapshot.held_parts(service, port);
+        let mut add = |purpose, address| {
+            let protocol = port.protocol;
+            listeners.extend(parts.iter().map(|&ports| Listener {
+                purpose,
+                protocol,
+                ports,
+                address,
+            }));
         };
-        let purpose = Purpose::Published;
-        let protocol = port.protocol;
-        let parts = snapshot.held_parts(service, port).into_iter();
-        listeners.extend(parts.map(|ports| Listener { purpose, protocol, ports, address }));
+
+        add(Purpose::Published, port.host_ip);
+        match port.host_ip {
+            _ if !port.is_bound() => {}
+            address if port.proxy_protocol => add(Purpose::Proxied, address),
+            Some(IpAddr::V4(_)) => {}
+            address => add(Purpose::Proxied, address.or(Some(Ipv6Addr::UNSPECIFIED.into()))),
+        }
     }
 
     listeners.retain(|listener| listener.is_external(has_ipv6));
@@ -125,13 +150,13 @@ mod tests {
 
     #[test]
     fn updates_equal_full_recomputation() {
-        let mut ports = ProxiedPorts::default();
+        let mut ports = PublishedListeners::default();
         for (number, step) in random_steps().enumerate() {
             ports.update(ServiceSnapshot::new(&step.desired, &step.host));
             for has_ipv6 in [false, true] {
                 let ids = step.desired.services.keys();
                 let all: OrdSet<Listener> =
-                    ids.flat_map(|id| proxied(&ports.snapshot, id, has_ipv6)).collect();
+                    ids.flat_map(|id| listeners_of(&ports.snapshot, id, has_ipv6)).collect();
                 assert_eq!(ports.listeners(has_ipv6), all, "step {number}");
             }
         }

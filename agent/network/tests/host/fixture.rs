@@ -40,6 +40,7 @@ pub(crate) fn config(kind: FirewallKind, state: &Path) -> EngineConfig {
     EngineConfig {
         instance: format!("test_{kind}"),
         key_file: state.join("key"),
+        kept_ports_file: Some(state.join("kept-ports")),
         state_dir: state.to_owned(),
         resolv_conf: state.join("resolv.conf"),
         program: "/proc/self/exe".into(),

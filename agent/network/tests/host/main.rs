@@ -12,6 +12,7 @@ mod fixture;
 mod host_protection;
 mod host_source;
 mod icmp6;
+mod input_rules;
 mod lan;
 mod load_balancing;
 mod mirrors;
@@ -73,6 +74,9 @@ const TESTS: &[(&str, fn())] = named![
     switching::floating_address_follows_latest_claim,
     switching::default_container_cannot_abuse_the_switch,
     mirrors::mirror_port_is_left_to_the_kernels_of_the_pair,
+    input_rules::published_ports_obey_the_input_rules,
+    input_rules::upgrade_closes_only_ports_that_are_denied_by_number,
+    input_rules::ipv6_client_arrives_from_the_dummy_address,
     lan::macvlan_attaches_containers_to_lan,
     lan::ipvlan_attaches_containers_to_vlan,
     icmp6::drops_link_local_and_forged_icmpv6,

@@ -15,7 +15,7 @@ use shoal_network::{
 
 use crate::fixture::{self, FIREWALLS, attach, namespace, neighbour, network, run, run_in, until};
 
-const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
+pub(crate) const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 
 /// Sends `word` to each of the first `times` clients.
 fn serve(listener: TcpListener, word: &str, times: usize) {
@@ -39,7 +39,7 @@ fn stdout_of(client: &mut Command) -> String {
     String::from_utf8(client.stdin(Stdio::null()).output().unwrap().stdout).unwrap()
 }
 
-fn published(port: u16) -> PublishedPort {
+pub(crate) fn published(port: u16) -> PublishedPort {
     PublishedPort {
         protocol: Protocol::Tcp,
         target: 80,
@@ -56,7 +56,7 @@ fn web() -> PortHolder {
 }
 
 /// Returns a desired state with one service that publishes `ports` and has a local task.
-fn desired(ports: Vec<PublishedPort>) -> Desired {
+pub(crate) fn desired(ports: Vec<PublishedPort>) -> Desired {
     let endpoint = Endpoint {
         task: "task".to_owned(),
         slot: 1,

@@ -24,6 +24,9 @@ const LOCAL_DEVICES: [&str; 8] =
     ["lo", "sh", "docker", "br-", "podman", "virbr", "lxdbr", "incusbr"];
 /// Maximum number of ports in a finding, so that its command is not truncated.
 const MAX_PORTS: usize = 8;
+/// Maximum number of published ports that a chain is reported to block. Each has its own finding, so
+/// that its command opens nothing else.
+const MAX_PUBLISHED_PORTS: usize = 24;
 
 /// The interface and the local address through which the host reaches a destination.
 pub(super) type Route = (String, Ipv4Addr);
@@ -77,12 +80,11 @@ impl Diagnosis<'_> {
                 Tool::Firewalld
             } else if ufw_chain.is_some_and(|chain| !chain.rules.is_empty()) {
                 Tool::Ufw
-            } else if table.variant.is_legacy {
-                Tool::Iptables("iptables-legacy")
             } else {
-                Tool::Iptables("iptables")
+                Tool::Iptables(table.variant.program())
             };
             findings.extend(self.closed_ports(tool, &table.rules, "INPUT"));
+            findings.extend(self.closed_published_ports(tool, &table.rules, "INPUT"));
         }
 
         for table in &survey.nftables {
@@ -99,6 +101,7 @@ impl Diagnosis<'_> {
 
                 if chain.hook == "input" && chain.family != "ip6" {
                     findings.extend(self.closed_ports(tool, &table.rules, &chain.name));
+                    findings.extend(self.closed_published_ports(tool, &table.rules, &chain.name));
                     findings.extend(self.blocked_mirrors(tool, &table.rules, chain));
                 }
             }
@@ -218,7 +221,7 @@ impl Diagnosis<'_> {
             let purpose = match listener.purpose {
                 Purpose::Cluster | Purpose::Vxlan => "other nodes need",
                 Purpose::Http => "the HTTP ingress needs",
-                Purpose::Published => "a service publishes with the PROXY protocol",
+                Purpose::Published | Purpose::Proxied => continue,
                 Purpose::Agent => "the agent listens on",
             };
             if let Some(block) = self.block(rules, chain, listener) {
@@ -254,9 +257,55 @@ impl Diagnosis<'_> {
         findings
     }
 
-    /// Returns how the chain blocks the listener's clients, if it does.
-    fn block(&self, rules: &Ruleset, chain: &str, listener: &Listener) -> Option<Block> {
-        // The route toward this address gives the interface on which the clients arrive.
+    /// Returns a note for each published IPv4 port that the input chain blocks, and a warning for
+    /// each that is open only because an upgrade has kept it open.
+    fn closed_published_ports(&self, tool: Tool<'_>, rules: &Ruleset, chain: &str) -> Vec<Finding> {
+        let finding = |listener: &Listener| {
+            let (device, local) = self.arrival(listener)?;
+            let packet = Packet {
+                input_device: Some(&device),
+                source: Some(EXTERNAL_CLIENT.into()),
+                destination: Some(local.into()),
+                protocol: listener.protocol,
+                port: Some(listener.ports.first),
+                ..Packet::ANY
+            };
+            let (name, open) = (tool.name(), self.open_command(tool, &device, &[listener]));
+
+            let from_anywhere = Packet { input_device: None, source: None, ..packet };
+            if listener.is_among(&self.traffic.kept_ports)
+                && rules.drops_by_default(chain, &from_anywhere)
+            {
+                return Some(HostCheck::Firewall.warning(
+                    format!("{name} does not allow {listener}, which stays open because it was published before the upgrade"),
+                    format!("to keep it open, {open}; otherwise, add a rule that denies the port by number, or that allows it for some clients"),
+                ));
+            }
+
+            // The operator may restrict a port to certain clients.
+            let is_blocked = rules.drops(chain, &packet) && !rules.opens_port(chain, &packet);
+            if !is_blocked {
+                return None;
+            }
+
+            // ufw appends a new rule, and firewalld puts its reject rules first.
+            let fix = if rules.drops_by_default(chain, &packet) {
+                format!("to open it, {open}")
+            } else {
+                format!("to open it, delete the rule that denies it, and {open}")
+            };
+            let problem = format!("{name} blocks the published port {listener}");
+            let blocked_ports = vec![listener.to_string()];
+            Some(Finding { blocked_ports, ..HostCheck::Firewall.note(problem, fix) })
+        };
+
+        let listeners = self.traffic.listeners.iter();
+        let published = listeners.filter(|listener| listener.purpose == Purpose::Published);
+        published.filter_map(finding).take(MAX_PUBLISHED_PORTS).collect()
+    }
+
+    /// Returns the interface and the address at which the listener's IPv4 clients arrive.
+    fn arrival(&self, listener: &Listener) -> Option<Route> {
         let toward = if listener.is_for_peers() {
             *self.traffic.peers.first()?
         } else {
@@ -268,8 +317,12 @@ impl Diagnosis<'_> {
         };
         let route =
             (self.route_to)(toward).or_else(|| (self.route_to)(*self.traffic.peers.first()?));
-        let (device, local) = route.unwrap_or((String::new(), EXTERNAL_CLIENT));
+        Some(route.unwrap_or((String::new(), EXTERNAL_CLIENT)))
+    }
 
+    /// Returns how the chain blocks the listener's clients, if it does.
+    fn block(&self, rules: &Ruleset, chain: &str, listener: &Listener) -> Option<Block> {
+        let (device, local) = self.arrival(listener)?;
         let from = |source: Ipv4Addr| Packet {
             input_device: Some(&device),
             source: Some(source.into()),
@@ -323,6 +376,19 @@ impl Diagnosis<'_> {
                 let zone = self.zones.of_interface(device).map(|zone| format!("--zone={zone} "));
                 let ports = per_listener(&|listener| format!("--add-port={listener}")).join(" ");
                 firewall_cmd(&(zone.unwrap_or_default() + &ports))
+            }
+            // ufw has no notation for SCTP.
+            Tool::Ufw if listeners.iter().any(|listener| listener.protocol == Protocol::Sctp) => {
+                let rules = per_listener(&|Listener { protocol, ports, .. }| {
+                    format!(
+                        "-A ufw-before-input -p {protocol} --dport {} -j ACCEPT",
+                        ports.iptables()
+                    )
+                });
+                format!(
+                    "add \"{}\" to /etc/ufw/before.rules, and run `ufw reload`",
+                    rules.join("\", \"")
+                )
             }
             Tool::Ufw => {
                 let commands = per_listener(&|listener| {

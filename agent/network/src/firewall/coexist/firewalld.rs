@@ -1,8 +1,9 @@
 //! Registers the engine with firewalld.
 //!
 //! The engine's interfaces join the zone `trusted`. A new zone would need a reload, which discards
-//! the operator's runtime rules. Ports that a proxy serves for containers are opened with rich
-//! rules. Their priority identifies them as this instance's, and puts them after the operator's.
+//! the operator's runtime rules. The ports of the HTTP ingress are opened with rich rules, and
+//! so are the proxy's ports that an upgrade has kept open. The priority of these rules identifies
+//! them as this instance's, and puts them after the operator's.
 
 use std::collections::BTreeSet;
 
@@ -122,13 +123,11 @@ impl Zones {
             let is_port_rule = rule.starts_with(&prefix) && rule.ends_with(" accept");
             overlay_rules.contains(rule) || rule.starts_with(&mirror_prefix) || is_port_rule
         };
-        let is_opened =
-            |listener: &&Listener| matches!(listener.purpose, Purpose::Http | Purpose::Published);
 
         for zone in &self.0 {
             let mut wanted = BTreeSet::new();
             if zone.filters_clients() {
-                let opened = traffic.listeners.iter().filter(is_opened);
+                let opened = traffic.listeners.iter().filter(|port| is_opened(traffic, port));
                 wanted.extend(opened.map(|listener| rich_rule(&prefix, listener)));
             } else if zone.name == TRUSTED_ZONE && !zone.is_default && !traffic.families.is_empty()
             {
@@ -146,6 +145,17 @@ impl Zones {
         }
         calls
     }
+}
+
+fn is_opened(traffic: &Traffic, listener: &Listener) -> bool {
+    listener.purpose == Purpose::Http
+        || (listener.purpose == Purpose::Proxied && listener.is_among(&traffic.kept_ports))
+}
+
+/// Returns `traffic` without the ports that are left to the operator.
+pub(super) fn relevant(traffic: &Traffic) -> Traffic {
+    let opened = traffic.listeners.iter().filter(|listener| is_opened(traffic, listener));
+    Traffic { listeners: opened.copied().collect(), published: Vec::new(), ..traffic.clone() }
 }
 
 /// Reconciles the permanent configuration, so that a reload interrupts no traffic.

@@ -3,8 +3,8 @@
 use super::ruleset::{Condition, Field, Rule, Ruleset, Verdict};
 
 /// Match modules that have no effect other than that of their options.
-const KNOWN_MODULES: [&str; 7] =
-    ["comment", "conntrack", "multiport", "sctp", "state", "tcp", "udp"];
+const KNOWN_MODULES: [&str; 8] =
+    ["addrtype", "comment", "conntrack", "multiport", "sctp", "state", "tcp", "udp"];
 
 pub(super) fn parse(listing: &str) -> Ruleset {
     let mut ruleset = Ruleset::default();
@@ -24,7 +24,7 @@ pub(super) fn parse(listing: &str) -> Ruleset {
 }
 
 /// Splits a line at the spaces outside of quotes.
-fn words(line: &str) -> Vec<&str> {
+pub(super) fn words(line: &str) -> Vec<&str> {
     let mut is_quoted = false;
     let mut is_escaped = false;
     let is_separator = |character: char| {
@@ -48,6 +48,8 @@ fn rule(words: &[&str]) -> Option<Rule> {
             "-j" | "-g" => return Some(Rule { conditions, verdict: verdict(option, value) }),
             "-m" if KNOWN_MODULES.contains(&value) => continue,
             "--comment" => continue,
+            // Only input chains are evaluated, whose packets have a local destination.
+            "--dst-type" if value == "LOCAL" && !is_negated => continue,
             "-i" => (Field::InputDevice, value.replace('+', "*")),
             "-o" => (Field::OutputDevice, value.replace('+', "*")),
             "-s" => (Field::Source, value.to_owned()),

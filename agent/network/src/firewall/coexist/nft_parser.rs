@@ -54,6 +54,23 @@ pub(super) fn parse(listing: &str) -> Ruleset {
     ruleset
 }
 
+/// Returns the names of the sets of ports in a table's listing.
+pub(super) fn port_sets(listing: &str) -> Vec<String> {
+    let listing: Value = serde_json::from_str(listing).unwrap_or_default();
+    let sets = items(&listing["nftables"]).iter().map(|item| &item["set"]);
+    let sets = sets.filter(|set| set["type"] == "inet_service");
+    sets.filter_map(|set| Some(set["name"].as_str()?.to_owned())).collect()
+}
+
+/// Replaces the references to a named set in a table's listing with the set's elements.
+pub(super) fn inline_set(listing: &str, set_listing: &str) -> Option<String> {
+    let set_listing: Value = serde_json::from_str(set_listing).ok()?;
+    let set = items(&set_listing["nftables"]).iter().find_map(|item| item.get("set"))?;
+    let elements = set.get("elem").map_or_else(|| "[]".to_owned(), Value::to_string);
+    let reference = format!("\"@{}\"", set["name"].as_str()?);
+    Some(listing.replace(&reference, &format!("{{\"set\": {elements}}}")))
+}
+
 /// Returns the elements of an array or an anonymous set, or else the value itself.
 fn items(value: &Value) -> &[Value] {
     let value = value.get("set").unwrap_or(value);

@@ -11,6 +11,9 @@ use ipnet::IpNet;
 use crate::model::desired::Protocol;
 use crate::model::firewall::Family;
 
+/// Prefix of the iptables chains of every instance of the engine.
+pub(super) const ENGINE_PREFIX: &str = "SHOAL";
+
 /// The chains of one table, by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Ruleset(pub(super) BTreeMap<String, Chain>);
@@ -113,6 +116,89 @@ impl Ruleset {
         self.traverse(chain, &packet, needs_port) == Outcome::Accepted
     }
 
+    /// Returns whether the base chain may drop the packet through its policy, or through a rule that
+    /// names neither the port nor the source. Rules with unknown matches are skipped.
+    pub(super) fn drops_by_default(&self, chain: &str, packet: &Packet<'_>) -> bool {
+        let has_drop_policy = || self.0.get(chain).is_some_and(|chain| chain.has_drop_policy);
+        let is_explicit = false;
+        self.find_default_drop(chain, packet, is_explicit).unwrap_or_else(has_drop_policy)
+    }
+
+    /// Traverses a chain for [`Self::drops_by_default`]. Returns `None` if the packet may return.
+    fn find_default_drop(
+        &self,
+        chain: &str,
+        packet: &Packet<'_>,
+        is_explicit: bool,
+    ) -> Option<bool> {
+        let rules = self.operator_rules(chain);
+        for (index, rule) in rules.iter().enumerate() {
+            let is_skipped = |condition: &Condition| {
+                condition.field == Field::Unknown || condition.matches(packet) == Some(false)
+            };
+            if rule.conditions.iter().any(is_skipped) {
+                continue;
+            }
+            let is_certain = rule.conditions.iter().all(|test| test.matches(packet).is_some());
+            let is_zone_default = is_zone_dispatch(chain)
+                && !rules[..index].last().is_some_and(Rule::enters_blocklist);
+            let is_explicit = is_explicit || rule.names(Field::Port) || rule.enters_blocklist();
+
+            let result = match &rule.verdict {
+                Verdict::Accept => Some(false),
+                Verdict::Drop => {
+                    Some(!is_explicit && (is_zone_default || !rule.names(Field::Source)))
+                }
+                Verdict::Return => None,
+                Verdict::Jump(target) | Verdict::Goto(target) => {
+                    self.find_default_drop(target, packet, is_explicit && !is_policy_chain(target))
+                }
+            };
+            let continues = result.is_none() && matches!(rule.verdict, Verdict::Jump(_));
+            if result == Some(true) || (is_certain && !continues) {
+                return result;
+            }
+        }
+        None
+    }
+
+    /// Counts the rules in `chain` and its targets that name the packet's port and accept it.
+    pub(super) fn count_port_rules(&self, chain: &str, packet: &Packet<'_>) -> usize {
+        let may_match = |rule: &&Rule| {
+            rule.conditions.iter().all(|condition| condition.matches(packet) != Some(false))
+        };
+        let count = |rule: &Rule| match &rule.verdict {
+            Verdict::Accept => usize::from(rule.names(Field::Port)),
+            Verdict::Jump(target) | Verdict::Goto(target) => self.count_port_rules(target, packet),
+            Verdict::Drop | Verdict::Return => 0,
+        };
+        self.operator_rules(chain).iter().filter(may_match).map(count).sum()
+    }
+
+    /// Counts the operator's rules in the chains that `chain` leads to. A drop policy counts as one.
+    pub(super) fn count_rules(&self, chain: &str) -> usize {
+        let mut count = usize::from(self.0.get(chain).is_some_and(|chain| chain.has_drop_policy));
+        let (mut pending, mut seen) = (vec![chain], BTreeSet::new());
+        while let Some(chain) = pending.pop() {
+            for rule in self.operator_rules(chain) {
+                if let Verdict::Jump(target) | Verdict::Goto(target) = &rule.verdict {
+                    if target.starts_with(ENGINE_PREFIX) {
+                        continue;
+                    }
+                    pending.extend(seen.insert(target).then_some(target.as_str()));
+                }
+                count += 1;
+            }
+        }
+        count
+    }
+
+    /// Returns the rules of a chain, unless it is where firewalld puts the engine's rich rules.
+    fn operator_rules(&self, chain: &str) -> &[Rule] {
+        let is_engines = chain.contains("IN_") && chain.ends_with("_post");
+        self.0.get(chain).filter(|_| !is_engines).map_or(&[], |chain| &chain.rules)
+    }
+
     /// Returns the values of `field` that rules single out for anything but dropping.
     pub(super) fn favored(&self, field: Field) -> BTreeSet<&str> {
         let rules = self.0.values().flat_map(|chain| &chain.rules);
@@ -165,6 +251,36 @@ impl Ruleset {
         }
         Outcome::Returned
     }
+}
+
+impl Rule {
+    /// Returns whether the rule sends certain sources to one of firewalld's blocklists.
+    fn enters_blocklist(&self) -> bool {
+        let (Verdict::Jump(target) | Verdict::Goto(target)) = &self.verdict else { return false };
+        self.names(Field::Source) && is_blocklist_zone(target)
+    }
+
+    /// Returns whether the rule applies only to the values of `field` that it lists.
+    fn names(&self, field: Field) -> bool {
+        self.conditions.iter().any(|condition| condition.field == field && !condition.is_negated)
+    }
+}
+
+/// Returns whether the chain stands for ufw's default policy. ufw sends the ports of SMB and DHCP
+/// there by number, only to keep them out of its log (after.rules).
+pub(super) fn is_policy_chain(chain: &str) -> bool {
+    chain.ends_with("-skip-to-policy-input")
+}
+
+/// Returns whether the chain selects a zone of firewalld 2. It also has each zone's default verdict,
+/// which names the zone's sources without being a rule against them.
+pub(super) fn is_zone_dispatch(chain: &str) -> bool {
+    chain.ends_with("INPUT_POLICIES")
+}
+
+/// Returns whether the chain belongs to firewalld's zone `drop` or `block`.
+pub(super) fn is_blocklist_zone(chain: &str) -> bool {
+    chain.ends_with("IN_drop") || chain.ends_with("IN_block")
 }
 
 impl Condition {

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use super::iptables_parser;
 use super::nft_parser::{self, BaseChain};
-use super::ruleset::Ruleset;
+use super::ruleset::{Packet, Ruleset};
 use crate::error::NetworkError;
 use crate::firewall::{iptables, nft};
 use crate::model::firewall::Family;
@@ -13,21 +13,24 @@ use crate::model::firewall::Family;
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 
 /// The filter rules of other programs.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Survey {
     pub(super) nftables: Vec<NftTable>,
     pub(super) iptables: Vec<FilterTable>,
+    /// The output of `nft list chains`.
+    pub(super) chain_listing: String,
+    pub(super) lacks_nft: bool,
 }
 
 /// An nftables table with its input and forward chains.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct NftTable {
     pub(super) chains: Vec<BaseChain>,
     pub(super) rules: Ruleset,
 }
 
 /// The `filter` table of iptables.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct FilterTable {
     pub(super) variant: Variant,
     pub(super) listing: String,
@@ -35,7 +38,7 @@ pub(super) struct FilterTable {
 }
 
 /// One of the four sets of iptables rules that a host can have.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Variant {
     pub(super) family: Family,
     pub(super) is_legacy: bool,
@@ -46,10 +49,11 @@ impl Survey {
     pub(super) async fn take() -> Self {
         let listing = nft::list_chains().await;
         let lacks_nft = listing.is_err();
-        let mut chains = nft_parser::base_chains(&listing.unwrap_or_default());
+        let chain_listing = listing.unwrap_or_default();
+        let mut survey = Self { chain_listing, lacks_nft, ..Self::default() };
+        let mut chains = nft_parser::base_chains(&survey.chain_listing);
         chains.retain(is_relevant);
 
-        let mut survey = Self::default();
         for family in FAMILIES {
             let is_filter = |chain: &BaseChain| {
                 chain.family == family.expand("FAMILY")
@@ -70,7 +74,11 @@ impl Survey {
             tables.entry((chain.family.clone(), chain.table.clone())).or_default().push(chain);
         }
         for ((family, table), chains) in tables {
-            let listing = nft::list_table(&family, &table).await.unwrap_or_default();
+            let mut listing = nft::list_table(&family, &table).await.unwrap_or_default();
+            for set in nft_parser::port_sets(&listing) {
+                let elements = nft::list_set(&family, &table, &set).await.unwrap_or_default();
+                listing = nft_parser::inline_set(&listing, &elements).unwrap_or(listing);
+            }
             survey.nftables.push(NftTable { chains, rules: nft_parser::parse(&listing) });
         }
         survey.with_legacy_rules().await
@@ -86,6 +94,41 @@ impl Survey {
         }
         self.iptables.sort_by_key(|table| (table.variant.family, !table.variant.is_legacy));
         self
+    }
+
+    /// Returns the input chains that packets of `family` traverse, each with its table.
+    pub(super) fn input_chains(&self, family: Family) -> impl Iterator<Item = (&Ruleset, &str)> {
+        let iptables = self.iptables.iter().filter(move |table| table.variant.family == family);
+        let nftables = self.nftables.iter().flat_map(move |table| {
+            let chains = table.chains.iter().filter(move |chain| {
+                let sees_family = chain.family == "inet" || chain.family == family.expand("FAMILY");
+                chain.hook == "input" && sees_family
+            });
+            chains.map(|chain| (&table.rules, chain.name.as_str()))
+        });
+        iptables.map(|table| (&table.rules, "INPUT")).chain(nftables)
+    }
+
+    /// Counts the rules that input of either family can pass.
+    pub(super) fn count_input_rules(&self) -> usize {
+        let chains = FAMILIES.into_iter().flat_map(|family| self.input_chains(family));
+        chains.map(|(rules, chain)| rules.count_rules(chain)).sum()
+    }
+
+    /// Returns whether the host has an input chain with a policy or rules of its own.
+    pub(super) fn may_drop_input(&self) -> bool {
+        let has_rules = |table: &FilterTable| {
+            let is_foreign =
+                |line: &str| line.starts_with("-A INPUT ") && !line.contains("-j SHOAL");
+            table.listing.lines().any(|line| line.starts_with(":INPUT DROP") || is_foreign(line))
+        };
+        let mut chains = self.nftables.iter().flat_map(|table| &table.chains);
+        self.iptables.iter().any(has_rules) || chains.any(|chain| chain.hook == "input")
+    }
+
+    /// Returns whether any input chain [drops the packet by default](Ruleset::drops_by_default).
+    pub(super) fn drops_by_default(&self, packet: &Packet<'_>) -> bool {
+        self.input_chains(packet.family).any(|(rules, chain)| rules.drops_by_default(chain, packet))
     }
 
     /// Returns firewalld's rules, if it manages this network namespace.
@@ -127,7 +170,7 @@ pub(super) fn has_legacy_rules() -> bool {
 }
 
 /// Returns whether a legacy table exists. Reads /proc because running iptables would create it.
-fn has_legacy_table(family: Family, table: &str) -> bool {
+pub(super) fn has_legacy_table(family: Family, table: &str) -> bool {
     let file = family.expand("/proc/thread-self/net/FAMILY_tables_names");
     fs::read_to_string(file).unwrap_or_default().lines().any(|name| name == table)
 }
@@ -163,6 +206,23 @@ pub(super) fn translates_addresses(listing: &str) -> bool {
 }
 
 impl Variant {
+    pub(super) const ALL: [Self; 4] = [
+        Self { family: Family::V4, is_legacy: false },
+        Self { family: Family::V4, is_legacy: true },
+        Self { family: Family::V6, is_legacy: false },
+        Self { family: Family::V6, is_legacy: true },
+    ];
+
+    /// Returns the program with which the operator changes these rules.
+    pub(super) fn program(self) -> &'static str {
+        match (self.family, self.is_legacy) {
+            (Family::V4, false) => "iptables",
+            (Family::V4, true) => "iptables-legacy",
+            (Family::V6, false) => "ip6tables",
+            (Family::V6, true) => "ip6tables-legacy",
+        }
+    }
+
     async fn filter_table(self) -> Option<FilterTable> {
         let listing = self.save("filter").await.ok()?;
         let rules = iptables_parser::parse(&listing);
@@ -170,7 +230,7 @@ impl Variant {
         (!rules.0.is_empty()).then_some(FilterTable { variant: self, listing, rules })
     }
 
-    async fn save(self, table: &str) -> Result<String, NetworkError> {
+    pub(super) async fn save(self, table: &str) -> Result<String, NetworkError> {
         let programs = match self.family {
             Family::V4 => ["iptables-nft-save", "iptables-legacy-save", "iptables-save"],
             Family::V6 => ["ip6tables-nft-save", "ip6tables-legacy-save", "ip6tables-save"],

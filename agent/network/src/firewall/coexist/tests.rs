@@ -30,17 +30,21 @@ fn traffic() -> Traffic {
     Traffic { families, peers, listeners: listeners.into_iter().collect(), ..Traffic::default() }
 }
 
-fn findings(survey: &Survey) -> Vec<Finding> {
+fn findings(survey: &Survey, traffic: &Traffic) -> Vec<Finding> {
     let route_to = |_| Some(("eth0".to_owned(), [192, 0, 2, 1].into()));
     let (names, zones) = (&InstanceNames::new(""), &Zones::default());
-    Diagnosis { names, traffic: &traffic(), zones, route_to }.findings(survey)
+    Diagnosis { names, traffic, zones, route_to }.findings(survey)
 }
 
-fn ufw_findings(rule: &str) -> Vec<Finding> {
+fn ufw(rule: &str) -> Survey {
     let listing = format!("{UFW}-A user {rule}\n");
     let variant = Variant { family: Family::V4, is_legacy: false };
     let table = FilterTable { variant, rules: iptables_parser::parse(&listing), listing };
-    findings(&Survey { iptables: vec![table], ..Survey::default() })
+    Survey { iptables: vec![table], ..Survey::default() }
+}
+
+fn ufw_findings(rule: &str) -> Vec<Finding> {
+    findings(&ufw(rule), &traffic())
 }
 
 fn blocked(findings: Vec<Finding>) -> String {
@@ -70,6 +74,33 @@ fn iptables_port_is_reported_only_if_certainly_blocked() {
     }
 }
 
+#[test]
+fn closed_published_port_is_reported_with_a_fix_that_opens_it() {
+    let port = Listener::new(Purpose::Published, Protocol::Tcp, 5432);
+    let new = Traffic { listeners: [port].into_iter().collect(), ..Traffic::default() };
+    let kept = Traffic { kept_ports: vec![port], ..new.clone() };
+    let (deny, allow) =
+        ("-p tcp --dport 5432 -j DROP", "-s 10.0.0.7 -p tcp --dport 5432 -j ACCEPT");
+    for (traffic, rule, expected) in [
+        (&new, "", Some("to open it, run `ufw allow 5432/tcp`")),
+        (&new, "-s 192.0.2.2 -j ACCEPT", Some("to open it, run `ufw allow 5432/tcp`")),
+        (&new, deny, Some("to open it, delete the rule that denies it, and run")),
+        (&new, allow, None),
+        (&kept, "", Some("to keep it open, run `ufw allow 5432/tcp`")),
+        (&kept, allow, Some("to keep it open")),
+        (&kept, deny, Some("to open it, delete the rule")),
+        (&kept, "-p tcp --dport 5432 -j ACCEPT", None),
+    ] {
+        match (&findings(&ufw(rule), traffic)[..], expected) {
+            ([], None) => {}
+            ([finding], Some(fix)) if finding.fix.starts_with(fix) => {
+                assert_eq!(is_note(finding), fix.starts_with("to open"), "{rule}");
+            }
+            (found, _) => panic!("{rule}: expected {expected:?}, found {found:?}"),
+        }
+    }
+}
+
 /// Returns the findings for an nftables chain with one rule and then a catch-all reject rule.
 fn nft_findings(hook: &str, rule: &Value) -> Vec<Finding> {
     let chains = format!("table inet site {{\nchain main {{\ntype filter hook {hook} priority 0;");
@@ -80,7 +111,7 @@ fn nft_findings(hook: &str, rule: &Value) -> Vec<Finding> {
     ]});
     let rules = nft_parser::parse(&listing.to_string());
     let table = NftTable { chains: nft_parser::base_chains(&chains), rules };
-    findings(&Survey { nftables: vec![table], ..Survey::default() })
+    findings(&Survey { nftables: vec![table], ..Survey::default() }, &traffic())
 }
 
 #[test]

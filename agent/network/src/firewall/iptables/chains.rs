@@ -73,6 +73,12 @@ impl Chains {
         format!("{}-{name}", self.prefix)
     }
 
+    /// Returns the prefix of the chains that copy the host's input rules. The backend does not own
+    /// them.
+    pub(crate) fn copy_prefix(&self) -> String {
+        format!("{}.", self.prefix)
+    }
+
     /// Returns a fixed-length chain name derived from a hash of `key`.
     pub(super) fn hashed(&self, key: &str) -> String {
         self.named(&hex(key)[..DIGITS])

@@ -120,7 +120,10 @@ impl Nft {
     }
 
     /// Reloads the tables if they differ from the applied models. Returns whether it did.
-    pub(crate) async fn restore(&mut self) -> Result<bool, NetworkError> {
+    pub(crate) async fn restore(
+        &mut self,
+        prepare: impl Future<Output = ()>,
+    ) -> Result<bool, NetworkError> {
         if self.views.is_empty() {
             return Ok(false);
         }
@@ -129,6 +132,7 @@ impl Nft {
             return Ok(false);
         }
         self.rules = None;
+        prepare.await;
         self.load(self.views.clone()).await.map(|()| true)
     }
 }

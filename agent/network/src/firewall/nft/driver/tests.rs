@@ -117,7 +117,7 @@ async fn netlink_and_nft_load_the_same_rules() {
         assert_eq!(nft.connection.foreign_generation(), generation);
         assert_same_as_script(&nft, &nft.rules.as_ref().unwrap().script()).await;
         nft.drift.resume();
-        assert!(!nft.restore().await.unwrap(), "another table is not drift");
+        assert!(!nft.restore(async {}).await.unwrap(), "another table is not drift");
     }
     assert_same_as_script(&nft, &run(&["list", "ruleset"], "").await.unwrap()).await;
 }
@@ -143,7 +143,10 @@ async fn restart_refills_the_tables() {
         nft.apply(&states.advance()).await.unwrap();
         assert_eq!(table_handles().await, handles);
         assert_same_as_script(&nft, &nft.rules.as_ref().unwrap().script()).await;
-        assert!(!nft.restore().await.unwrap(), "the refilled tables should be the baseline");
+        assert!(
+            !nft.restore(async {}).await.unwrap(),
+            "the refilled tables should be the baseline"
+        );
     }
 }
 
@@ -177,8 +180,8 @@ async fn repairs_external_changes() {
         apply(damage).await.unwrap();
         // The engine's own transaction must not hide the damage.
         nft.update(&states.advance());
-        assert!(nft.restore().await.unwrap(), "{damage}");
-        assert!(!nft.restore().await.unwrap(), "{damage}");
+        assert!(nft.restore(async {}).await.unwrap(), "{damage}");
+        assert!(!nft.restore(async {}).await.unwrap(), "{damage}");
     }
     apply("flush ruleset").await.unwrap();
     nft.apply(&states.advance()).await.unwrap();
