@@ -33,7 +33,8 @@ use shoal_proto::v1::{RenderTemplateRequest, RenderTemplateResponse, TemplateEnt
 pub const MAX_FILE_BYTES: u64 = 512 << 10;
 /// The `.env` variable that keeps `ctl` from taking a project's variables from the shell.
 pub const IGNORE_SHELL_VARIABLE: &str = "SHOAL_IGNORE_SHELL";
-/// The `.env` variable with the default of `ctl stack deploy --resolve-image`.
+/// The variable with the default of `ctl stack deploy --resolve-image`, which also applies to uploads
+/// and Git syncs.
 pub const RESOLVE_IMAGE_VARIABLE: &str = "SHOAL_RESOLVE_IMAGE";
 
 /// The name, the value and the comment of each setting that ends a project's `.env`.

@@ -2,15 +2,18 @@
 //! `app.yml:7:5: services.web: …`, followed by the source line.
 
 pub(crate) mod group;
+mod redact;
 
 use std::collections::BTreeSet;
 
 use shoal_proto::text::diagnostic::MAX_DIAGNOSTICS;
 pub use shoal_proto::text::diagnostic::{Diagnostic, Errors, MissingInput};
 
-use crate::SourceFile;
+use self::redact::Secrets;
 use crate::dotenv::UnsetVariable;
+use crate::environment::Variables;
 use crate::syntax_tree::SourceLocation;
+use crate::{SourceFile, text};
 
 /// Maximum number of values in a project after expanding aliases, ranges, variables and `extends`.
 /// Prevents "billion laughs" attacks.
@@ -34,13 +37,22 @@ pub(crate) struct Log {
     missing: Vec<MissingInput>,
     /// Errors and warnings already reported, for deduplication.
     reported: BTreeSet<(SourceLocation, String)>,
+    secrets: Secrets,
 }
 
 impl Log {
+    /// Keeps the values of the secrets among `variables` out of the messages.
+    pub(crate) fn hide_secrets(&mut self, variables: &Variables) {
+        self.secrets = Secrets::of(variables);
+    }
+
     /// Registers a source file and returns the index that source locations use to refer to it.
     pub(crate) fn add_file(&mut self, file: SourceFile) -> u32 {
-        let breaks = file.text.match_indices('\n').map(|(index, _)| index + 1);
-        self.lines.push(std::iter::once(0).chain(breaks).collect());
+        let ends = text::lines(&file.text).scan(0, |end, line| {
+            *end += line.len();
+            Some(*end)
+        });
+        self.lines.push(std::iter::once(0).chain(ends).collect());
         self.files.push(file);
         u32::try_from(self.files.len() - 1).unwrap_or(u32::MAX)
     }
@@ -72,7 +84,8 @@ impl Log {
             let index = location.line.saturating_sub(1) as usize;
             let end = starts.get(index + 1).copied().unwrap_or(file.text.len());
             let line = file.text.get(*starts.get(index)?..end)?;
-            (line.len() <= MAX_LINE_LEN).then(|| line.trim_end_matches(['\n', '\r']))
+            let is_shown = line.len() <= MAX_LINE_LEN && !redact::assigns_secret(line);
+            is_shown.then(|| line.trim_end_matches(text::LINE_BREAKS))
         });
         Diagnostic {
             file: file.map(|file| file.path.clone()).unwrap_or_default(),
@@ -87,14 +100,14 @@ impl Log {
         if self.is_full() {
             return;
         }
-        let message = truncate(message.into());
+        let message = truncate(self.secrets.mask(message.into()));
         if self.reported.insert((location, message.clone())) {
             self.errors.push((location, message));
         }
     }
 
     pub(crate) fn warn(&mut self, location: SourceLocation, message: impl Into<String>) {
-        let message = truncate(message.into());
+        let message = truncate(self.secrets.mask(message.into()));
         if self.reported.insert((location, message.clone())) {
             self.warnings.push((location, message));
         }

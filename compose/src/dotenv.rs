@@ -1,5 +1,7 @@
 //! Parses `.env` files (Compose Specification, "Env_file format"): `NAME=VALUE` lines with quoting
 //! and interpolation. A bare name inherits its value from the environment.
+//!
+//! Any line may be part of a password or a key, so errors and warnings quote only valid names.
 
 mod edit;
 
@@ -11,6 +13,7 @@ pub use self::edit::{Entry, assign, entries};
 use crate::diagnostic::{Diagnostic, MissingInput, group};
 pub use crate::interpolate::InterpolationError;
 use crate::interpolate::substitute;
+use crate::text::{LINE_BREAKS, describe_invisible, is_invisible, line_after, lines};
 
 /// Maximum total size in bytes of a file's values. Values can reference each other and grow
 /// exponentially.
@@ -42,9 +45,18 @@ impl DotenvError {
 /// An invalid entry in an env file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
-    /// The variable name is malformed.
-    #[error("invalid variable name {0:?}: expected NAME=VALUE")]
-    Name(String),
+    /// The line is neither an assignment nor a bare name.
+    #[error("expected NAME=VALUE; put quotes around a value that has several lines")]
+    Name,
+    /// The name in a file without quoting is empty or has a space.
+    #[error(
+        "expected NAME=VALUE without a space before \"=\"; this format has neither \"export\" nor \
+         values with several lines"
+    )]
+    RawName,
+    /// The name contains a character that editors do not show.
+    #[error("the name contains {}", describe_invisible(*.0))]
+    Invisible(char),
     /// The value of the named variable has no closing quote.
     #[error("{0:?}: unterminated quote")]
     UnterminatedQuote(String),
@@ -69,7 +81,7 @@ pub struct UnsetVariable {
     pub line: u32,
     /// Column at which the first affected assignment starts, in characters (1-based).
     pub column: u32,
-    /// Warning text. It names the assigned and the unset variables, but never includes a value.
+    /// Warning text. It names the assigned variables, and the unset variables that are in braces.
     pub message: String,
 }
 
@@ -115,7 +127,6 @@ pub(crate) fn parse_counted(
     lookup: &dyn Fn(&str) -> Option<String>,
     copied: &Cell<usize>,
 ) -> Result<Option<UnsetVariable>, DotenvError> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut rest = text;
     let mut total = 0;
     let mut unset_references = Vec::new();
@@ -124,14 +135,14 @@ pub(crate) fn parse_counted(
         rest = rest.trim_start();
         let before = &text[..text.len() - rest.len()];
         if let Some(comment) = rest.strip_prefix('#') {
-            rest = comment.split_once('\n').map_or("", |(_, after)| after);
+            rest = split_line(comment).1;
             continue;
         }
         if rest.is_empty() {
             return Ok(unset_warning(&unset_references));
         }
 
-        let line_error = |source| DotenvError { line: before.matches('\n').count() + 1, source };
+        let line_error = |source| DotenvError { line: line_after(before), source };
         if copied.get() > MAX_TOTAL_BYTES {
             return Err(line_error(EntryError::TooLarge));
         }
@@ -141,7 +152,7 @@ pub(crate) fn parse_counted(
             // A bare name takes its value from `lookup`, and is skipped if it has none.
             variables
                 .extend(count_copy(copied, lookup(name)).map(|value| (name.to_owned(), value)));
-            rest = rest.split_once('\n').map_or("", |(_, after)| after);
+            rest = split_line(rest).1;
             continue;
         };
 
@@ -157,12 +168,19 @@ pub(crate) fn parse_counted(
                     count_copy(copied, lookup(name).or_else(|| variables.get(name).cloned()))
                 };
                 let mut unset = Vec::new();
-                let value = substitute(&value, &known, &mut unset).map_err(interpolation_error)?;
+                let replaced =
+                    substitute(&value, &known, &mut unset).map_err(interpolation_error)?;
                 unset.sort();
                 unset.dedup();
                 unset.truncate(MAX_UNSET_REFERENCES - unset_references.len());
-                unset_references.extend(unset.into_iter().map(|unset| (before, name, unset)));
-                value
+
+                // The text after a `$` without a brace is often the rest of a password.
+                let has_only_braces = value.split('$').skip(1).all(|rest| rest.starts_with('{'));
+                for unset in unset {
+                    let unset = has_only_braces.then_some(unset);
+                    unset_references.push(UnsetReference { before, name, unset });
+                }
+                replaced
             }
         };
 
@@ -177,20 +195,74 @@ pub(crate) fn parse_counted(
     }
 }
 
-/// Builds the warning for references to unset variables. Each is given as the text before the
-/// assignment, the assigned name and the unset name.
-fn unset_warning(unset_references: &[(&str, &str, String)]) -> Option<UnsetVariable> {
-    let (before, ..) = unset_references.first()?;
-    let one_based = |count: usize| u32::try_from(count + 1).unwrap_or(u32::MAX);
-    let same_line = before.rsplit('\n').next().unwrap_or_default();
-    let assigned = group::list(unset_references.iter().map(|(_, name, _)| *name));
-    let unset: Vec<&str> = unset_references.iter().map(|(.., unset)| unset.as_str()).collect();
-    let message = format!("{assigned}: {}", group::unset_variables(&unset));
+/// Splits `text` at its first line break.
+fn split_line(text: &str) -> (&str, &str) {
+    text.split_once(LINE_BREAKS).unwrap_or((text, ""))
+}
+
+/// A reference to an unset variable.
+struct UnsetReference<'a> {
+    /// The text before the assignment.
+    before: &'a str,
+    /// The assigned variable.
+    name: &'a str,
+    /// The unset variable, if its name may be shown.
+    unset: Option<String>,
+}
+
+/// Builds one warning for all `references`.
+fn unset_warning(references: &[UnsetReference<'_>]) -> Option<UnsetVariable> {
+    let before = references.first()?.before;
+    let assigned = group::list(references.iter().map(|reference| reference.name));
+    let unset: Option<Vec<&str>> =
+        references.iter().map(|reference| reference.unset.as_deref()).collect();
+    let problem = match unset {
+        Some(names) => group::unset_variables(&names),
+        None => "a $ starts a variable that is not set; defaulting to an empty string".to_owned(),
+    };
+
+    let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let same_line = before.rsplit(LINE_BREAKS).next().unwrap_or_default();
     Some(UnsetVariable {
-        line: one_based(before.matches('\n').count()),
-        column: one_based(same_line.chars().count()),
-        message: format!("{message} (use $$ for a literal dollar sign)"),
+        line: number(line_after(before)),
+        column: number(same_line.chars().count() + 1),
+        message: format!("{assigned}: {problem} (use $$ for a literal dollar sign)"),
     })
+}
+
+/// A line of a file that has no quoting or interpolation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RawEntry<'a> {
+    /// The line's number, starting at 1.
+    pub line: usize,
+    /// The variable's name.
+    pub name: &'a str,
+    /// The value, or `None` for a bare name.
+    pub value: Option<&'a str>,
+}
+
+/// Returns the entries of a file in the format of `docker run --env-file`, which Compose calls `raw`.
+/// An entry is an error if its name is empty or contains whitespace.
+pub fn raw_entries(text: &str) -> impl Iterator<Item = Result<RawEntry<'_>, DotenvError>> {
+    let trimmed = lines(text).map(|line| line.trim_end_matches(LINE_BREAKS).trim_start());
+    let entries = trimmed.zip(1..).filter(|(text, _)| !text.is_empty() && !text.starts_with('#'));
+    entries.map(|(text, line)| {
+        let (name, value) = match text.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (text, None),
+        };
+
+        check_visible(name).map_err(|source| DotenvError { line, source })?;
+        if name.is_empty() || name.contains(char::is_whitespace) {
+            return Err(DotenvError { line, source: EntryError::RawName });
+        }
+        Ok(RawEntry { line, name, value })
+    })
+}
+
+fn check_visible(name: &str) -> Result<(), EntryError> {
+    let invisible = name.chars().find(|character| is_invisible(*character));
+    invisible.map_or(Ok(()), |character| Err(EntryError::Invisible(character)))
 }
 
 /// Parses an env file with `format: raw`, taking values verbatim. A bare name gets its value from
@@ -205,22 +277,11 @@ pub(crate) fn parse_raw(
     lookup: &dyn Fn(&str) -> Option<String>,
     copied: &Cell<usize>,
 ) -> Result<(), DotenvError> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    for (index, line) in text.lines().enumerate() {
-        let line = line.trim_start();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-
-        let (name, value) = match line.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (line, count_copy(copied, lookup(line))),
-        };
+    for entry in raw_entries(text) {
+        let RawEntry { line, name, value } = entry?;
+        let value = value.map(str::to_owned).or_else(|| count_copy(copied, lookup(name)));
         if copied.get() > MAX_TOTAL_BYTES {
-            return Err(DotenvError { line: index + 1, source: EntryError::TooLarge });
-        }
-        if name.is_empty() || name.contains([' ', '\t']) {
-            return Err(DotenvError { line: index + 1, source: EntryError::Name(name.to_owned()) });
+            return Err(DotenvError { line, source: EntryError::TooLarge });
         }
         variables.extend(value.map(|value| (name.to_owned(), value)));
     }
@@ -233,14 +294,15 @@ fn parse_name(text: &str) -> Result<(&str, Option<&str>), EntryError> {
         Some(after) if after.starts_with([' ', '\t']) => after.trim_start_matches([' ', '\t']),
         _ => text,
     };
-    let end = text.find(['=', ':', '\n']).unwrap_or(text.len());
+    let end = text.find(['=', ':', '\n', '\r']).unwrap_or(text.len());
     let name = text[..end].trim();
     let allowed = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '-' | '[' | ']');
+    check_visible(name)?;
     if !name.chars().all(allowed) {
-        return Err(EntryError::Name(name.to_owned()));
+        return Err(EntryError::Name);
     }
     let value = text[end..].strip_prefix(['=', ':']);
-    let spaces = |c: char| c.is_whitespace() && c != '\n';
+    let spaces = |c: char| c.is_whitespace() && !LINE_BREAKS.contains(&c);
     Ok((name, value.map(|value| value.trim_start_matches(spaces))))
 }
 
@@ -256,7 +318,7 @@ enum ParsedValue {
 fn parse_value(text: &str) -> Option<(ParsedValue, &str)> {
     let mut chars = text.chars();
     let Some(quote @ ('"' | '\'')) = chars.next() else {
-        let (line, after) = text.split_once('\n').unwrap_or((text, ""));
+        let (line, after) = split_line(text);
         let value = line.split_once(" #").map_or(line, |(value, _)| value);
         return Some((ParsedValue::Template(value.trim_end().to_owned()), after));
     };
@@ -279,6 +341,9 @@ fn parse_value(text: &str) -> Option<(ParsedValue, &str)> {
                 (_, c) => inner.extend(['\\', c]),
             },
             c if c == quote => break,
+            // The value must not depend on the line breaks with which the file was saved.
+            '\r' if chars.as_str().starts_with('\n') => {}
+            '\r' => inner.push('\n'),
             c => inner.push(c),
         }
     }
@@ -311,9 +376,9 @@ mod tests {
         let shown: Vec<String> =
             unset.iter().map(|warning| warning.diagnostic(".env").to_string()).collect();
         assert_eq!(shown.len(), 1, "{shown:?}");
-        let expected = ".env:5:3: PASSWORD: the variable word1 is not set";
-        assert!(shown[0].starts_with(expected) && !shown[0].contains("secret"), "{shown:?}");
-        let many = "A=$B\nC=$D\n".repeat(50_000);
+        let expected = ".env:5:3: PASSWORD: a $ starts a variable that is not set";
+        assert!(shown[0].starts_with(expected) && !shown[0].contains("word1"), "{shown:?}");
+        let many = "A=${B}\nC=${D}\n".repeat(50_000);
         let message = super::parse(&many, &mut BTreeMap::new(), &lookup).unwrap().unwrap().message;
         assert!(message.starts_with("A, C: the variables B, D are not set"), "{message}");
     }
@@ -325,7 +390,7 @@ mod tests {
             let mut read = BTreeMap::new();
             super::parse_raw(text, &mut read, &lookup, &Default::default()).map(|()| read)
         };
-        let all = read("\u{feff}A=a # $b \n  # note\n B='c'\r\nOUTSIDE\nNOWHERE\nD=\n").unwrap();
+        let all = read("A=a # $b \r  # note\n B='c'\r\nOUTSIDE\nNOWHERE\nD=\n").unwrap();
         let values: Vec<&str> = all.values().map(String::as_str).collect();
         assert_eq!(values, ["a # $b ", "'c'", "", "out"]);
         for (text, line) in [("A=1\n=2", "line 2"), ("A B=1", "line 1")] {
@@ -340,6 +405,38 @@ mod tests {
         let values: Vec<&str> = read.values().map(String::as_str).collect();
         assert_eq!(values, ["1", "two", "a # b", "x\ny", "", "yaml"]);
         assert!(parse("no assignment").is_err());
+    }
+
+    #[test]
+    fn line_breaks_do_not_change_values_or_line_numbers() {
+        let text = "# note\nA=1\nEMPTY=\nOUTSIDE\nKEY='x\ny' # note\nB=\"$A\n\"\n";
+        let clean = parse(text).unwrap();
+        assert_eq!(clean.len(), 5);
+        for line_break in ["\r\n", "\r"] {
+            assert_eq!(parse(&text.replace('\n', line_break)).unwrap(), clean);
+            let error = parse(&format!("{text}a b").replace('\n', line_break)).unwrap_err();
+            assert!(error.starts_with("line 9: "), "{error}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_cause_but_no_part_of_a_value() {
+        for (text, cause) in [
+            (
+                "KEY=-----BEGIN KEY-----\nhush+/hush\n-----END KEY-----",
+                "line 2: expected NAME=VALUE; put quotes",
+            ),
+            ("KEY='it's hush'", "line 1: expected NAME=VALUE"),
+            ("KEY=hush${hush", "no closing }"),
+            ("KEY=${hush!}", "invalid interpolation"),
+            ("KEY=${1hush}", "invalid variable name"),
+            ("KEY=\"hush", "unterminated quote"),
+            ("KEY\u{200b}=hush", "U+200B"),
+            ("K\0E\0Y\0=\0hush", "save the file as UTF-8"),
+        ] {
+            let error = parse(text).unwrap_err();
+            assert!(error.contains(cause) && !error.contains("hush"), "{text}: {error}");
+        }
     }
 
     #[test]

@@ -16,18 +16,18 @@ pub(crate) const MAX_DEPTH: usize = 20;
 /// secret or config.
 const MAX_EXPANDED_BYTES: usize = 2 << 20;
 
-/// A value whose variables cannot be substituted.
+/// A value whose variables cannot be substituted. The value may be a password, and is not quoted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InterpolationError {
     /// The value has a `${` that is not closed.
-    #[error("{0:?}: ${{ has no closing }}; use $$ for a literal dollar sign")]
-    Unterminated(String),
+    #[error("${{ has no closing }}; use $$ for a literal dollar sign")]
+    Unterminated,
     /// The expression does not start with a variable name.
-    #[error("invalid variable name in ${{{0}}}; use $$ for a literal dollar sign")]
-    Name(String),
+    #[error("invalid variable name after ${{; use $$ for a literal dollar sign")]
+    Name,
     /// The expression has an unknown operator.
-    #[error("invalid interpolation ${{{0}}}: expected :-, -, :?, ?, :+ or + after the name")]
-    Operator(String),
+    #[error("invalid interpolation: expected :-, -, :?, ?, :+ or + after the name in ${{}}")]
+    Operator,
     /// The variable in `${NAME?message}` has no value.
     #[error(
         "the variable {name} must be set{}{message}",
@@ -150,8 +150,7 @@ impl<'a> Template<'a> {
                 out.push('$');
                 rest = after;
             } else if let Some(inner) = rest.strip_prefix('{') {
-                let end = find_closing_brace(inner)
-                    .ok_or_else(|| InterpolationError::Unterminated(text.to_owned()))?;
+                let end = find_closing_brace(inner).ok_or(InterpolationError::Unterminated)?;
                 out.push_str(&self.expand(&inner[..end])?);
                 rest = &inner[end + 1..];
             } else {
@@ -188,7 +187,7 @@ impl<'a> Template<'a> {
     fn expand(&mut self, text: &str) -> Result<String, InterpolationError> {
         let (name, operator) = text.split_at(name_length(text));
         if name.is_empty() {
-            return Err(InterpolationError::Name(text.to_owned()));
+            return Err(InterpolationError::Name);
         }
         if operator.is_empty() {
             return self.value(name);
@@ -219,7 +218,7 @@ impl<'a> Template<'a> {
                 self.required.push(InterpolationError::Required { name: name.to_owned(), message });
                 Ok(String::new())
             }
-            _ => Err(InterpolationError::Operator(text.to_owned())),
+            _ => Err(InterpolationError::Operator),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Loads compose files into a project and converts the project to a stack spec.
 //!
 //! This crate performs no I/O. File contents, the environment and the working directory are
-//! arguments, and referenced files are read through a callback.
+//! arguments, and referenced files are read through a callback. Callers get the text of every file
+//! from [`text::decode`].
 //!
 //! 1. [`yaml`] parses each file into a [`syntax_tree`] of nodes with source locations and tags.
 //! 2. [`load`] substitutes variables ([`interpolate`]), normalizes values ([`mod@normalize`])
@@ -40,6 +41,7 @@ mod short_syntax;
 mod spec;
 mod stack;
 mod syntax_tree;
+pub mod text;
 mod validate;
 mod value_error;
 mod variable;
@@ -195,6 +197,7 @@ fn resolve(
     read: ReadFile<'_>,
 ) -> Result<(Project, Vec<syntax_tree::SourceLocation>), Errors> {
     let mut loader = Loader::new(read);
+    loader.log.hide_secrets(options.environment);
     // Parse every file before checking for failures, so that all syntax errors are reported.
     let parsed: Vec<_> = files.into_iter().map(|file| loader.parse(file)).collect();
     let documents: Option<Vec<_>> = parsed.into_iter().collect();

@@ -51,8 +51,18 @@ impl Stack {
     /// Returns the short names of the services whose `restart` key has the value `policy`.
     #[must_use]
     pub fn services_with_restart(&self, policy: &str) -> Vec<&str> {
+        self.services_with("restart", policy)
+    }
+
+    /// Returns the short names of the services whose `pull_policy` key has the value `policy`.
+    #[must_use]
+    pub fn services_with_pull_policy(&self, policy: &str) -> Vec<&str> {
+        self.services_with("pull_policy", policy)
+    }
+
+    fn services_with(&self, attribute: &str, value: &str) -> Vec<&str> {
         let services = self.project.services();
-        let matching = services.filter(|(_, node)| node.text_of("restart") == Some(policy));
+        let matching = services.filter(|(_, node)| node.text_of(attribute) == Some(value));
         matching.map(|(key, _)| key.name.as_str()).collect()
     }
 

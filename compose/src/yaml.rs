@@ -1,5 +1,6 @@
 //! Parses YAML into a tree with source locations, resolving anchors, aliases and merge keys.
 
+mod invisible;
 mod tab_indent;
 
 use std::borrow::Cow;
@@ -21,13 +22,11 @@ const NO_ANCHOR: usize = 0;
 
 /// Returns the non-empty documents of a file. On a parse error, logs it and returns `None`.
 pub(crate) fn parse(file: u32, text: &str, log: &mut Log) -> Option<Vec<Node>> {
-    // Strip the byte order mark that some editors add.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let text = tab_indent::replace(text);
     // As in Docker Compose, a block scalar at the end of the file gets no implicit newline.
     let options = options! { block_scalar_eof_without_line_feed: true, emit_comments: false };
     let events = Parser::new_from_str_with_options(&text, options);
-    let mut builder = Builder { events, file, anchors: BTreeMap::new(), log };
+    let mut builder = Builder { events, text: &text, file, anchors: BTreeMap::new(), log };
 
     let mut documents = Vec::new();
     loop {
@@ -63,6 +62,7 @@ struct Anchor {
 
 struct Builder<'i, 'l> {
     events: Parser<'i, StrInput<'i>>,
+    text: &'i str,
     file: u32,
     anchors: BTreeMap<usize, Rc<Anchor>>,
     log: &'l mut Log,
@@ -79,8 +79,15 @@ impl<'i> Builder<'i, '_> {
             Ok(next) => Some(next),
             Err(error) => {
                 let mark = error.marker();
-                let location = self.location(mark.line(), mark.col());
-                self.log.error(location, format!("invalid YAML: {}", error.info()));
+                let (line, column, message) =
+                    match invisible::cause_of_error(self.text, mark.line()) {
+                        Some((line, column, found)) => (line, column, invisible::message(found)),
+                        None => {
+                            (mark.line(), mark.col(), format!("invalid YAML: {}", error.info()))
+                        }
+                    };
+                let location = self.location(line, column);
+                self.log.error(location, message);
                 None
             }
         }
@@ -109,6 +116,11 @@ impl<'i> Builder<'i, '_> {
         let (value, anchor, tag) = match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let is_quoted_or_block = style != ScalarStyle::Plain;
+                if !is_quoted_or_block && let Some(found) = invisible::in_plain_scalar(&text) {
+                    self.log.error(location, invisible::message(found));
+                    return None;
+                }
+
                 let has_text_tag =
                     is_core(tag.as_ref(), "str") || unknown_tag(tag.as_deref()).is_some();
                 let is_text = (is_quoted_or_block || has_text_tag) && !is_core(tag.as_ref(), "int");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::{parse_name, parse_value};
+use super::{parse_name, parse_value, split_line};
 
 /// An assignment or a bare name in an env file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,9 +18,9 @@ pub struct Entry<'a> {
 /// Returns the entries of an env file in order, without interpolating them.
 #[must_use]
 pub fn entries(text: &str) -> Vec<Entry<'_>> {
-    let after_line = |rest: &str| rest.find('\n').unwrap_or(rest.len());
+    let after_line = |rest: &str| split_line(rest).0.len();
     let mut found = Vec::new();
-    let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text).trim_start();
+    let mut rest = text.trim_start();
     while !rest.is_empty() {
         let start = text.len() - rest.len();
         if rest.starts_with('#') {
@@ -47,7 +47,6 @@ pub fn entries(text: &str) -> Vec<Entry<'_>> {
 /// place, and new ones come first, so that references to them find these values.
 #[must_use]
 pub fn assign(text: &str, variables: &BTreeMap<String, String>) -> String {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let entries = entries(text);
     let assigned: BTreeSet<&str> = entries.iter().map(|entry| entry.name).collect();
 

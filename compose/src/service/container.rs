@@ -113,6 +113,9 @@ pub(crate) fn words(section: &mut Section<'_>, key: &str) -> Option<Vec<String>>
     Some(node.as_list().iter().filter_map(Node::as_text).map(str::to_owned).collect())
 }
 
+/// The start of a value that SOPS has encrypted.
+const SOPS_CIPHERTEXT: &str = "ENC[AES256_GCM,data:";
+
 /// Converts `environment:` to `NAME=VALUE` strings. A bare `NAME` unsets the variable, even if the
 /// image sets it.
 pub(crate) fn environment(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
@@ -123,6 +126,13 @@ pub(crate) fn environment(section: &mut Section<'_>, log: &mut Log) -> Vec<Strin
         match value {
             _ if name.is_empty() => {
                 log.error(key.location, format!("{path}: variable name is empty"));
+            }
+            // The file's own metadata remains after stored variables have replaced its values.
+            Some(value) if value.contains(SOPS_CIPHERTEXT) && !name.starts_with("sops_") => {
+                let rule = "is still encrypted with SOPS; deploy with \"sops exec-env\", or store \
+                            the decrypted file with the Git source (--var-file or --secret-file), as \
+                            the guide to secrets in Git explains";
+                log.error(key.location, format!("{path}: the value of {name} {rule}"));
             }
             Some(value) => variables.push(format!("{name}={value}")),
             None => variables.push(name.clone()),

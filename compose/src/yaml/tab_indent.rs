@@ -5,17 +5,19 @@ use std::borrow::Cow;
 
 use granit_parser::{Scanner, StrInput, TokenType};
 
+use crate::text::lines;
+
 /// Replaces each indentation tab inside a flow collection with one space, which preserves source
 /// locations.
 pub(super) fn replace(text: &str) -> Cow<'_, str> {
-    if !text.split_inclusive('\n').any(|line| indent(line).contains('\t')) {
+    if !lines(text).any(|line| indent(line).contains('\t')) {
         return Cow::Borrowed(text);
     }
-    let lines = text.split_inclusive('\n').map(|line| {
+    let spaced = lines(text).map(|line| {
         let width = indent(line).len();
         " ".repeat(width) + &line[width..]
     });
-    let spaced: String = lines.collect();
+    let spaced: String = spaced.collect();
     let mut out = String::with_capacity(text.len());
     // `start` is the offset of the outermost open bracket.
     let (mut depth, mut start) = (0_usize, 0);

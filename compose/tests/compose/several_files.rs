@@ -152,11 +152,14 @@ fn env_file_warning_gives_location_without_value() {
     ]);
     let shown = files.config().1.iter().map(ToString::to_string).collect::<Vec<_>>();
     for (warning, begin) in shown.iter().zip([
-        "/srv/shop/in/.env:3:1: B: the variable word is not set",
-        "/srv/shop/app.env:2:1: PASSWORD: the variable word is not set",
-        "/srv/shop/labels:1:1: users: the variable hash is not set",
+        "/srv/shop/in/.env:3:1: B: a $ starts a variable that is not set",
+        "/srv/shop/app.env:2:1: PASSWORD: a $ starts a variable that is not set",
+        "/srv/shop/labels:1:1: users: a $ starts a variable that is not set",
     ]) {
-        assert!(warning.starts_with(begin) && !warning.contains("secret"), "{warning}");
+        assert!(
+            warning.starts_with(begin) && !warning.contains("secret") && !warning.contains("word"),
+            "{warning}"
+        );
     }
     assert_eq!(shown.len(), 3, "{shown:?}");
 }

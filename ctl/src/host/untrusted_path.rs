@@ -95,9 +95,9 @@ impl UntrustedDirs {
     ///
     /// # Errors
     ///
-    /// Fails like [`Self::open_file`], and also if the file is too large or not valid UTF-8.
+    /// Fails like [`Self::open_file`], and also if the file is too large or is not text.
     pub(crate) fn read_to_string(&self, path: impl AsRef<Path>) -> io::Result<String> {
-        io::read_to_string(read_text(self.open_file(path)?)?.as_slice())
+        shoal_compose::text::decode(&read_text(self.open_file(path)?)?)
     }
 
     /// Opens a directory.

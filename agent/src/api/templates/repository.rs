@@ -171,7 +171,7 @@ fn read_files(mut archive: File) -> Result<BTreeMap<String, String>, Cause> {
         if total_bytes > MAX_TEXT_BYTES {
             return Err(Cause::TooLarge);
         }
-        if let Ok(text) = String::from_utf8(content) {
+        if let Ok(text) = shoal_compose::text::decode(&content) {
             files.insert(path, text);
         }
     }

@@ -164,8 +164,7 @@ pub(super) fn suggest_secret_file(error: io::Error) -> io::Error {
 
 pub(super) fn read_text(tree: &Tree, path: &str) -> io::Result<String> {
     let (_, node) = tree.find(path)?;
-    let text = String::from_utf8(tree.load(node, MAX_TEXT_BYTES)?);
-    text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-8"))
+    shoal_compose::text::decode(&tree.load(node, MAX_TEXT_BYTES)?)
 }
 
 /// Returns the first of `names` that `dir` has, even if it is unusable.

@@ -8,6 +8,7 @@ use std::path::Path;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use shoal_compose::Stack;
+use shoal_compose::text::decode;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{PayloadKind, ProjectFile, SourceMount, StackSource};
 
@@ -124,7 +125,16 @@ pub(crate) fn store(source: &impl ProjectSource, stack: &Stack, stored: &mut Sta
     }
     // A file that is already stored with the project is not stored a second time.
     for text in stored.project.iter_mut().flat_map(|project| &mut project.files) {
-        text.executable = selection.files.remove(&text.path).is_some_and(|file| file.executable);
+        let mounted = selection.files.remove(&text.path);
+        text.executable = mounted.as_ref().is_some_and(|file| file.executable);
+
+        // A mounted file keeps its encoding, which the text has lost.
+        let has_same_text = |file: &ProjectFile| {
+            decode(&file.content).is_ok_and(|decoded| decoded.as_bytes() == text.content)
+        };
+        if let Some(file) = mounted.filter(has_same_text) {
+            text.content = file.content;
+        }
     }
     stored.mounted_files = selection.files.into_values().collect();
 }

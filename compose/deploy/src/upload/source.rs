@@ -180,8 +180,7 @@ impl ProjectSource for Upload {
     }
 
     fn read_text(&self, path: &str) -> io::Result<String> {
-        let text = String::from_utf8(self.read(path)?);
-        text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-8"))
+        shoal_compose::text::decode(&self.read(path)?)
     }
 
     fn read_file(&self, _: &Stack, path: &str, limit: usize) -> io::Result<Vec<u8>> {

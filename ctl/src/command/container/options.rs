@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::Args;
+use shoal_compose::dotenv::{self, RawEntry};
 use shoal_proto::ProtoDuration;
 use shoal_proto::net::port::coalesce;
 use shoal_proto::net::resolver;
@@ -245,28 +246,17 @@ fn entry_name(entry: &str) -> &str {
     entry.split('=').next().unwrap_or_default()
 }
 
-/// Reads entries from line-delimited files, skipping comments, blank lines and a byte order mark.
+/// Reads the `NAME[=VALUE]` entries of env files or label files.
 fn read_entries(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
     let mut entries = Vec::new();
     for file in files {
-        let text = UntrustedDirs::default()
-            .read_to_string(file)
-            .with_context(|| format!("cannot read {}", file.display()))?;
-        let text = text.trim_start_matches('\u{feff}');
-        let lines = text.lines().map(str::trim_start);
-        entries.extend(
-            lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned),
-        );
-    }
-
-    if let Some(entry) =
-        entries.iter().find(|entry| entry_name(entry).contains(char::is_whitespace))
-    {
-        bail!(
-            "invalid name {:?} in an env or label file: it contains whitespace; remove shell \
-             syntax such as \"export\"",
-            entry_name(entry)
-        );
+        let failed = || format!("cannot read {}", file.display());
+        let text = UntrustedDirs::default().read_to_string(file).with_context(failed)?;
+        for entry in dotenv::raw_entries(&text) {
+            let RawEntry { name, value, .. } =
+                entry.map_err(|error| anyhow::anyhow!("{}: {error}", file.display()))?;
+            entries.push(value.map_or_else(|| name.to_owned(), |value| format!("{name}={value}")));
+        }
     }
     Ok(entries)
 }
@@ -289,8 +279,8 @@ pub(in crate::command) fn environment(
     files: &[PathBuf],
 ) -> anyhow::Result<Vec<String>> {
     let from_files = read_entries(files)?;
-    if let Some(entry) = from_files.iter().chain(flags).find(|entry| entry_name(entry).is_empty()) {
-        bail!("variable {entry:?} has no name");
+    if flags.iter().any(|entry| entry_name(entry).is_empty()) {
+        bail!("a variable has no name; expected NAME=VALUE");
     }
     let with_value = |entry: &String| match entry.contains('=') {
         true => Some(entry.clone()),
@@ -414,7 +404,7 @@ mod tests {
         let set = read("\u{feff}A=1\n# no\n\n  B=2 3\n").unwrap();
         assert_eq!(set, ["A=1", "B=2 3", "C=3"]);
         for text in ["export A=1", "A =1"] {
-            assert!(read(text).unwrap_err().to_string().contains("contains whitespace"), "{text}");
+            assert!(read(text).unwrap_err().to_string().contains("without a space"), "{text}");
         }
         assert!(read("=1").is_err());
     }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::Args;
 use shoal_compose::catalog::IGNORE_SHELL_VARIABLE;
+use shoal_compose::text::decode;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_remote_file};
 use shoal_deploy::default_files::{COMPOSE_FILES, OVERRIDE_FILES, files_from_env};
 
@@ -430,9 +431,9 @@ fn read_compose_file(
     open: impl Fn(&Path) -> io::Result<File>,
 ) -> anyhow::Result<SourceFile> {
     let text = match path == Path::new("-") {
-        true => {
-            read_text(io::stdin().lock()).and_then(decoded).context("cannot read standard input")?
-        }
+        true => read_text(io::stdin().lock())
+            .and_then(|bytes| decode(&bytes))
+            .context("cannot read standard input")?,
         false => open(path)
             .and_then(read_text_file)
             .with_context(|| format!("cannot read the compose file {}", path.display()))?,
@@ -457,33 +458,7 @@ pub(super) fn read_text_file(file: File) -> io::Result<String> {
     if file.metadata()?.is_dir() {
         return Err(ErrorKind::IsADirectory.into());
     }
-    decoded(read_text(file)?)
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark (RFC 2781, section 3.2) as written by
-/// PowerShell's `>`.
-fn decoded(bytes: Vec<u8>) -> io::Result<String> {
-    let decode_utf16_unit: Option<fn([u8; 2]) -> u16> = match bytes.as_slice() {
-        [0xff, 0xfe, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => Some(u16::from_be_bytes),
-        _ => None,
-    };
-    if let Some(decode_utf16_unit) = decode_utf16_unit {
-        let units = bytes.chunks(2).skip(1).map(|unit| match unit {
-            [first, second] => decode_utf16_unit([*first, *second]),
-            // Map a trailing odd byte to a lone surrogate so that decoding fails.
-            _ => 0xd800,
-        });
-        let text: Result<String, _> = char::decode_utf16(units).collect();
-        return text
-            .map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-16"));
-    }
-
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-        io::Error::new(ErrorKind::InvalidData, format!("line {line} is not valid UTF-8"))
-    })
+    decode(&read_text(file)?)
 }
 
 fn warn(warning: &Diagnostic) {
@@ -514,20 +489,7 @@ mod tests {
 
     use shoal_compose::SourceFile;
 
-    use super::{Files, ProjectInput, Variables, decoded};
-
-    #[test]
-    fn decodes_utf16_from_powershell() {
-        let text = "services: {ü: {image: 😀}}\r\n";
-        let units = || std::iter::once(0xfeff).chain(text.encode_utf16());
-        let little: Vec<u8> = units().flat_map(u16::to_le_bytes).collect();
-        let big: Vec<u8> = units().flat_map(u16::to_be_bytes).collect();
-        assert!(decoded(little[..little.len() - 1].to_vec()).is_err());
-        for bytes in [text.as_bytes().to_vec(), little, big] {
-            assert_eq!(decoded(bytes).unwrap(), text);
-        }
-        assert!(decoded(b"a\nb\xff".to_vec()).unwrap_err().to_string().contains("line 2"));
-    }
+    use super::{Files, ProjectInput, Variables};
 
     #[test]
     fn rejects_remote_compose_file() {

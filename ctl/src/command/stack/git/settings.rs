@@ -225,7 +225,7 @@ pub(super) fn read(file: &str) -> anyhow::Result<Vec<u8>> {
 }
 
 fn read_string(file: &str) -> anyhow::Result<String> {
-    String::from_utf8(read(file)?).with_context(|| format!("{file} is not a text file"))
+    shoal_compose::text::decode(&read(file)?).with_context(|| format!("cannot read {file}"))
 }
 
 /// Reads the token that `option` names.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, anyhow, bail};
 use shoal_compose::dotenv;
+use shoal_compose::text::line_after;
 use shoal_proto::v1::VariableTemplate;
 
 /// Surrounds the name of a variable in a value, to find the places where it is substituted.
@@ -41,7 +42,7 @@ impl Variables {
         for (file, text) in files {
             for entry in dotenv::entries(text) {
                 if !explicit.contains_key(entry.name) {
-                    let line = || text[..entry.span.start].matches('\n').count() + 1;
+                    let line = || line_after(&text[..entry.span.start]);
                     let added = variables.add(entry.name, &text[entry.span.clone()], shell);
                     added.map_err(|error| anyhow!("{file}:{}: {error}", line()))?;
                 }
