@@ -47,12 +47,13 @@ fn commits_that_lose_data_wait_for_approval() {
     let flags = "--poll-interval 0 --var KEY=one --var PASSWORD=backups --grant backup=*";
     expect(0, &format!("stack deploy shop --git {} {flags}", repository.url), "revision 1");
     let tasks = agent.running("shop");
+    agent.must(&["exec", "shop_web", "touch", "/data/file", "/cache/file"]);
 
     let mut commit = String::new();
     for (mounts, policy, consequence) in [
         (mounts, "", "removes the backup policy of volume shop_data"),
         ("'typo:/data', './old:/files', /cache", backup, "empty or other data at /data"),
-        ("'data:/data', './old:/files'", backup, "deletes the anonymous volume at /cache"),
+        ("'data:/data', './old:/files'", backup, "its anonymous volume at /cache"),
         ("'data:/data', './new:/files', /cache", backup, "empty or other data at /files"),
     ] {
         commit = change(mounts, policy);
@@ -206,16 +207,19 @@ fn moving_a_local_project_to_git_keeps_its_data_and_variables() {
     let GitFixture { agent, server, .. } = &GitFixture::start();
     let expect = |code, line: &str, text: &str| check(|args| agent.ctl(args), code, line, text);
     let repository = server.repository("shop");
-    let commit =
-        push(&repository, "image: busybox, volumes: ['./db:/data'], hostname: '${NAME:-none}'", "");
+    let commit = push(
+        &repository,
+        "image: busybox, volumes: ['./db:/data'], hostname: '${TOKEN:-none}'",
+        "",
+    );
     let local = agent.file("shop.yml", &repository.git(&["show", "HEAD:compose.yaml"]));
-    let variables = agent.file("local.env", "NAME=shop");
+    let variables = agent.file("local.env", "TOKEN=shop");
     expect(0, &format!("stack deploy shop -f {local} --env-file {variables}"), "");
     expect(0, "exec shop_web touch /data/orders", "");
     let grant = format!("--grant bind={}/db", agent.dir().display());
     expect(1, &format!("stack deploy shop --git {}", repository.url), &grant);
-    expect(2, &format!("stack source update shop {grant}"), "unsets variable NAME");
-    expect(0, "stack source update shop --var NAME=shop", &commit);
+    expect(2, &format!("stack source update shop {grant}"), "unsets variable TOKEN");
+    expect(0, "stack source update shop --var TOKEN=shop", &commit);
     expect(0, "exec shop_web ls /data", "orders");
 }
 
@@ -228,7 +232,7 @@ fn image_that_moves_its_volume_waits_for_approval() {
     for (lines, code, text) in [
         ("VOLUME /db/data", 0, "revision 1"),
         ("VOLUME /db/data\nENV PATCH=1", 0, "revision 2"),
-        ("VOLUME /db", 2, "deletes the anonymous volume at /db/data"),
+        ("VOLUME /db", 2, "its anonymous volume at /db/data"),
     ] {
         repository.commit("Build", &[("Dockerfile", &format!("FROM busybox\n{lines}"))]);
         check(
@@ -237,6 +241,7 @@ fn image_that_moves_its_volume_waits_for_approval() {
             &format!("stack deploy shop --git {}", repository.url),
             text,
         );
+        agent.must(&["exec", "shop_web", "touch", "/db/data/file"]);
     }
 }
 

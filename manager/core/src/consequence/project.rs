@@ -7,6 +7,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use shoal_proto::text::secret::is_secret;
 use shoal_proto::v1::{ServiceSpec, StackSource};
 
 use super::{Kind, Origin, Review};
@@ -110,6 +111,7 @@ fn is_idle(spec: &ServiceSpec) -> bool {
 }
 
 /// Returns the variables that had a value in the first store, and are empty or unset in the second.
+/// An optional variable counts only if it held a secret.
 fn unset_variables<'a>(stores: [&'a Store; 2], stack: &Stack) -> Vec<&'a str> {
     let [old, new] = stores.map(|store| store.latest_revision(&stack.spec.name)?.source.as_ref());
     let Some((old, new)) = old.zip(new) else { return Vec::new() };
@@ -133,6 +135,7 @@ fn unset_variables<'a>(stores: [&'a Store; 2], stack: &Stack) -> Vec<&'a str> {
             references.bare.contains(name) && (leaves_environment || may_be_build_argument);
         references.interpolated.contains(name) || is_passed_through || current.contains_key(name)
     };
+    lost.retain(|name, value| references.required.contains(name) || is_secret(name, value));
     lost.into_keys().filter(is_read).collect()
 }
 

@@ -8,11 +8,15 @@ use crate::testing::{declared, stack_spec};
 
 /// Returns a deploy of the compose file `text`, with `KEY` set to `value`.
 fn with_variable(text: &str, value: Option<&str>) -> DeployStackRequest {
+    with_named_variable(text, "KEY", value)
+}
+
+fn with_named_variable(text: &str, name: &str, value: Option<&str>) -> DeployStackRequest {
     let mut spec = app(&[]);
-    container(&mut spec).env.extend(value.map(|value| format!("KEY={value}")));
+    container(&mut spec).env.extend(value.map(|value| format!("{name}={value}")));
 
     let file = ProjectFile { path: "compose.yaml".into(), content: text.into(), executable: false };
-    let variables = value.map(|value| ("KEY".to_owned(), value.to_owned())).into_iter().collect();
+    let variables = value.map(|value| (name.to_owned(), value.to_owned())).into_iter().collect();
     let project = Some(ComposeProject { files: vec![file], variables, ..Default::default() });
     let source = Some(StackSource { project, ..StackSource::default() });
     DeployStackRequest { source, ..request(&spec) }
@@ -41,6 +45,25 @@ fn only_a_variable_that_the_files_read_can_become_unset() {
         for origin in [Origin::Deploy, Origin::GitSync] {
             let verdict = site.review_deploy(origin, &with_variable(text, value));
             assert_eq!(asked(verdict), expected, "{text} with {value:?}");
+        }
+    }
+}
+
+#[test]
+fn optional_variable_becomes_unset_without_a_question_unless_it_is_secret() {
+    for (text, old_value, expected) in [
+        ("environment: [URL]", "1", ""),
+        ("a: ${URL:-0}", "1", ""),
+        ("a: ${URL-0} ${URL:+x}", "1", ""),
+        ("a: ${URL}", "1", "unset-variable"),
+        ("a: $URL-0", "1", "unset-variable"),
+        ("a: ${URL:-0}\rb: ${URL}", "1", "unset-variable"),
+        ("a: ${URL:-0}", "postgres://app:hunter2@db", "unset-variable"),
+    ] {
+        let mut site = Site::new().deployed(&with_named_variable(text, "URL", Some(old_value)));
+        for origin in [Origin::Deploy, Origin::GitSync] {
+            let verdict = site.review_deploy(origin, &with_named_variable(text, "URL", None));
+            assert_eq!(asked(verdict), expected, "{text} with {old_value}");
         }
     }
 }

@@ -9,6 +9,8 @@ use shoal_proto::v1::ComposeProject;
 pub(crate) struct References<'a> {
     /// The names in `$NAME` and `${NAME}`, unless the same env file assigns them.
     pub(crate) interpolated: BTreeSet<&'a str>,
+    /// The `interpolated` names that are read without a default, at least once.
+    pub(crate) required: BTreeSet<&'a str>,
     /// The list items and keys without a value, which is how a variable is passed through.
     pub(crate) bare: BTreeSet<&'a str>,
 }
@@ -18,11 +20,16 @@ impl<'a> References<'a> {
         let mut found = Self::default();
         for file in &project.files {
             let Ok(text) = std::str::from_utf8(&file.content) else { continue };
-            let lines = || text.lines().map(without_comment);
+            let lines = || split_lines(text).map(without_comment);
             let assigned: BTreeSet<&str> = lines().filter_map(assigned_name).collect();
 
-            let names = lines().flat_map(interpolated_names);
-            found.interpolated.extend(names.filter(|name| !assigned.contains(name)));
+            let references = lines().flat_map(interpolations);
+            for (name, has_default) in references.filter(|(name, _)| !assigned.contains(name)) {
+                found.interpolated.insert(name);
+                if !has_default {
+                    found.required.insert(name);
+                }
+            }
             found.bare.extend(lines().flat_map(bare_names));
         }
         found
@@ -35,13 +42,17 @@ pub(super) fn default_value<'a>(project: &'a ComposeProject, name: &str) -> Opti
     let opening = format!("${{{name}");
     let texts = project.files.iter().filter_map(|file| std::str::from_utf8(&file.content).ok());
     let mut defaults = BTreeSet::new();
-    for line in texts.flat_map(str::lines).map(without_comment) {
+    for line in texts.flat_map(split_lines).map(without_comment) {
         for rest in line.split(opening.as_str()).skip(1) {
             let default = rest.strip_prefix(":-").or_else(|| rest.strip_prefix('-'));
             defaults.extend(default.and_then(|text| text.split('}').next()));
         }
     }
     defaults.pop_first().filter(|default| defaults.is_empty() && !default.contains('$'))
+}
+
+fn split_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.split(['\n', '\r'])
 }
 
 fn is_name_char(letter: char) -> bool {
@@ -63,11 +74,16 @@ fn assigned_name(line: &str) -> Option<&str> {
     (name.chars().all(is_name_char) && !value.trim().is_empty()).then_some(name)
 }
 
-fn interpolated_names(line: &str) -> impl Iterator<Item = &str> {
+/// Returns the name in each interpolation of `line`, and whether the interpolation provides for an
+/// unset variable, as `${NAME:-default}` and `${NAME:+alternate}` do.
+fn interpolations(line: &str) -> impl Iterator<Item = (&str, bool)> {
     // `$$` is a literal dollar sign.
     let after_dollars = line.split("$$").flat_map(|part| part.split('$').skip(1));
-    after_dollars.filter_map(|rest| {
-        rest.trim_start_matches('{').split(|letter| !is_name_char(letter)).next()
+    after_dollars.map(|rest| {
+        let inner = rest.trim_start_matches('{');
+        let end = inner.find(|letter| !is_name_char(letter)).unwrap_or(inner.len());
+        let (name, operator) = inner.split_at(end);
+        (name, rest.starts_with('{') && operator.trim_start_matches(':').starts_with(['-', '+']))
     })
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::api::git_source::GENERATED_FILE;
+use shoal_proto::text::secret::is_secret;
 use shoal_proto::v1::{ComposeProject, DeployStackRequest, IneffectiveSetting, ServiceSpec};
 
 use crate::store::text::{MAX_NAME_LEN, truncate};
@@ -43,8 +44,8 @@ pub(super) fn consequences(
     found
 }
 
-/// Returns the variables that the source no longer stores, and whose value a service loses although
-/// no file reads them as empty: a placeholder takes its place, or it came through `env_file`.
+/// Returns the secret variables that the source no longer stores, and whose value a service loses
+/// although no file reads them as empty: a placeholder takes its place, or it came through `env_file`.
 fn replaced_variables<'a>(
     store: &Store,
     source: &GitSource,
@@ -56,7 +57,7 @@ fn replaced_variables<'a>(
     lost.retain(|name, value| {
         let is_kept =
             new.variables.contains_key(*name) || source.secrets.variables.contains_key(*name);
-        !is_kept && !value.is_empty()
+        !is_kept && !value.is_empty() && is_secret(name, value)
     });
     let stack = store.stack_by_name(&source.status.stack);
     let Some(stack) = stack.filter(|_| !lost.is_empty()) else { return BTreeSet::new() };
