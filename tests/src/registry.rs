@@ -189,17 +189,25 @@ impl Registry {
     /// Points a tag at an index that lists one manifest for `architecture`. Returns its digest.
     #[must_use]
     pub fn put_index(&self, name: &str, tag: &str, manifest: &str, architecture: &str) -> String {
-        let entry = json!({
-            "mediaType": self.manifest(manifest)["mediaType"],
-            "digest": manifest,
-            "size": fs::metadata(self.blob(manifest)).unwrap().len(),
-            "platform": {"os": "linux", "architecture": architecture},
-        });
+        self.put_index_of(name, tag, &[(manifest, architecture)])
+    }
+
+    /// Points a tag at an index of `manifests`, each with its architecture. Returns its digest.
+    #[must_use]
+    pub fn put_index_of(&self, name: &str, tag: &str, manifests: &[(&str, &str)]) -> String {
+        let entries = Vec::from_iter(manifests.iter().map(|(manifest, architecture)| {
+            json!({
+                "mediaType": self.manifest(manifest)["mediaType"],
+                "digest": manifest,
+                "size": fs::metadata(self.blob(manifest)).unwrap().len(),
+                "platform": {"os": "linux", "architecture": architecture},
+            })
+        }));
         let kind = "application/vnd.docker.distribution.manifest.list.v2+json";
         self.put_manifest(
             name,
             tag,
-            &json!({"schemaVersion": 2, "mediaType": kind, "manifests": [entry]}),
+            &json!({"schemaVersion": 2, "mediaType": kind, "manifests": entries}),
         )
     }
 

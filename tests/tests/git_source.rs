@@ -5,6 +5,7 @@ mod disk_use;
 mod fetch;
 mod files;
 mod limits;
+mod origins;
 mod plan;
 mod pushes;
 mod results;

@@ -29,11 +29,12 @@ mod variables;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use shoal_compose::Stack;
 use shoal_proto::api::git_source::BuildNode;
 use shoal_proto::v1::{ComposeProject, FileChoices, GitCommit, StackSource};
 use shoal_rpc::client::Client;
 use tokio::sync::{oneshot, watch};
-use tonic::Code;
+use tonic::{Code, Status};
 
 pub use self::additions::Additions;
 use self::draft::Parser;
@@ -42,6 +43,7 @@ pub use self::fetcher::Fetcher;
 use self::preview::Preview;
 pub(crate) use self::source::Checkout;
 use self::tree::{Observer, ROOT};
+use crate::pin_images::always_pulled_digests;
 use crate::upload::{PARSER_STACK_BYTES, deploy_options, trial};
 use crate::{DeployError, DeployOptions, DeployState, Event, absolute, shorten_paths};
 
@@ -179,7 +181,9 @@ async fn submit(
     drop(completer);
 
     if let Some((checkout, stack)) = draft.complete_project() {
-        if let Some(hash) = inputs::hash(checkout, stack) {
+        let state = DeployState::fetch(client.clone(), name.clone()).await?;
+        let images = always_pulled_digests(&client, stack, &state, !requires_approval).await;
+        if let Some(hash) = inputs::hash(checkout, stack, &images) {
             let is_unchanged = deployed_inputs.as_ref() == Some(&hash);
             report_inputs(hash);
             if is_unchanged {
@@ -209,7 +213,7 @@ async fn submit(
     }
 
     let state = DeployState::fetch(client.clone(), name.clone()).await?;
-    let options = sync_options(&choices, &state);
+    let options = sync_options(&choices, &stack, &state)?;
     let events = |event: Event| note(event.to_string());
     let deployed =
         crate::deploy(&mut client, &checkout, &mut stack, &state, options, &events).await?;
@@ -220,6 +224,11 @@ async fn submit(
 }
 
 /// Returns the options of a sync. The leader sets those that can remove or replace anything.
-fn sync_options(choices: &FileChoices, state: &DeployState) -> DeployOptions {
-    DeployOptions { files: choices.clone(), is_upload: false, ..deploy_options(None, state) }
+fn sync_options(
+    choices: &FileChoices,
+    stack: &Stack,
+    state: &DeployState,
+) -> Result<DeployOptions, Status> {
+    let defaults = deploy_options(None, stack, state)?;
+    Ok(DeployOptions { files: choices.clone(), is_upload: false, ..defaults })
 }

@@ -86,6 +86,22 @@ pub enum Event {
         /// The image's name and tag.
         image: String,
     },
+    /// A tag has moved, but services keep their deployed image.
+    ImageKept {
+        /// The image's name and tag.
+        image: String,
+        /// The services' full names.
+        services: Vec<String>,
+        /// Why they keep the image.
+        reason: KeepReason,
+    },
+    /// A tag could not be resolved, so its services keep their digests.
+    TagUnchecked {
+        /// The image's name and tag.
+        image: String,
+        /// The agent's error message.
+        reason: String,
+    },
     /// An image's tag could not be resolved to a digest.
     ImageUnresolved {
         /// The image's name and tag.
@@ -97,6 +113,22 @@ pub enum Event {
     LocalImageKept {
         /// The image's name and tag.
         image: String,
+    },
+    /// A service gets an image that another stack has built.
+    OtherStacksBuild {
+        /// The image's name and tag.
+        image: String,
+        /// The name of the other stack.
+        builder: String,
+    },
+    /// A stack keeps its own build, although the tag has since been built for a stack that is not deployed.
+    NewerBuildUnused {
+        /// The image's name and tag.
+        image: String,
+        /// The name of the stack that is deployed.
+        stack: String,
+        /// The name of the other stack.
+        builder: String,
     },
     /// Another node has built an image that could not be resolved.
     ImageOnOtherNode {
@@ -131,6 +163,38 @@ pub enum Event {
     },
 }
 
+/// Why a service does not take the new image of its tag.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeepReason {
+    /// The stack keeps data in a `VOLUME` of the image.
+    Data,
+    /// The service has `pull_policy: missing`.
+    PullPolicy,
+    /// The service has `x-shoal-image-update`, which decides when to update it.
+    UpdatePolicy,
+}
+
+impl KeepReason {
+    /// Returns the reason, and the command that gives `services` the new `image`.
+    fn explain(self, image: &str, services: &[String]) -> String {
+        let service = if let [service] = services { service } else { "SERVICE" };
+        let commands = format!(
+            "deploy with --resolve-image always, or run \"ctl service update --image {image} \
+             {service}\""
+        );
+        match self {
+            Self::Data => format!("because it could convert the data; to apply it, {commands}"),
+            Self::PullPolicy => {
+                format!("because of \"pull_policy: missing\"; to apply it, {commands}")
+            }
+            Self::UpdatePolicy => format!(
+                "because x-shoal-image-update decides that; to apply it now, run \"ctl image \
+                 updates apply {service}\""
+            ),
+        }
+    }
+}
+
 /// A statement about a group of mounts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MountNotice {
@@ -143,6 +207,8 @@ pub enum MountNotice {
     PinnedToData,
     /// Project paths are copied.
     Copied,
+    /// Project paths are copied from a node, which also delivers their later changes.
+    Followed,
     /// Writable project paths are stored in volumes.
     InVolume,
     /// Large read-only project paths are copied to volumes, which pin their services.
@@ -151,8 +217,6 @@ pub enum MountNotice {
     KeptOnNode,
     /// Each node has its own directory at a project path.
     PerNode,
-    /// Writable project files are copied, so writes do not persist.
-    WritableCopy,
     /// Sources were replaced on the host, so their services are updated.
     Replaced,
 }
@@ -163,20 +227,14 @@ impl MountNotice {
         match self {
             Self::PinnedToNode { node } => format!("Pinned to node {node}: {list}"),
             Self::PinnedToData => format!("Pinned to the node that has the data: {list}"),
-            Self::Copied => format!(
-                "Copied to the nodes: {list}; changes need another deploy, unless the mount has \
-                 x-shoal-live"
-            ),
+            Self::Copied => format!("Copied to the nodes: {list}; changes need another deploy"),
+            Self::Followed => format!("Copied to the nodes: {list}"),
             Self::InVolume => format!("Stored in the cluster: {list}"),
             Self::CopiedToVolume => format!("Too large for all nodes, so copied to one: {list}"),
             Self::KeptOnNode => {
                 format!("Using the existing data on its node instead of the local files: {list}")
             }
             Self::PerNode => format!("Separate on each node, and not copied: {list}"),
-            Self::WritableCopy => format!(
-                "warning: each task gets a temporary copy of {list}; set x-shoal-live on a mount \
-                 whose writes must persist"
-            ),
             Self::Replaced => format!("Replaced on the host, so tasks restart: {list}"),
         }
     }
@@ -186,16 +244,18 @@ impl Event {
     /// Returns whether the event needs the user's attention, unlike a routine note.
     #[must_use]
     pub fn is_warning(&self) -> bool {
-        match self {
-            Self::Mounts { notice, .. } => matches!(notice, MountNotice::WritableCopy),
-            Self::Seeding { .. }
-            | Self::StoringFiles { .. }
-            | Self::FilesChanged { .. }
-            | Self::LocalImageKept { .. }
-            | Self::Waited { .. }
-            | Self::PullingPrivateImage { .. } => false,
-            _ => true,
-        }
+        !matches!(
+            self,
+            Self::Mounts { .. }
+                | Self::Seeding { .. }
+                | Self::StoringFiles { .. }
+                | Self::FilesChanged { .. }
+                | Self::ImageKept { .. }
+                | Self::LocalImageKept { .. }
+                | Self::OtherStacksBuild { .. }
+                | Self::Waited { .. }
+                | Self::PullingPrivateImage { .. }
+        )
     }
 }
 
@@ -256,6 +316,15 @@ impl fmt::Display for Event {
                 f,
                 "warning: cannot resolve {name} in a registry; {service} keeps its current image"
             ),
+            Self::ImageKept { image, services, reason } => write!(
+                f,
+                "The new image of {image} is not applied to {}, {}",
+                services.join(", "),
+                reason.explain(image, services)
+            ),
+            Self::TagUnchecked { image, reason } => {
+                write!(f, "warning: {reason}; the services of {image} keep their current image")
+            }
             Self::ImageUnresolved { image: name, reason } => write!(
                 f,
                 "warning: {}; each node will resolve {name} itself, so nodes may run different \
@@ -266,6 +335,14 @@ impl fmt::Display for Event {
                 f,
                 "using the {image} that was deployed from another node; build or pull it here to \
                  replace it"
+            ),
+            Self::OtherStacksBuild { image, builder } => {
+                write!(f, "Using {image} as it was built for stack {builder}")
+            }
+            Self::NewerBuildUnused { image, stack, builder } => write!(
+                f,
+                "stack {stack} keeps its own build of {image}, and not the newer one for stack \
+                 {builder}; to build for it, run \"ctl stack build -p {stack}\""
             ),
             Self::ImageOnOtherNode { image, node, digest } => write!(
                 f,

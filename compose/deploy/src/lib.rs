@@ -32,7 +32,7 @@ mod tests;
 pub mod upload;
 
 pub use error::DeployError;
-pub use event::{Event, EventSink, MountNotice};
+pub use event::{Event, EventSink, KeepReason, MountNotice};
 pub use known_notices::new_warnings;
 pub use project::{load, read_files};
 pub use project_mounts::tree_digest;

@@ -1,31 +1,61 @@
 //! Pins service images to a registry or local digest, so that all tasks run the same image even if
 //! the tag moves.
 
+mod moved_tags;
 mod other_nodes;
 mod unavailable;
 
 use std::collections::BTreeMap;
 
+use shoal_compose::Stack;
+use shoal_compose::catalog::RESOLVE_IMAGE_VARIABLE;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     ImageOrigin, PullPolicy, ResolveImageRequest, ResolveImageResponse, ServiceSpec, TaskSpec,
 };
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
+use tonic::Status;
 
 use crate::{CredentialLookup, Event, EventSink};
+pub(crate) use moved_tags::{always_pulled_digests, pin_stack};
 pub(crate) use other_nodes::pull_private;
 pub(crate) use unavailable::require_new_images;
 
 /// When to resolve an image's tag to a digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResolvePolicy {
+    /// On every deploy, but a service keeps its image if a new one could convert its data.
+    Auto,
+    /// Like [`Self::Auto`], but only for the names that the stack runs. A new name can contain secret
+    /// variables, which must not reach a registry before a commit is approved.
+    Deployed,
     /// On every deploy.
     Always,
     /// Only if the service's image name changed.
     Changed,
     /// Never. Each node resolves the tag itself.
     Never,
+}
+
+impl ResolvePolicy {
+    /// Returns the policy of a deploy that has no option for it.
+    ///
+    /// # Errors
+    /// Fails if the project's `SHOAL_RESOLVE_IMAGE` is invalid.
+    pub fn of(stack: &Stack) -> Result<Self, Status> {
+        let text = stack.variable(RESOLVE_IMAGE_VARIABLE).unwrap_or_default();
+        match text.to_ascii_lowercase().as_str() {
+            "" | "auto" => Ok(Self::Auto),
+            "always" => Ok(Self::Always),
+            "changed" => Ok(Self::Changed),
+            "never" => Ok(Self::Never),
+            _ => Err(Status::invalid_argument(format!(
+                "invalid {RESOLVE_IMAGE_VARIABLE} value {text:?}: expected auto, always, changed or \
+                 never"
+            ))),
+        }
+    }
 }
 
 /// The image that a service currently uses.
@@ -85,15 +115,23 @@ impl PinTarget<'_> {
         let is_local =
             task.pull() == PullPolicy::Never || task.image_origin() == ImageOrigin::Local;
         let needs_lookup = match resolve {
-            ResolvePolicy::Always => true,
+            ResolvePolicy::Auto | ResolvePolicy::Always => true,
+            ResolvePolicy::Deployed => self.current_pin().is_some(),
             ResolvePolicy::Changed => self.current_pin().is_none(),
             ResolvePolicy::Never => false,
         };
         self.requested_image().filter(|_| needs_lookup && !is_local)
     }
 
+    /// Pins the spec like [`Self::apply`]. Returns its task if the connected node must pull the image.
+    fn pin_to(&mut self, found: &Found, events: EventSink<'_>) -> Option<TaskSpec> {
+        let origin = self.requested_image().and_then(|name| Some(found.get(&name)?.origin()));
+        self.apply(found, events);
+        self.spec.task.clone().filter(|_| origin == Some(ImageOrigin::Private))
+    }
+
     /// Pins the spec to the digest in `found`, or else to the deployed digest of the same tag.
-    fn apply(&mut self, found: &BTreeMap<String, ResolveImageResponse>, events: EventSink<'_>) {
+    fn apply(&mut self, found: &Found, events: EventSink<'_>) {
         let Some(name) = self.requested_image() else { return };
         let found = found.get(&name);
         let image = match found {
@@ -128,33 +166,49 @@ impl PinTarget<'_> {
 /// the service (`sends_credentials`), the connected node pulls the image for the other nodes.
 pub async fn pin(
     client: &Client,
-    services: Vec<PinTarget<'_>>,
+    mut services: Vec<PinTarget<'_>>,
     resolve: ResolvePolicy,
     sends_credentials: bool,
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
 ) {
-    let private =
-        resolve_digests(client, services, resolve, sends_credentials, credentials, events).await;
+    for service in &mut services {
+        let pinned = crate::build::stack_builds::pin_service(client, service.spec, events).await;
+        if let Err(error) = pinned {
+            let image = service.requested_image().unwrap_or_default();
+            events(Event::ImageUnresolved { image, reason: error.to_string() });
+        }
+    }
+
+    let lookups = services.iter().map(|service| (service, resolve)).collect();
+    let found = look_up(client, lookups, sends_credentials, credentials, events).await;
+
+    let mut private = Vec::new();
+    for mut service in services {
+        private.extend(service.pin_to(&found, events));
+    }
     pull_private(client, &private, credentials, events).await;
 }
 
-/// Pins images like [`pin`], but pulls nothing. Returns the tasks whose images must be pulled.
-pub(crate) async fn resolve_digests(
+/// The results of lookups, by image name.
+type Found = BTreeMap<String, ResolveImageResponse>;
+
+/// Resolves the images of `services`, each with its own policy.
+async fn look_up(
     client: &Client,
-    services: Vec<PinTarget<'_>>,
-    resolve: ResolvePolicy,
+    services: Vec<(&PinTarget<'_>, ResolvePolicy)>,
     sends_credentials: bool,
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
-) -> Vec<TaskSpec> {
-    let mut names: BTreeMap<String, String> = BTreeMap::new();
-    for service in &services {
+) -> Found {
+    let mut names: BTreeMap<String, Lookup> = BTreeMap::new();
+    for (service, resolve) in services {
         let Some(name) = service.name_to_resolve(resolve) else { continue };
-        let deployed = names.entry(name).or_default();
+        let lookup = names.entry(name).or_default();
         if let Some(digest) = service.deployed_local_digest() {
-            digest.clone_into(deployed);
+            digest.clone_into(&mut lookup.deployed_local_digest);
         }
+        lookup.is_needed |= !service.current_pin().is_some_and(|image| image.contains('@'));
     }
 
     let mut found = resolve_all(client, names, credentials, events).await;
@@ -164,35 +218,34 @@ pub(crate) async fn resolve_digests(
             response.set_origin(ImageOrigin::Registry);
         }
     }
-
-    let mut private = Vec::new();
-    for mut service in services {
-        let origin = service.requested_image().and_then(|name| Some(found.get(&name)?.origin()));
-        service.apply(&found, events);
-        if origin == Some(ImageOrigin::Private) {
-            private.extend(service.spec.task.clone());
-        }
-    }
-    private
+    found
 }
 
-/// Resolves image names concurrently. Names that fail are omitted with a warning. Each name maps to
-/// the digest of its deployed local image, or to an empty string.
+/// The facts about an image name that its lookup needs.
+#[derive(Default)]
+struct Lookup {
+    /// The digest of the local image that a service runs under the name, or an empty string.
+    deployed_local_digest: String,
+    /// Whether a service has no digest to fall back on.
+    is_needed: bool,
+}
+
+/// Resolves image names concurrently. Names that fail are omitted with a warning.
 async fn resolve_all(
     client: &Client,
-    names: BTreeMap<String, String>,
+    names: BTreeMap<String, Lookup>,
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
-) -> BTreeMap<String, ResolveImageResponse> {
+) -> Found {
     let mut lookups = JoinSet::new();
-    for (name, deployed_local_digest) in names {
+    for (name, Lookup { deployed_local_digest, is_needed }) in names {
         let request = ResolveImageRequest {
             registry_auth: credentials(&name),
             reference: name,
             deployed_local_digest,
-            reader: None,
+            ..ResolveImageRequest::default()
         };
-        lookups.spawn(resolve_image(client.clone(), request));
+        lookups.spawn(resolve_image(client.clone(), request, is_needed));
     }
 
     let mut found = BTreeMap::new();
@@ -214,6 +267,7 @@ async fn resolve_all(
 async fn resolve_image(
     mut client: Client,
     request: ResolveImageRequest,
+    is_needed: bool,
 ) -> Result<(String, ResolveImageResponse), Event> {
     let image = request.reference.clone();
     let reason = match client.images.resolve_image(request).await {
@@ -223,7 +277,8 @@ async fn resolve_image(
 
     Err(match other_nodes::find_builder(&client, &image).await {
         Some((node, digest)) => Event::ImageOnOtherNode { image, node, digest },
-        None => Event::ImageUnresolved { image, reason },
+        None if is_needed => Event::ImageUnresolved { image, reason },
+        None => Event::TagUnchecked { image, reason },
     })
 }
 

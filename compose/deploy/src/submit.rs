@@ -18,7 +18,7 @@ use shoal_rpc::client::Client;
 use tonic::Status;
 
 use crate::known_notices::KnownNotices;
-use crate::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pull_private, resolve_digests};
+use crate::pin_images::{ResolvePolicy, pin_stack, pull_private};
 use crate::project_mounts::{self, ResolvedMounts};
 use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, stored_source};
 
@@ -263,21 +263,14 @@ async fn prepare(
     options: &DeployOptions,
     events: EventSink<'_>,
 ) -> Result<Prepared, DeployError> {
-    let credentials = |image: &str| source.credentials(image);
     crate::build::pin_unbuilt(source, stack);
+    let keep_deployed = options.resolve == ResolvePolicy::Changed;
+    crate::build::stack_builds::pin_stack(client, stack, state, keep_deployed, events).await?;
     let mut stored = stored_source::capture(source, stack);
 
     // Pin the images while the nodes check the mounts of the current tasks.
-    let targets = pin_targets(&mut stack.spec, state);
     let (private_tasks, changes) = tokio::join!(
-        resolve_digests(
-            client,
-            targets,
-            options.resolve,
-            options.send_credentials,
-            &credentials,
-            events
-        ),
+        pin_stack(client, source, stack, state, options, events),
         project_mounts::list_changes(client, state, events),
     );
 
@@ -285,7 +278,7 @@ async fn prepare(
     // Equal boot IDs show that the project is on the agent's host.
     let is_local = !client.is_remote && source.boot_id().as_ref() == Some(&state.info.boot_id);
     let cluster = project_mounts::Cluster::new(state, is_local, options.relocate_paths);
-    let mut mounts = project_mounts::resolve(source, stack, &cluster, &changes)?;
+    let mut mounts = project_mounts::resolve(source, stack, &cluster, &changes, &options.files)?;
     let checked = mounts.merges.check(client, &stored.directory, stack, &cluster, &options.files);
     mounts.notices.extend(checked.await?);
 
@@ -341,12 +334,6 @@ fn new_request(
         git_findings: source.git_findings(),
         abandoned_paths: Vec::new(),
     }
-}
-
-fn pin_targets<'a>(stack: &'a mut StackSpec, state: &DeployState) -> Vec<PinTarget<'a>> {
-    let image = |name: &str| DeployedImage::of(state.services.get(name)?);
-    let specs = stack.services.iter_mut().filter_map(|service| service.spec.as_mut());
-    specs.map(|spec| PinTarget { current: image(&spec.name), spec }).collect()
 }
 
 /// Looks up the credentials to store with a service that runs `image`. Emits a warning if there are

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use shoal_compose::Diagnostic;
+use shoal_compose::{Diagnostic, Stack};
 use shoal_proto::api::operation::WAIT_KEY;
 use shoal_proto::v1::projects_server::Projects;
 use shoal_proto::v1::{
@@ -88,7 +88,7 @@ impl Projects for ProjectService {
 
         let planned = async {
             let Loaded { upload, mut stack, state } = loader.load(&client, stack).await?;
-            let options = deploy_options(options, &state);
+            let options = deploy_options(options, &stack, &state)?;
             let events = |event| notes.add(event);
             let options = DeployOptions { reveal, ..options };
             let mut plan =
@@ -136,7 +136,7 @@ impl Projects for ProjectService {
         let Loaded { upload, mut stack, state } =
             loaded.map_err(|error| to_status(&loader, error))?;
 
-        let options = deploy_options(options, &state);
+        let options = deploy_options(options, &stack, &state)?;
         let events = |event| notes.add(event);
         let deployed =
             crate::deploy(&mut client, &upload, &mut stack, &state, options, &events).await;
@@ -151,16 +151,15 @@ impl Projects for ProjectService {
 
 pub(crate) fn deploy_options(
     options: Option<ProjectOptions>,
+    stack: &Stack,
     state: &DeployState,
-) -> DeployOptions {
+) -> Result<DeployOptions, Status> {
     let options = options.unwrap_or_default();
-    DeployOptions {
+    let resolve =
+        if options.resolve_images { ResolvePolicy::Always } else { ResolvePolicy::of(stack)? };
+    Ok(DeployOptions {
         cutover: None,
-        resolve: if options.resolve_images {
-            ResolvePolicy::Always
-        } else {
-            ResolvePolicy::Changed
-        },
+        resolve,
         rollout: options.rollout,
         secrets: options.secrets(),
         prune: options.prune,
@@ -173,7 +172,7 @@ pub(crate) fn deploy_options(
         reveal: false,
         // What the upload omits was taken from this revision.
         expected_revision: options.expected_revision.or(Some(state.stack.revision)),
-    }
+    })
 }
 
 /// Follows the waits of a deploy whose caller has sent no ticket. A caller with a ticket gets the

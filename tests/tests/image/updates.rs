@@ -92,7 +92,7 @@ fn only_a_different_and_signed_image_is_announced_and_applied() {
     registry.sign("app", &push(&registry, "broken"));
     agent.expect_exit(1, &apply);
     assert!(check(&agent).starts_with("rejected"), "{}", check(&agent));
-    let kept = agent.expect_exit(0, &deploy).stderr;
+    let kept = agent.expect_exit(0, &[&deploy[..], &["--resolve-image=always"]].concat()).stderr;
     assert!(kept.contains("ctl image updates apply --retry shop_web"), "{kept}");
     assert_eq!(page(), "two\n");
 }

@@ -158,8 +158,13 @@ impl ImageOps {
         &self,
         request: v1::ResolveImageRequest,
     ) -> Result<v1::ResolveImageResponse, OpError> {
-        let v1::ResolveImageRequest { reference, registry_auth, deployed_local_digest, reader } =
-            request;
+        let v1::ResolveImageRequest {
+            reference,
+            registry_auth,
+            deployed_local_digest,
+            reader,
+            earlier_digest,
+        } = request;
         let reference = Reference::from_str(&reference)?;
         // The service runs an image that was built or loaded in the cluster. Keep its digest,
         // rather than look up the same name on Docker Hub, unless this node has built or pulled the
@@ -170,7 +175,7 @@ impl ImageOps {
         {
             let digest = deployed_local_digest;
             let origin = ImageOrigin::Local.into();
-            return Ok(v1::ResolveImageResponse { digest, cached: true, origin });
+            return Ok(v1::ResolveImageResponse { digest, cached: true, origin, earlier: None });
         }
 
         let has_client_auth = registry_auth.is_some();
@@ -179,6 +184,12 @@ impl ImageOps {
         // Report a denial during the deploy. The task's node makes the check that counts.
         if let Some(id) = self.images.id_of(found.digest.as_str()).filter(|_| found.is_local) {
             self.images.authorize(&id, &reference.familiar(), &credentials).await?;
+        }
+
+        let mut earlier = None;
+        if let Ok(digest) = earlier_digest.parse() {
+            let compared = self.images.compare(&reference, &digest, &found.digest, &credentials);
+            earlier = compared.await.ok();
         }
 
         let digest = found.digest.to_string();
@@ -197,7 +208,7 @@ impl ImageOps {
         } else {
             ImageOrigin::Registry
         };
-        Ok(v1::ResolveImageResponse { digest, cached, origin: origin.into() })
+        Ok(v1::ResolveImageResponse { digest, cached, origin: origin.into(), earlier })
     }
 
     pub(crate) async fn inspect_remote_image(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use shoal_files::truncate_text::excerpt;
 use shoal_proto::spec::platform::Platform;
-use shoal_proto::v1::{CheckImageTagRequest, CheckImageTagResponse};
+use shoal_proto::v1::{CheckImageTagRequest, CheckImageTagResponse, EarlierImage};
 use shoal_proto::volume::dropped_paths;
 
 use crate::error::ImageError;
@@ -131,6 +131,36 @@ impl ImageStore {
     ) -> Result<Vec<String>, ImageError> {
         let reader = Reader { store: &self.inner, reference, credentials, platforms };
         reader.volumes(&reader.top(digest).await?).await
+    }
+
+    /// Compares two images of the repository of `reference`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no source provides the images' documents, or if they are invalid.
+    pub async fn compare(
+        &self,
+        reference: &Reference,
+        earlier: &Digest,
+        current: &Digest,
+        credentials: &RegistryCredentials,
+    ) -> Result<EarlierImage, ImageError> {
+        let reader = Reader { store: &self.inner, reference, credentials, platforms: &[] };
+        let (old, new) = tokio::try_join!(reader.top(earlier), reader.top(current))?;
+
+        let mut platforms = vec![Platform::host()];
+        let mut are_indexes = true;
+        for top in [&old, &new] {
+            match &top.document {
+                Document::Index(index) => platforms.extend(index.platforms()),
+                Document::Manifest(_) => are_indexes = false,
+            }
+        }
+        let volumes = Reader { platforms: &platforms, ..reader }.volumes(&old).await?;
+
+        platforms.retain(|platform| old.manifest(platform) != new.manifest(platform));
+        let changed_platforms = platforms.into_iter().map(Into::into).collect();
+        Ok(EarlierImage { volumes, are_indexes, changed_platforms })
     }
 
     /// Resolves `reference` with a HEAD request. An image that is not yet vetted is compared with the

@@ -18,8 +18,13 @@ use super::variables::named_files;
 type Variables = BTreeMap<String, String>;
 
 /// The variables that take effect although no file refers to them.
-const OPTIONS: [&str; 4] =
-    ["COMPOSE_DISABLE_ENV_FILE", "COMPOSE_PARALLEL_LIMIT", "COMPOSE_PATH_SEPARATOR", "HOME"];
+const OPTIONS: [&str; 5] = [
+    "COMPOSE_DISABLE_ENV_FILE",
+    "COMPOSE_PARALLEL_LIMIT",
+    "COMPOSE_PATH_SEPARATOR",
+    "HOME",
+    shoal_compose::catalog::RESOLVE_IMAGE_VARIABLE,
+];
 
 fn setting(kind: GitSettingKind, name: &str, description: String) -> IneffectiveSetting {
     IneffectiveSetting { kind: kind.into(), name: name.to_owned(), description }

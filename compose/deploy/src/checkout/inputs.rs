@@ -16,9 +16,11 @@ use super::{Checkout, context};
 use crate::ProjectSource;
 
 /// Returns the hash of the inputs of `stack`, or `None` if they exceed the limits of a deploy.
-pub(super) fn hash(checkout: &Checkout, stack: &Stack) -> Option<String> {
+/// `images` has the digests of the images with `pull_policy: always`.
+pub(super) fn hash(checkout: &Checkout, stack: &Stack, images: &[String]) -> Option<String> {
     let mut inputs = Inputs(Sha256::new());
     inputs.add(stack.spec.encode_to_vec());
+    images.iter().for_each(|digest| inputs.add(digest));
     for file in checkout.compose_files().into_iter().chain(checkout.env_files()) {
         inputs.add(&file.path);
         inputs.add(file.text.as_bytes());

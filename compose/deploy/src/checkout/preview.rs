@@ -1,7 +1,7 @@
 //! Asks the leader whether a commit may be built.
 //!
 //! Until the leader agrees, nothing of the commit runs and nothing is written. If the source requires
-//! approval, no image name is sent to a registry either, because it can contain stored variables.
+//! approval, no new image name is sent to a registry either, because it can contain stored variables.
 
 use shoal_compose::Stack;
 use shoal_proto::v1::{
@@ -15,7 +15,7 @@ use super::draft::Draft;
 use super::{Checkout, builds, image_grants, sync_options};
 use crate::build::BuildPolicy;
 use crate::pin_images::{ResolvePolicy, require_new_images};
-use crate::{DeployError, DeployOptions, DeployState, submit};
+use crate::{DeployError, DeployState, submit};
 
 /// The sync that asks.
 pub(super) struct Preview<'a> {
@@ -38,8 +38,8 @@ impl Preview<'_> {
             return Err(self.ask_for_values(None, missing).await);
         };
         checkout.sync = self.sync.clone();
+        let state = DeployState::fetch(self.client.clone(), self.stack.to_owned()).await?;
         if !self.requires_approval {
-            let state = DeployState::fetch(self.client.clone(), self.stack.to_owned()).await?;
             missing.grants = image_grants::find(&self.client, &checkout, &stack, &state).await;
         }
 
@@ -55,7 +55,9 @@ impl Preview<'_> {
         files?;
 
         // Otherwise, the leader's review of the deploy itself comes before any effect.
-        let has_questions = !missing.variables.is_empty() || !missing.grants.is_empty();
+        let moves_to_git = state.source().is_some_and(|(source, _)| source.commit.is_none());
+        let has_questions =
+            moves_to_git || !missing.variables.is_empty() || !missing.grants.is_empty();
         if self.requires_approval || !stack.builds.is_empty() || has_questions {
             let (deploy, preview) = self.describe(&checkout, stack.clone()).await?;
             let answer = self.send(deploy, preview, missing).await;
@@ -97,8 +99,12 @@ impl Preview<'_> {
         let builds = builds::preview(&mut self.client, checkout, &mut stack, policy).await?;
 
         let state = DeployState::fetch(self.client.clone(), self.stack.to_owned()).await?;
-        let options =
-            DeployOptions { resolve: ResolvePolicy::Never, ..sync_options(self.choices, &state) };
+        let mut options = sync_options(self.choices, &stack, &state)?;
+        // The reviewer must see which services the moved tags update.
+        options.resolve = match options.resolve {
+            ResolvePolicy::Auto if self.requires_approval => ResolvePolicy::Deployed,
+            _ => ResolvePolicy::Never,
+        };
         let deploy = submit::request(&self.client, checkout, &mut stack, &state, &options).await?;
         Ok((deploy, GitSyncPreview { builds, ..GitSyncPreview::default() }))
     }

@@ -158,7 +158,7 @@ fn stack_inputs_change_only_with_what_the_project_reads() {
         ]);
         files.extend(["web.env", "conf/a", "key", "npm", "site"].map(|path| (path, "A=1")));
         let (checkout, stack, _) = load_with(ComposeProject::default(), &files).unwrap();
-        super::inputs::hash(&checkout, &stack).unwrap()
+        super::inputs::hash(&checkout, &stack, &[]).unwrap()
     };
 
     let original = hash(("README", ""));
@@ -212,7 +212,7 @@ fn commit_id_is_an_input_only_if_the_project_refers_to_it() {
             let files = archive(&[(BUILT.0, &compose), DOCKERFILE]);
             let (checkout, stack) =
                 Checkout::parse("shop", settings, &additions, files, None).unwrap();
-            super::inputs::hash(&checkout, &stack)
+            super::inputs::hash(&checkout, &stack, &[])
         });
         assert_eq!(first != second, is_input, "{keys}");
     }

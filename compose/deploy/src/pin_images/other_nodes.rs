@@ -26,6 +26,12 @@ async fn nodes(client: &Client) -> Vec<Node> {
     listed.unwrap_or_default()
 }
 
+/// Returns the platforms of the nodes, or none if they cannot be listed.
+pub(super) async fn platforms(client: &Client) -> BTreeSet<Platform> {
+    let used = nodes(client).await.into_iter().filter_map(|node| node.description?.platform);
+    used.map(|platform| Platform::from(&platform)).collect()
+}
+
 /// Returns the name of a node that has built `image`, and the image's digest there. The digest must
 /// not be deployed without the user's consent, because a worker could then choose what others run.
 pub(super) async fn find_builder(client: &Client, image: &str) -> Option<(String, String)> {
@@ -70,8 +76,7 @@ pub(crate) async fn pull_private(
         return;
     }
 
-    let used = nodes(client).await.into_iter().filter_map(|node| node.description?.platform);
-    let used: BTreeSet<Platform> = used.map(|platform| Platform::from(&platform)).collect();
+    let used = platforms(client).await;
     let mut wanted: BTreeMap<&str, BTreeSet<Platform>> = BTreeMap::new();
     for task in tasks {
         let Some(container) = &task.container else { continue };

@@ -8,10 +8,9 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{anyhow, bail};
+use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_compose::Stack;
-use shoal_compose::catalog::RESOLVE_IMAGE_VARIABLE;
 use shoal_deploy::build::BuildPolicy;
 use shoal_deploy::{DeployOptions, DeployState, pin_images, read_files};
 use shoal_proto::v1::DeployStackResponse;
@@ -72,7 +71,7 @@ pub(crate) struct Deploy {
     with_registry_auth: bool,
 
     /// When to query the registry to pin images to a digest [default: SHOAL_RESOLVE_IMAGE, or else
-    /// always]
+    /// auto]
     #[arg(long, value_enum, value_name = "WHEN")]
     resolve_image: Option<ResolvePolicy>,
 
@@ -125,9 +124,12 @@ pub(super) struct Prepared {
 /// When to resolve an image tag to a digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum ResolvePolicy {
+    /// On every deploy, but a service keeps its image if it has data in a VOLUME of that image,
+    /// "pull_policy: missing" or x-shoal-image-update.
+    Auto,
     /// On every deploy; a new digest for the same tag updates the service.
     Always,
-    /// Only when the image name has changed.
+    /// Only when the image name has changed, or with "pull_policy: always".
     Changed,
     /// Never; each node resolves the tag itself.
     Never,
@@ -136,6 +138,7 @@ enum ResolvePolicy {
 impl From<ResolvePolicy> for pin_images::ResolvePolicy {
     fn from(value: ResolvePolicy) -> Self {
         match value {
+            ResolvePolicy::Auto => Self::Auto,
             ResolvePolicy::Always => Self::Always,
             ResolvePolicy::Changed => Self::Changed,
             ResolvePolicy::Never => Self::Never,
@@ -201,7 +204,7 @@ impl Deploy {
             cutover: None,
             rollout: Some(self.wait.rollout_options(self.rollback_on_failure)),
             secrets: self.choices.secrets(),
-            resolve: self.resolve_policy(stack)?.into(),
+            resolve: self.resolve_policy(stack)?,
             prune: self.orphan_policy(stack)? == OrphanPolicy::Remove,
             relocate_paths: self.relocate_paths,
             remove_mirrors: self.remove_mirrors,
@@ -214,15 +217,10 @@ impl Deploy {
         })
     }
 
-    fn resolve_policy(&self, stack: &Stack) -> anyhow::Result<ResolvePolicy> {
-        match (self.resolve_image, stack.variable(RESOLVE_IMAGE_VARIABLE)) {
-            (Some(policy), _) => Ok(policy),
-            (None, None | Some("")) => Ok(ResolvePolicy::Always),
-            (None, Some(text)) => ResolvePolicy::from_str(text, true).map_err(|_| {
-                anyhow!(
-                    "invalid {RESOLVE_IMAGE_VARIABLE} value {text:?}: expected always, changed or never"
-                )
-            }),
+    fn resolve_policy(&self, stack: &Stack) -> anyhow::Result<pin_images::ResolvePolicy> {
+        match self.resolve_image {
+            Some(policy) => Ok(policy.into()),
+            None => Ok(pin_images::ResolvePolicy::of(stack)?),
         }
     }
 
@@ -294,7 +292,7 @@ pub(super) async fn run(
         return Ok(code);
     }
 
-    if !args.wait.detach {
+    if !args.wait.is_detached() {
         report_mirrors(client, &loaded.stack, &deployed.warnings).await;
     }
     if !is_unchanged(&deployed) {

@@ -3,12 +3,13 @@
 //! The checks stop at the first denial. Repeating them with each denied grant added keeps the list
 //! exact, whichever check asks for a grant.
 
+use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
 use shoal_proto::v1::{BuildSpec, MissingGrant};
 
 use super::{Denied, Grant, GrantKind, Policy};
-use crate::store::{Changes, GitSource, Store};
+use crate::store::{Change, Changes, GitSource, Key, Service, Store};
 
 /// Maximum number of grants in one list. Each costs another run of the checks.
 const MAX_LISTED: usize = 128;
@@ -30,10 +31,11 @@ pub(crate) fn missing_grants(
     let user = source.user();
     let mut access = source.access();
     let mut missing = Vec::new();
+    let adopted = adopted_services(store, source, changes);
 
     while missing.len() < MAX_LISTED {
         let policy = Policy::new(store, &access).for_user(&user);
-        let checked = policy.check_builds(builds);
+        let checked = policy.check_builds(builds).and_then(|()| policy.check_adopted(&adopted));
         let (subject, grant) = match checked.and_then(|()| policy.authorize_changes(changes)) {
             Ok(()) => break,
             Err(Denied::Grant { subject, grant }) => (subject, grant),
@@ -59,6 +61,23 @@ pub(crate) fn missing_grants(
     Ok(missing)
 }
 
+/// Returns the services that a stack's move to Git leaves unchanged. The move asks for their grants,
+/// because the first commit that changes one of them would otherwise stop.
+fn adopted_services<'a>(
+    store: &'a Store,
+    source: &GitSource,
+    changes: &Changes,
+) -> Vec<&'a Service> {
+    let name = &source.status.stack;
+    let deployed = store.latest_revision(name).and_then(|revision| revision.source.as_ref());
+    let is_moving = deployed.is_some_and(|deployed| deployed.commit.is_none());
+    let Some(stack) = store.stack_by_name(name).filter(|_| is_moving) else { return Vec::new() };
+
+    let changed: BTreeSet<Key> = changes.as_slice().iter().filter_map(Change::changed).collect();
+    let services = store.stack_services(stack.id).map(|service| &**service);
+    services.filter(|service| !changed.contains(&Key::Service(service.id))).collect()
+}
+
 /// Returns whether a bind mount of `source` can reach the sockets of a node. A read-only mount does not
 /// keep a task from connecting to them.
 fn may_expose_socket(source: &str) -> bool {
@@ -72,6 +91,16 @@ fn may_expose_socket(source: &str) -> bool {
 }
 
 impl Policy<'_> {
+    /// Checks the grants of `services`. What no grant allows is no obstacle while they stay unchanged.
+    fn check_adopted(&self, services: &[&Service]) -> Result<(), Denied> {
+        for service in services {
+            if let Err(denied @ Denied::Grant { .. }) = self.check_service(service) {
+                return Err(denied.within("service", &service.spec.name));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks `builds` as the calls that start them would be checked.
     fn check_builds(&self, builds: &[BuildSpec]) -> Result<(), Denied> {
         for build in builds {
