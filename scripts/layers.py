@@ -22,9 +22,9 @@ LAYERS = {
     " < volume allocator scheduler orchestrator mirror volume_operation alert control_loops"
     " < image secrets_configs network node standalone_container deploy stack view watch"
     " < access consequence dispatch < operation",
-    "manager/core/src/rules": "budget name lookup settings version cron_schedule encryption host_features"
+    "manager/core/src/rules": "budget name lookup settings version cron_schedule cloud_metadata encryption host_features"
     " full_disk raft_membership lockout node_shutdown template_catalog space_claim"
-    " < image_policy revision payload_version network_change cutover placement colocation"
+    " < image_policy revision payload_version file_updates network_change cutover placement colocation"
     " < edge host_firewall network_path ingress floating_address",
     "manager/core/src/stack": "history < rollout built_images < commit",
     "manager/core/src/operation": "admission < git_source image_update restore_point < stack_rollout"

@@ -11,6 +11,7 @@ use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::image::locations::ContentKey;
 use shoal_core::operation::image_update::CheckOutcome;
 use shoal_core::rules::floating_address::WebhookCall;
+use shoal_core::rules::ingress::certificates::renewal_info::Suggestion;
 use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::rules::raft_membership;
 use shoal_core::rules::version::migration;
@@ -20,7 +21,7 @@ use shoal_core::volume_operation::backup::run::RunError;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
     BackupRun, BackupSource, CheckImageTagRequest, DnsChallenge, ImagePlatforms,
-    InspectRemoteImageRequest, SavedState,
+    InspectRemoteImageRequest, ReadProjectPathRequest, ReadProjectPathResponse, SavedState,
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -270,6 +271,14 @@ impl Environment for ManagerEnvironment {
         self.git.clone()
     }
 
+    async fn read_project_paths(
+        &self,
+        node: NodeId,
+        requests: Vec<ReadProjectPathRequest>,
+    ) -> Vec<ReadProjectPathResponse> {
+        crate::file_updates::read(&self.credentials, &self.raft.store(), node, requests).await
+    }
+
     async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms> {
         crate::platform_lookup::run(&self.credentials, &self.raft.store(), vec![request]).await
     }
@@ -320,6 +329,10 @@ impl Environment for ManagerEnvironment {
 
     async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, Failure> {
         self.issuer.obtain(attempt).await
+    }
+
+    async fn renewal_info(&self, chain: &str) -> Suggestion {
+        self.issuer.renewal_info(chain).await
     }
 }
 

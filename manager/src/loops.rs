@@ -30,17 +30,19 @@ use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::image::locations::ContentKey;
 use shoal_core::operation::image_update::CheckOutcome;
 use shoal_core::rules::floating_address::WebhookCall;
+use shoal_core::rules::ingress::certificates::renewal_info::Suggestion;
 use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Changes, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
 use shoal_proto::v1::{
     BackupRun, CheckImageTagRequest, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest,
-    SavedState,
+    ReadProjectPathRequest, ReadProjectPathResponse, SavedState,
 };
 
 use crate::git::{GitHandle, StatusLoop, SyncLoop};
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
+use crate::safe_defaults::SafeDefaultsLoop;
 use crate::{
     alerts, backup_checks, ca_rotation, certificates, encryption, membership, platform_lookup,
 };
@@ -65,6 +67,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         always("control", Box::new(control::ControlLoop::new(env))),
         always("platforms", Box::new(platform_lookup::PlatformLoop::new(env))),
         unless_paused("image_updates", Box::new(crate::image_updates::ImageUpdateLoop::new(env))),
+        unless_paused("file_updates", Box::new(crate::file_updates::FileUpdateLoop::new(env))),
         always("restores", Box::<restores::RestoreLoop>::default()),
         unless_paused("backups", Box::new(backup_runs::BackupRunLoop::new(env))),
         always("recovery", Box::new(recovery::RecoveryLoop)),
@@ -77,6 +80,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         always("certificates", Box::new(certificates::CertificateLoop::new(env))),
         always("ca_rotation", Box::<ca_rotation::RotationLoop>::default()),
         always("encryption", Box::<encryption::EncryptionLoop>::default()),
+        always("safe_defaults", Box::<SafeDefaultsLoop>::default()),
     ];
     if let Some(git) = env.git() {
         loops.push(unless_paused("git", Box::new(SyncLoop::new(env, git))));
@@ -151,6 +155,14 @@ pub trait Environment: Send + Sync {
     fn git(&self) -> Option<GitHandle> {
         None
     }
+    /// Reads project paths on a node. The responses are in order, and may end early.
+    async fn read_project_paths(
+        &self,
+        _node: shoal_proto::NodeId,
+        _requests: Vec<ReadProjectPathRequest>,
+    ) -> Vec<ReadProjectPathResponse> {
+        Vec::new()
+    }
     /// Looks up the platforms of an image.
     async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms>;
     /// Checks the backup repository with this name.
@@ -169,6 +181,10 @@ pub trait Environment: Send + Sync {
     async fn delete_dns_record(&self, challenge: &DnsChallenge) -> Result<(), Failure>;
     /// Obtains and verifies a certificate for the HTTP ingress.
     async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, Failure>;
+    /// Asks the ACME CA when to renew the certificate with this chain.
+    async fn renewal_info(&self, _chain: &str) -> Suggestion {
+        Suggestion::default()
+    }
 }
 
 /// A loop of the leader. It steps once at the start, and then after a commit that concerns it, at

@@ -2,6 +2,7 @@
 
 pub mod copy_id;
 pub mod drill;
+pub mod file_copy;
 pub mod file_image;
 pub mod mirror;
 pub mod node_copy;
@@ -20,6 +21,12 @@ pub fn anonymous_creator(name: &str) -> Option<&str> {
     let is_hash =
         location.len() == TARGET_HASH_LEN && location.bytes().all(|byte| byte.is_ascii_hexdigit());
     (is_hash && container.parse::<crate::TaskId>().is_ok()).then_some(container)
+}
+
+/// Returns the part of an anonymous volume's name that depends only on its mount target.
+#[must_use]
+pub fn target_hash(name: &str) -> Option<&str> {
+    anonymous_creator(name).map(|creator| &name[creator.len() + 1..])
 }
 
 /// Returns "volume NAME" or "path PATH".

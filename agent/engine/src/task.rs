@@ -6,6 +6,7 @@ mod cleanup;
 mod container;
 mod events;
 mod fencing;
+pub(crate) mod file_copies;
 pub(crate) mod file_images;
 mod host_shutdown;
 mod kept_data;
@@ -27,6 +28,7 @@ mod volume_claims;
 mod volume_files;
 mod volumes_from;
 mod worker;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +41,7 @@ use shoal_proto::v1::{Assignments, Network, Task, TaskState};
 use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, Span};
 
 pub(crate) use assignments::mtu;
@@ -50,7 +53,8 @@ pub(crate) use stop::{is_controlled_in_place, live_successor, stop_manually, sto
 pub(crate) use template::expand_templates;
 
 use self::assignments::NetworkState;
-use crate::node::{Assigned, Node};
+use crate::container::drill;
+use crate::node::{Assigned, Node, OutboundLimits};
 
 /// Looks up a local task by container name or full ID.
 ///
@@ -105,6 +109,8 @@ pub struct Tasks {
     standby: standby::Standby,
     prefetch: prefetch::Prefetch,
     shutdown: Option<host_shutdown::Progress>,
+    /// Runs once the node has had a volume with a record.
+    write_watch: Option<AbortOnDropHandle<()>>,
 }
 
 struct Worker {
@@ -131,6 +137,7 @@ impl Tasks {
             standby: standby::Standby::default(),
             prefetch: prefetch::Prefetch::default(),
             shutdown: None,
+            write_watch: None,
         }
     }
 
@@ -184,12 +191,21 @@ impl Tasks {
         let was_encrypted = self.assigned.is_encrypted();
         let was_private = self.assigned.is_private(&node_id);
         let blocked_metadata = self.assigned.blocks_cloud_metadata();
+        let was_isolated = drill::is_requested(&self.assigned.peers);
 
         for message in assignments {
             self.assigned.update(message);
         }
         self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
         self.store_payloads();
+
+        // A restored cluster is isolated from the start, but has tasks only in a drill.
+        let is_isolated = drill::is_requested(&self.assigned.peers);
+        if is_isolated && self.assigned.tasks().next().is_some() {
+            drill::set_marker(&self.node, true);
+        } else if was_isolated && !is_isolated {
+            drill::set_marker(&self.node, false);
+        }
 
         // Once the node has reported that it encrypts, a reboot must not resume in plaintext.
         // Neither must it open the cloud metadata service, or the ports that a private node closed.
@@ -236,8 +252,11 @@ impl Tasks {
 
     /// Applies `desired` to the host, and publishes the error that impairs connectivity, if any.
     async fn apply_cluster_network(&self, desired: Desired) {
-        let is_isolated = crate::container::drill::is_requested(&self.assigned.peers);
-        let network_error = match self.node.fabric.set_cluster(desired, is_isolated).await {
+        let limits = OutboundLimits {
+            is_isolated: drill::is_requested(&self.assigned.peers),
+            metadata_blocked_at: self.assigned.metadata_blocked_at(),
+        };
+        let network_error = match self.node.fabric.set_cluster(desired, limits).await {
             Ok(report) => {
                 for error in report.ports {
                     tracing::warn!(%error, "cannot open a published port");
@@ -284,8 +303,12 @@ impl Tasks {
     }
 
     /// Applies the volume records, and publishes the steps of the running volume operations.
-    async fn update_volumes(&self) {
+    async fn update_volumes(&mut self) {
         volume_claims::apply_records(&self.node, BTreeMap::clone(&self.assigned.volumes)).await;
+        if self.write_watch.is_none() && !self.assigned.volumes.is_empty() {
+            let watch = shoal_spawn::task(volume_claims::watch_writes(self.node.clone()));
+            self.write_watch = Some(AbortOnDropHandle::new(watch));
+        }
 
         // Steps rely on the records to keep containers off their volumes, so they come second.
         let steps = self.assigned.volume_steps().filter(|_| self.shutdown.is_none());

@@ -46,6 +46,7 @@ mod resolve;
 mod resolve_portable;
 mod safe_dir;
 pub mod shared_dirs;
+pub mod small_tree;
 mod sparse;
 #[cfg(target_os = "linux")]
 mod special_file;

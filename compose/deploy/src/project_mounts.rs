@@ -21,6 +21,7 @@ mod stored_paths;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod vanished;
 mod volume_files;
 
 use std::collections::BTreeMap;
@@ -32,8 +33,9 @@ use shoal_compose::{Diagnostic, Errors, ProjectPath, Stack};
 use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition, FileTree,
-    Mount, MountType, PayloadKind, PayloadSpec, ServiceSpec, SourceMount, StackNode, StackSpec,
+    ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition,
+    FileChoices, FileTree, Mount, MountType, PayloadKind, PayloadSpec, ServiceSpec, SourceMount,
+    StackNode, StackSpec,
 };
 use shoal_rpc::client::Client;
 
@@ -52,6 +54,8 @@ use volume_files::Purpose;
 /// Maximum total size in bytes of the project files copied for a stack, bounded by the request size
 /// limit.
 const MAX_TOTAL_BYTES: usize = 15 << 20;
+/// The first protocol version whose managers accept [`SourceMount::origin_path`].
+const FIRST_PROTOCOL_WITH_ORIGINS: u32 = 12;
 
 /// Reports the mount sources that do not exist and cannot be created as directories.
 pub(crate) fn missing_sources(source: &impl ProjectSource, stack: &Stack) -> Vec<Diagnostic> {
@@ -133,6 +137,8 @@ pub(crate) struct Cluster<'a> {
     relocates: bool,
     /// The ready nodes that have tasks of the stack.
     nodes: &'a [StackNode],
+    /// The protocol version that all managers support.
+    protocol: u32,
 }
 
 impl<'a> Cluster<'a> {
@@ -147,6 +153,7 @@ impl<'a> Cluster<'a> {
             previous: state.stack.source.as_ref().map_or(&[], |source| &source.mounts),
             relocates,
             nodes: &state.stack.nodes,
+            protocol: state.stack.cluster_protocol,
         }
     }
 
@@ -174,11 +181,12 @@ impl<'a> Cluster<'a> {
         self.volumes.iter().any(|volume| volume.name == name && remote::is_in_use(volume))
     }
 
-    /// Returns whether the current tasks of `service` have writable copies at `target`.
-    fn has_writable_copy(&self, service: &str, target: &str) -> bool {
-        let container = self.deployed.get(service).and_then(container_of);
-        let mut payloads = container.iter().flat_map(|container| &container.payloads);
-        payloads.any(|used| used.writable && used.target == target)
+    /// Returns the digest of the file of which the current tasks of `service` have writable copies at
+    /// `target`.
+    fn writable_copy(&self, service: &str, target: &str) -> Option<&str> {
+        let container = self.deployed.get(service).and_then(container_of)?;
+        let used = container.payloads.iter().find(|used| used.writable && used.target == target)?;
+        Some(&used.name)
     }
 }
 
@@ -228,9 +236,11 @@ pub(crate) fn resolve(
     stack: &mut Stack,
     cluster: &Cluster<'_>,
     changes: &MountChanges,
+    choices: &FileChoices,
 ) -> Result<ResolvedMounts, DeployError> {
-    changes.check_copies(stack, cluster)?;
+    let written = changes.written_files(stack, cluster);
     let mut mounts = deliver(source, stack, cluster)?;
+    changes::check_written(&written, &mounts.delivered, choices)?;
     mounts.notices.extend(changes.force_updates(&mut stack.spec, cluster.deployed));
     mounts.abandoned = abandoned::abandoned_paths(source, cluster, changes, &mounts.delivered);
     mounts.deleted = deleted_paths(source, stack, cluster).into_iter().cloned().collect();
@@ -259,6 +269,7 @@ fn deliver(
     stack: &mut Stack,
     cluster: &Cluster<'_>,
 ) -> Result<ResolvedMounts, DeployError> {
+    vanished::check(source, stack, cluster)?;
     let mut plan = plan::plan(source, stack, cluster);
     let per_node: Vec<String> = plan
         .iter()
@@ -344,10 +355,12 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
                 let data = tree.encode_to_vec();
                 // A task can write only to a copy from a payload.
                 let fits = self.contents.reserve_payload(&mount.digest, data.len());
-                files = match fits || !mount.read_only {
-                    true => Some(data),
-                    false => self.copy_from_image(stack, path, &mut mount),
-                };
+                if fits || !mount.read_only {
+                    files = Some(data);
+                    self.record_origin(stack, path, &mut mount);
+                } else {
+                    files = self.copy_from_image(stack, path, &mut mount);
+                }
             }
             (Delivery::ImageCopy, _) => files = self.copy_from_image(stack, path, &mut mount),
             (Delivery::Direct { .. }, Some(project_node)) => {
@@ -387,6 +400,17 @@ impl<S: ProjectSource> MountBuilder<'_, S> {
             }
         }
         (mount, files)
+    }
+
+    /// Records the node from which `path` is copied, so that its later changes reach the copies.
+    fn record_origin(&self, stack: &Stack, path: &ProjectPath, mount: &mut SourceMount) {
+        let is_supported = self.cluster.protocol >= FIRST_PROTOCOL_WITH_ORIGINS;
+        if let Some(node) = self.cluster.project_node.as_ref().filter(|_| is_supported)
+            && let Some(real_path) = self.source.real_path(stack, &path.path)
+        {
+            mount.origin_node_id.clone_from(&node.id);
+            mount.origin_path = real_path;
+        }
     }
 
     /// Plans an image for the read-only `path`, and sets the digest of `mount`. Returns the data of its
@@ -438,9 +462,7 @@ fn check_total_size(stack: &StackSpec) -> Result<(), DeployError> {
 /// Returns a tree's SHA-256 digest. Timestamps are excluded so that a fresh checkout has the same
 /// digest.
 pub fn tree_digest(tree: &FileTree) -> String {
-    let mut tree = tree.clone();
-    tree.entries.iter_mut().for_each(|entry| entry.modified_at = None);
-    hex(&Sha256::digest(tree.encode_to_vec()))
+    hex(&Sha256::digest(tree.encode_without_times()))
 }
 
 /// Returns whether `service` is a job, or another service waits for it to complete.

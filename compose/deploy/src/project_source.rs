@@ -7,14 +7,9 @@ use std::time::SystemTime;
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
 use shoal_proto::v1::{FileTree, GitCommit, GitSyncFindings, RegistryAuth, StackSource};
+pub use shoal_proto::volume::file_copy::{MAX_TREE_SIZE, TREE_ENTRY_OVERHEAD};
 
 use crate::build::{BuildContext, Job};
-
-/// Maximum size in bytes of a file tree that is copied to the nodes. It is slightly below the
-/// managers' payload limit.
-pub const MAX_TREE_SIZE: usize = 1000 * 1024;
-/// Upper bound in bytes on the encoded metadata of an entry in such a tree, excluding its path.
-pub const TREE_ENTRY_OVERHEAD: usize = 48;
 
 /// An error whose type depends on the [`ProjectSource`].
 pub type SourceError = Box<dyn std::error::Error + Send + Sync>;
@@ -172,6 +167,11 @@ pub trait ProjectSource: Sync {
     /// Returns the boot ID of the host on which the project's paths can be bind-mounted, if there
     /// is such a host.
     fn boot_id(&self) -> Option<String>;
+
+    /// Returns `path` without symlinks, on the host that [`Self::boot_id`] identifies.
+    fn real_path(&self, _stack: &Stack, _path: &str) -> Option<String> {
+        None
+    }
 
     /// Returns the user's credentials for the registry of `image`.
     fn credentials(&self, image: &str) -> Option<RegistryAuth>;

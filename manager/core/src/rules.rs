@@ -4,11 +4,13 @@
 //! A rule may depend only on [`crate::store`], [`crate::clock_random`] and other rules.
 
 pub(crate) mod budget;
+pub mod cloud_metadata;
 pub(crate) mod colocation;
 pub mod cron_schedule;
 pub mod cutover;
 pub mod edge;
 pub mod encryption;
+pub mod file_updates;
 pub mod floating_address;
 pub(crate) mod full_disk;
 pub mod host_features;
@@ -21,7 +23,7 @@ pub(crate) mod name;
 pub(crate) mod network_change;
 pub mod network_path;
 pub mod node_shutdown;
-pub(crate) mod payload_version;
+pub mod payload_version;
 pub mod placement;
 pub mod raft_membership;
 pub mod revision;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use shoal_tests::{TestCluster, serial_guard, skip};
+use shoal_tests::{TestCluster, serial_guard, skip, until};
 
 use super::project::*;
 
@@ -37,22 +37,45 @@ fn written_files_stay_real_when_a_node_joins() {
     let summary = [
         "Pinned to node m1: /srv/t/acme.json may have been modified by a task (t_proxy), \
          /srv/t/app.db is writable (t_db), /srv/t/certs has x-shoal-live (t_mail)",
-        "Copied to the nodes: /srv/t/certs (t_web)",
-        "warning: each task gets a temporary copy of /srv/t/nginx.conf (t_web)",
+        "Copied to the nodes: /srv/t/certs (t_web), /srv/t/nginx.conf (t_web)",
     ];
     assert_mentions(&ctl(m1, DEPLOY), &summary);
     write(m1, "t_db", "/f", "row");
     ctl(m1, "service restart t_db");
     expect(m1, "t_db", "/f", "row");
     assert_eq!(fs::read_to_string(m1.host_path("/srv/t/app.db")).unwrap(), "row");
-    write_file(m1, "certs/cert", "renewed");
-    expect(m1, "t_mail", "/c/cert", "renewed");
-    expect(m1, "t_web.1", "/c/cert", "old");
 
-    // A write to a copy is noticed even after its task was replaced.
+    // Changes on the deploying node reach the copies of running tasks, and those of later tasks.
+    let tasks = m1.running("t");
+    write_file(m1, "certs/cert", "renewed");
+    write_file(m1, "nginx.conf", "edited");
+    expect(m1, "t_mail", "/c/cert", "renewed");
+    for task in ["t_web.1", "t_web.2"] {
+        expect(m1, task, "/c/cert", "renewed");
+        expect(m1, task, "/f", "edited");
+    }
+    assert_eq!(m1.running("t"), tasks);
+    ctl(m1, "service restart t_web");
+    expect(m1, "t_web.1", "/c/cert", "renewed");
+    ctl(m1, DEPLOY);
+    assert!(!m1.ctl(&["alerts"]).stdout.contains("own copy"));
+
+    // A written copy outlives its task, and stops only a deploy that would replace it.
     write(m1, "t_web.2", "/f", "new");
     ctl(m1, "service restart t_web");
+    expect(m1, "t_web.2", "/f", "new");
+    expect(m1, "t_web.1", "/f", "edited");
+    until("the alert", || m1.ctl(&["alerts"]).stdout, |alerts| alerts.contains("own copy"));
+    ctl(m1, DEPLOY);
+    ctl(m1, "volume prune -f --all-nodes");
+    write_file(m1, "nginx.conf", "conflict");
     refused(m1, DEPLOY, &["modified its copy of /srv/t/nginx.conf", "x-shoal-live"]);
+    expect(m1, "t_web.2", "/f", "new");
+    ctl(m1, &format!("{DEPLOY} --overwrite-file nginx.conf"));
+    expect(m1, "t_web.2", "/f", "conflict");
+    ctl(m1, "stack rollback t");
+    expect(m1, "t_web.2", "/f", "new");
+
     services[0].2 = "{type: bind, source: ./nginx.conf, target: /f, x-shoal-live: true}";
     compose(m1, &services, "");
     ctl(m1, DEPLOY);

@@ -4,20 +4,27 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use prost::Message;
-use shoal_proto::v1::Payload;
+use shoal_image::Digest;
+use shoal_proto::v1::{Payload, PayloadKind};
+use shoal_proto::volume::file_copy::UpdateName;
+use tokio::sync::watch;
 
 /// Name of the temporary file for atomic writes.
 const PARTIAL: &str = "partial";
+/// Prefix of a symlink from the name of an update of project files to its payload.
+const UPDATE_LINK: &str = "update-";
 
 /// The node's payload store.
 pub struct Payloads {
     dir: PathBuf,
+    /// Signals each update of project files.
+    updates: watch::Sender<()>,
 }
 
 impl Payloads {
@@ -37,7 +44,7 @@ impl Payloads {
             }
         }
         DirBuilder::new().recursive(true).mode(0o700).create(dir.join("tasks"))?;
-        Ok(Self { dir })
+        Ok(Self { dir, updates: watch::Sender::new(()) })
     }
 
     fn path(&self, id: &str) -> PathBuf {
@@ -50,7 +57,32 @@ impl Payloads {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         options.open(&partial)?.write_all(&payload.encode_to_vec())?;
-        fs::rename(partial, self.path(&payload.id))
+        fs::rename(&partial, self.path(&payload.id))?;
+
+        let files = payload.spec.as_ref().filter(|spec| spec.kind() == PayloadKind::Files);
+        if let Some(spec) = files.filter(|spec| UpdateName::parse(&spec.name).is_some()) {
+            let link = self.update_link(&spec.name);
+            let staged = link.with_extension("new");
+            let _ = fs::remove_file(&staged);
+            symlink(&payload.id, &staged)?;
+            fs::rename(staged, link)?;
+            self.updates.send_replace(());
+        }
+        Ok(())
+    }
+
+    fn update_link(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{UPDATE_LINK}{}", Digest::of(name.as_bytes()).hex()))
+    }
+
+    /// Returns the ID of the newest payload with the name of an update of project files.
+    pub(crate) fn update_id(&self, name: &str) -> Option<String> {
+        fs::read_link(self.update_link(name)).ok()?.into_os_string().into_string().ok()
+    }
+
+    /// Returns a receiver that is notified of each later update of project files.
+    pub(crate) fn watch_updates(&self) -> watch::Receiver<()> {
+        self.updates.subscribe()
     }
 
     /// Returns a payload, or `None` if the managers have not sent it.
@@ -63,7 +95,8 @@ impl Payloads {
     pub(crate) fn all(&self) -> Vec<Payload> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        names.filter(|name| *name != PARTIAL).filter_map(|name| self.get(&name)).collect()
+        let ids = names.filter(|name| *name != PARTIAL && !name.starts_with(UPDATE_LINK));
+        ids.filter_map(|id| self.get(&id)).collect()
     }
 
     /// Deletes all payloads except `ids`.
@@ -71,7 +104,10 @@ impl Payloads {
         for entry in fs::read_dir(&self.dir)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
-            if name != "tasks" && !ids.contains(&*name) {
+            let linked = name.starts_with(UPDATE_LINK).then(|| fs::read_link(self.path(&name)));
+            let linked = linked.transpose()?.unwrap_or_default();
+            let is_kept = ids.contains(&*name) || ids.contains(&*linked.to_string_lossy());
+            if name != "tasks" && !is_kept {
                 fs::remove_file(self.path(&name))?;
             }
         }
@@ -124,7 +160,7 @@ mod tests {
     #[test]
     fn stores_payloads_privately_until_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let payloads = Payloads { dir: dir.path().to_owned() };
+        let payloads = Payloads { dir: dir.path().to_owned(), updates: watch::Sender::new(()) };
         let task_dir = payloads.task_dir("t");
         fs::create_dir_all(&task_dir).unwrap();
         payloads.store(&payload("a", b"hush")).unwrap();

@@ -1,5 +1,6 @@
 //! The volume API, including which containers use each volume.
 
+mod host_paths;
 mod prune;
 mod sync;
 
@@ -110,6 +111,15 @@ impl VolumeOps {
             Ok(response)
         })
         .await
+    }
+
+    pub(crate) async fn read_project_path(
+        &self,
+        request: v1::ReadProjectPathRequest,
+    ) -> Result<v1::ReadProjectPathResponse, OpError> {
+        let path = request.path.clone();
+        let read = self.blocking(move |_| Ok(task::file_copies::origin::read(&request))).await?;
+        read.map_err(|error| OpError::Invalid(format!("cannot copy {path}: {error}")))
     }
 
     pub(crate) async fn list_mount_changes(
@@ -224,6 +234,7 @@ fn to_proto(node: &Node, mut volume: Volume, users: &[VolumeUser]) -> v1::Volume
         options: volume.options,
         created_at: volume.created.map(timestamp),
         anonymous: volume.is_anonymous,
+        service_data: node.volumes.has_service_data(&volume.name),
         used_by: users_of(&volume.name, users),
         name: volume.name,
         copy_id: volume.copy_id,

@@ -269,6 +269,7 @@ pub(super) async fn start(
     let user = secrets_configs::user(node, &spec, &image.config, &snapshot).await;
     let files = inject_payloads(node, task, &mut spec, user, &namespaces).await?;
     prepare_storage(node, task, &spec, &image, &snapshot, user, desired).await?;
+    super::file_copies::written::restore(node, task)?;
     let syncing = sync_in_background(node.clone(), task.id.clone());
 
     let addresses = interfaces.iter().map(|interface| (&interface.network, interface.address));
@@ -363,6 +364,7 @@ async fn prepare_storage(
         super::pre_start::share_volumes(node, task, spec, image).await?;
         snapshot.set_initialized().map_err(rejected)?;
     }
+    volume_claims::take_over_data(node, task).await?;
 
     // Bind sources come last, because `create_volumes` first rejects a missing source whose target
     // is a file in the image.

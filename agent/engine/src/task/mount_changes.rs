@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::v1::{
-    ContainerSpec, ListMountChangesResponse, Mount, MountChange, MountType, TaskState,
+    ContainerSpec, ListMountChangesResponse, Mount, MountChange, MountType, Task, TaskState,
 };
 
+use super::storage_reuse::{created_version, is_same_slot};
 use crate::node::Node;
 use crate::span;
 
@@ -72,7 +73,8 @@ pub(super) fn original(copy: &Path) -> PathBuf {
     copy.with_extension("original")
 }
 
-fn is_modified(copy: &Path) -> io::Result<bool> {
+/// Returns whether a task has written to the writable copy at `copy`.
+pub(super) fn is_modified(copy: &Path) -> io::Result<bool> {
     let original = fs::read(original(copy))?;
     let mut current = Vec::new();
     // The container controls the size of the copy.
@@ -83,7 +85,8 @@ fn is_modified(copy: &Path) -> io::Result<bool> {
 /// Lists the changes for this node's tasks of `services`. Blocks on file system access.
 pub(crate) fn list(node: &Node, services: &BTreeSet<String>) -> ListMountChangesResponse {
     let mut changes = ListMountChangesResponse::default();
-    for task in super::all(node).iter().filter(|task| services.contains(&task.service_name)) {
+    let all = super::all(node);
+    for task in all.iter().filter(|task| services.contains(&task.service_name)) {
         let change =
             |target, path| MountChange { service: task.service_name.clone(), target, path };
         if task.desired_state() <= TaskState::Running {
@@ -93,6 +96,19 @@ pub(crate) fn list(node: &Node, services: &BTreeSet<String>) -> ListMountChanges
             changes
                 .replaced_sources
                 .extend(replaced.map(|source| change(source.target, source.path)));
+        }
+
+        // A later task of the slot has taken over the writes, or has been told to overwrite them.
+        let is_successor = |other: &Task| {
+            is_same_slot(other, task)
+                && created_version(other) > created_version(task)
+                && node
+                    .statuses
+                    .status(&other.id)
+                    .is_some_and(|status| !status.container_id.is_empty())
+        };
+        if task.storage_superseded || all.iter().any(is_successor) {
+            continue;
         }
 
         let container = task.spec.iter().flat_map(|spec| &spec.container);

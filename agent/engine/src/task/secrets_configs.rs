@@ -17,7 +17,7 @@ use shoal_proto::v1::{ContainerSpec, FileTree, Payload, PayloadKind, PayloadRefe
 use shoal_runtime::{IdRange, spec};
 
 use super::template::TaskContext;
-use super::{mount_changes, project_files};
+use super::{file_copies, mount_changes, project_files};
 use crate::container::secret_config_paths::{resolve_target, target};
 use crate::container::{blocking, rootfs};
 use crate::node::Node;
@@ -114,10 +114,8 @@ pub(crate) fn inject(
         }
 
         if used.kind() == PayloadKind::Files {
-            // Read-only files stay in the tmpfs. Writable copies go to disk, so that a container
-            // cannot fill the host's memory.
-            let dir = if used.writable { node.copies_dir(&task.id) } else { dir.clone() };
-            let path = dir.join(number.to_string());
+            let path = file_copies::path(node, &task.id, number, used);
+            let data = file_copies::newer_files(node, task, used).unwrap_or(data);
             write_project_files(used, &data, &path, range)?;
             let options = if used.writable { READ_WRITE } else { READ_ONLY };
             mounts.push(spec::mount("bind", &path, &target, &options)?);

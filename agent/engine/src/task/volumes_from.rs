@@ -23,6 +23,14 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
 
     for from in &spec.volumes_from {
         let Some(owner) = owner(node, &local, task, &from.service) else { continue };
+        // The owner's named volumes also hold the data of the VOLUME paths beneath them.
+        let listed = &owner.spec().container().mounts;
+        for mount in container.mounts.iter_mut().filter(|mount| mount.no_copy) {
+            let is_same =
+                |own: &&Mount| (&own.source, &own.target) == (&mount.source, &mount.target);
+            mount.inherited |= listed.iter().find(is_same).is_some_and(Mount::keeps_nested_data);
+        }
+
         let failed = |error| anyhow!("cannot list the volumes of {}: {error}", from.service);
         for (source, target) in node.volumes.mounted_anonymous(&owner.id).map_err(failed)? {
             let is_at_target =
@@ -30,7 +38,10 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
             // A project directory may be injected at this target as a payload.
             let is_injected =
                 secret_config_paths::targets(container).any(|path| path == Path::new(&target));
-            if is_injected || container.mounts.iter().any(is_at_target) {
+            // The owner's copy of a project file is private.
+            let is_copy =
+                owner.spec().container().payloads.iter().any(|used| used.target == target);
+            if is_injected || is_copy || container.mounts.iter().any(is_at_target) {
                 continue;
             }
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_compose::{Errors, Stack};
+use shoal_compose::{Errors, ProjectPath, Stack};
 use shoal_proto::v1::{
-    ContainerSpec, ListMountChangesRequest, MountChange, MountType, ServiceSpec, SourceMount,
-    StackSpec,
+    ContainerSpec, FileChoices, ListMountChangesRequest, MountChange, MountType, ServiceSpec,
+    SourceMount, StackSpec,
 };
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
@@ -23,6 +23,48 @@ pub(crate) struct MountChanges {
     replaced_sources: Vec<MountChange>,
     /// Modified copies, each with the name of its node.
     modified_copies: Vec<(String, MountChange)>,
+}
+
+/// A project file of which tasks have written to their copies.
+pub(super) struct WrittenFile {
+    path: ProjectPath,
+    service: String,
+    /// The digest of the version that was copied.
+    digest: String,
+    /// Where the written copies are.
+    copies: Vec<String>,
+}
+
+/// Fails if tasks would lose their writes, because they get another version of a `written` file or the
+/// file itself. Tasks that get the same version continue with their copies.
+pub(super) fn check_written(
+    written: &[WrittenFile],
+    delivered: &[SourceMount],
+    choices: &FileChoices,
+) -> Result<(), DeployError> {
+    let mut errors = Errors::default();
+    for WrittenFile { path, service, digest, copies } in written {
+        let mut mounts = delivered.iter();
+        let Some(new) = mounts.find(|new| new.service == *service && new.target == path.target)
+        else {
+            continue;
+        };
+        let is_same_copy =
+            new.digest == *digest && new.host_path.is_empty() && new.volume.is_empty();
+        let is_overwritten =
+            [&new.path, &path.path].iter().any(|path| choices.overwrites(path) == Some(true));
+        if !is_same_copy && !is_overwritten {
+            errors.push(path.diagnostic(format!(
+                "a task has modified its copy of {}, which this deploy replaces; save what you need \
+                 from {}, then pass \"--overwrite-file {}\", or set \"x-shoal-live: true\" on the \
+                 mount to use the real file, or \"x-shoal-disposable: true\" to discard such changes",
+                path.path,
+                copies.join(", "),
+                new.path
+            )));
+        }
+    }
+    errors.into_result(()).map_err(|errors| DeployError::InvalidProject { errors })
 }
 
 fn can_change(container: &ContainerSpec) -> bool {
@@ -77,21 +119,16 @@ impl MountChanges {
         replaced.any(|change| change.service == mount.service && change.path == mount.host_path)
     }
 
-    /// Fails if a task has written to its copy of a file, unless the compose file now states how to
-    /// treat the file. Both a new copy and the real file would lack those writes.
-    pub(super) fn check_copies(
-        &self,
-        stack: &Stack,
-        cluster: &Cluster<'_>,
-    ) -> Result<(), DeployError> {
-        let mut errors = Errors::default();
+    /// Returns the files of which a task has written to its copy, unless the compose file now states
+    /// how to treat those writes.
+    pub(super) fn written_files(&self, stack: &Stack, cluster: &Cluster<'_>) -> Vec<WrittenFile> {
+        let mut written = Vec::new();
         for path in stack.paths.iter().filter(|path| !path.live) {
             let mounted = service_of(&stack.spec, path).zip(mount_of(&stack.spec, path));
             let Some((service, mount)) = mounted else { continue };
             let is_decided = mount.read_only || mount.disposable || mount.shared_storage;
-            if is_decided || !cluster.has_writable_copy(&service.name, &path.target) {
-                continue;
-            }
+            let deployed = cluster.writable_copy(&service.name, &path.target);
+            let Some(digest) = deployed.filter(|_| !is_decided) else { continue };
 
             let copies: Vec<String> = self
                 .modified_copies
@@ -100,20 +137,11 @@ impl MountChanges {
                 .map(|(node, copy)| format!("{} on {node}", copy.path))
                 .collect();
             if !copies.is_empty() {
-                errors.push(path.diagnostic(format!(
-                    "a task has modified its copy of {}; save what you need from {}, then set \
-                     \"x-shoal-live: true\" on the mount to use the real file, or \
-                     \"x-shoal-disposable: true\" to discard such changes",
-                    path.path,
-                    copies.join(", ")
-                )));
+                let (service, digest) = (service.name.clone(), digest.to_owned());
+                written.push(WrittenFile { path: path.clone(), service, digest, copies });
             }
         }
-
-        match errors.as_slice().is_empty() {
-            true => Ok(()),
-            false => Err(DeployError::InvalidProject { errors }),
-        }
+        written
     }
 
     /// Forces an update of each service whose tasks still mount a replaced source. Jobs are left to

@@ -118,7 +118,7 @@ fn read_copy(
     }
 }
 
-fn empty_directory() -> FileTree {
+pub(super) fn empty_directory() -> FileTree {
     FileTree { entries: vec![FileEntry { mode: 0o755, ..FileEntry::default() }] }
 }
 
@@ -243,7 +243,7 @@ impl<'a> ProjectMount<'a> {
     fn may_be_modified(&self, source: &impl ProjectSource, cluster: &Cluster<'_>) -> bool {
         let service = &self.service.name;
         let target = &self.path.target;
-        if cluster.has_writable_copy(service, target) {
+        if cluster.writable_copy(service, target).is_some() {
             return false;
         }
 

@@ -5,6 +5,7 @@ use shoal_proto::v1::{
     ContainerSpec, Mount, MountType, PayloadKind, PayloadReference, PayloadSpec, SourceMount,
     StackPayload, StackSpec, StackVolume, VolumeOptions, VolumeReplicas,
 };
+use shoal_proto::volume::file_copy::disposable_annotation;
 
 use super::is_mount_of;
 
@@ -81,13 +82,19 @@ fn copy(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount, files: O
     let Some(container) = container_mut(spec, path) else { return };
     let key = &record.digest;
     let kind = PayloadKind::Files.into();
+    let writable = !record.read_only && record.volume.is_empty();
+    if writable && container.mounts.iter().any(|mount| is_mount_of(mount, path) && mount.disposable)
+    {
+        container.annotations.insert(disposable_annotation(&path.target), "true".to_owned());
+    }
+
     container.mounts.retain(|mount| !is_mount_of(mount, path));
     container.payloads.push(PayloadReference {
         kind,
         payload_id: key.clone(),
         name: key.clone(),
         target: path.target.clone(),
-        writable: !record.read_only && record.volume.is_empty(),
+        writable,
         merge: !record.volume.is_empty(),
         ..PayloadReference::default()
     });

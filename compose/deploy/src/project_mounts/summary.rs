@@ -47,11 +47,8 @@ fn describe_delivery(
 ) -> Option<(MountNotice, String)> {
     let source = path.path.clone();
     Some(match (delivery, &cluster.project_node) {
-        (Delivery::Copy(_), _) if mount.read_only || mount.disposable => {
-            (MountNotice::Copied, source)
-        }
-        (Delivery::ImageCopy, _) => (MountNotice::Copied, source),
-        (Delivery::Copy(_), _) => (MountNotice::WritableCopy, source),
+        (Delivery::Copy(_), Some(_)) => (MountNotice::Followed, source),
+        (Delivery::Copy(_) | Delivery::ImageCopy, _) => (MountNotice::Copied, source),
         (Delivery::Direct { copy_obstacle: Some(reason) }, Some(project_node)) => (
             MountNotice::PinnedToNode { node: project_node.name.clone() },
             format!("{source} {reason}"),

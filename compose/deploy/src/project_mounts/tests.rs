@@ -17,6 +17,7 @@ fn cluster() -> Cluster<'static> {
         previous: &[],
         relocates: false,
         nodes: &[],
+        protocol: shoal_proto::PROTOCOL_VERSION,
     }
 }
 
@@ -191,17 +192,30 @@ fn path_that_an_export_omits_must_be_in_the_cluster() {
 }
 
 #[test]
+fn copied_path_that_has_vanished_stops_the_deploy() {
+    for (digest, is_refused) in
+        [("abc".to_owned(), true), (tree_digest(&plan::empty_directory()), false)]
+    {
+        let path = "conf".to_owned();
+        let previous = [SourceMount { path, digest, read_only: true, ..SourceMount::default() }];
+        let result = run(&Cluster { previous: &previous, ..cluster() }, &[("", "./conf:/conf:ro")]);
+        let message = result.err().map(|error| error.to_string()).unwrap_or_default();
+        assert_eq!(message.contains("/shop/conf no longer exists"), is_refused, "{message}");
+    }
+}
+
+#[test]
 fn summary_has_one_line_per_kind() {
     let web = ("replicas: 2", "./file:/f, ./db:/db:ro");
     let db = ("", "./dir:/d, data:/v, /srv/db:/s, /etc/localtime:/etc/localtime");
     let (_, notices) = run(&cluster(), &[web, web, db]).unwrap();
     let lines: Vec<String> = notices.iter().map(Event::to_string).collect();
-    assert_eq!(lines.len(), 4, "{lines:#?}");
+    assert_eq!(lines.len(), 3, "{lines:#?}");
     assert_eq!(lines[0], "Pinned to node n1: /shop/dir is writable (shop_s2)");
     assert!(lines[1].ends_with(": /srv/db (shop_s2), shop_data (shop_s2)"), "{lines:#?}");
-    assert!(lines[2].contains("/shop/db (shop_s0, shop_s1)"), "{lines:#?}");
-    assert!(
-        lines[3].starts_with("warning: ") && lines[3].contains("/shop/file (shop_s0, shop_s1)")
+    assert_eq!(
+        lines[2],
+        "Copied to the nodes: /shop/db (shop_s0, shop_s1), /shop/file (shop_s0, shop_s1)"
     );
     assert!(run(&Cluster { is_single_node: true, ..cluster() }, &[web, db]).unwrap().1.is_empty());
 }

@@ -138,11 +138,16 @@ impl Plan {
     pub(super) fn check_copied_paths(&mut self, paths: &[ProjectPath], deployed: &StackSpec) {
         for path in paths {
             let Some((name, spec)) = specs(deployed).nth(path.service) else { continue };
-            if spec.task().container().payloads.iter().any(|payload| payload.target == path.target)
-            {
-                self.in_place.remove(&path.path);
+            let mut payloads = spec.task().container().payloads.iter();
+            let Some(copy) = payloads.find(|payload| payload.target == path.target) else {
+                continue;
+            };
+            self.in_place.remove(&path.path);
+
+            // A small read-only copy receives the changes on this host.
+            if copy.writable || !copy.is_file_copy() {
                 self.risks.push(format!(
-                    "{name} would get a copy of {}, which does not follow changes on this host; \
+                    "{name} would get a copy of {}, which can come to differ from this host's; \
                      set \"x-shoal-live: true\" on the mount",
                     path.path
                 ));

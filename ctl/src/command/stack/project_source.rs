@@ -122,6 +122,12 @@ impl ProjectSource for ProjectInput {
         Ok(tree)
     }
 
+    fn real_path(&self, stack: &Stack, path: &str) -> Option<String> {
+        let untrusted = WritableMounts::from_stack(stack).untrusted_dirs();
+        let found = untrusted.resolve(Path::new(path), ResolveMode::Follow).ok()?;
+        found.real.to_str().map(str::to_owned)
+    }
+
     fn walk_files(&self, stack: &Stack, path: &str) -> io::Result<FileWalker> {
         let untrusted = WritableMounts::from_stack(stack).untrusted_dirs();
         archive::walk_files(&untrusted.resolve(Path::new(&self.locate(path)), ResolveMode::Follow)?)

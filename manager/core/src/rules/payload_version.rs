@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::PayloadSpec;
+use shoal_proto::v1::{PayloadSpec, ReadProjectPathResponse};
 use shoal_proto::{PayloadId, StackId};
 
+use super::file_updates::{self, FollowedPath};
 use crate::clock_random::Context;
 use crate::store::{Changes, Key, Meta, Object, Payload, Store, is_implicit};
 
@@ -31,9 +32,25 @@ pub(crate) fn add(
     id
 }
 
+/// Stores the `files` that a node has read at `path`, for the copies in tasks.
+pub fn add_file_update(
+    store: &Store,
+    path: &FollowedPath,
+    files: &ReadProjectPathResponse,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) {
+    if let Some((spec, stack)) = file_updates::new_update(store, path, files) {
+        add(store, spec, &files.data, stack, context, changes);
+    }
+}
+
 /// Records the removal of unreferenced old versions.
 pub(crate) fn collect(store: &Store, changes: &mut Changes) {
     for payload in store.older_payloads(is_implicit) {
+        if file_updates::is_current(store, payload) {
+            continue;
+        }
         // The next deploy compares the project's value with the value that it last supplied.
         let is_from_project = || {
             let stack = payload.stack.and_then(|id| store.stack(id));

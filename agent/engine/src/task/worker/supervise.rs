@@ -13,7 +13,7 @@ use super::{StopReason, TaskError, Worker};
 use crate::container::health;
 use crate::task::routed_ports::{self, PortWatcher};
 use crate::task::stop::stop;
-use crate::task::{container, host_shutdown, storage_reuse};
+use crate::task::{container, file_copies, host_shutdown, storage_reuse};
 
 impl Worker {
     /// Supervises the container until it exits, is shut down or becomes unhealthy.
@@ -34,6 +34,8 @@ impl Worker {
         let checks = check
             .map(|check| health::run(self.node.clone(), id.clone(), check, verdicts))
             .map(|run| AbortOnDropHandle::new(shoal_spawn::task(run.in_current_span())));
+        let (written_sender, mut written) = mpsc::channel(1);
+        let copies = file_copies::watch(&node, &self.task, written_sender);
         let exit = node.runtime.wait(&id);
         tokio::pin!(exit);
 
@@ -54,6 +56,11 @@ impl Worker {
                 found = ports.changed(&self.task, &self.status), if watches_ports => {
                     self.update_ports(found, started_at);
                 }
+                Some(volumes) = written.recv() => {
+                    if self.add_anonymous_volumes(volumes) {
+                        self.publish();
+                    }
+                }
                 Some(verdict) = inbox.recv() => {
                     self.status.health_command = match verdict {
                         health::HealthUpdate::Healthy => String::new(),
@@ -65,7 +72,7 @@ impl Worker {
                 }
             }
         };
-        drop(checks);
+        drop((checks, copies));
 
         if matches!(end, StopReason::Shutdown) {
             self.prepare_shutdown().await;

@@ -50,6 +50,7 @@ impl Scan<'_> {
 
         let found = diagnose(self.store, service, self.now);
         self.failures(service, &found);
+        self.written_project_files(service);
         if let Some(task) = found.unschedulable {
             self.unschedulable(service, task);
         }
