@@ -44,7 +44,7 @@ pub(crate) enum BackupCommand {
     /// List the backups of the cluster and of its stacks
     #[command(visible_alias = "list")]
     Ls(list::List),
-    /// Print the recovery key, or the restic password of a volume
+    /// Print the recovery key, which is created if there is none, or the restic password of a volume
     Key(secrets::Key),
     /// Check backup repositories for damage
     Check(check::Check),

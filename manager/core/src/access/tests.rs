@@ -221,6 +221,31 @@ fn host_access_needs_the_grant_that_the_error_names() {
 }
 
 #[test]
+fn cloud_metadata_needs_a_grant() {
+    let mut spec = stack_spec("a", &["web"]);
+    declared(&mut spec, "web").cloud_metadata = Some(true);
+    assert_needs(
+        &mut ownership::cluster_at(shoal_proto::PROTOCOL_VERSION),
+        &spec,
+        "cloud-metadata",
+    );
+}
+
+#[test]
+fn bind_mounts_are_strict_without_the_host_grant() {
+    for (grant, expected) in [("bind=/srv/a", true), ("host", false)] {
+        let mut spec = stack_spec("a", &["web"]);
+        container(&mut spec, "web").mounts = mount(MountType::Bind, "/srv/a");
+        let mut cluster = Cluster::default();
+        cluster.commit(|store, context, changes| {
+            deploy_stack(store, spec.clone(), false, context, changes).unwrap();
+            assert_eq!(authorize(store, &[grant], changes), "ok");
+        });
+        assert_eq!(cluster.store.service_by_name("a_web").unwrap().strict_mounts, expected);
+    }
+}
+
+#[test]
 fn backup_repository_and_subnet_need_grants() {
     let cluster = &mut Cluster::default();
     let mut spec = with_secret(with_volume("a", "a_data"));
