@@ -62,6 +62,7 @@ use crate::distribution::registry::Registry;
 const LOCAL_LIMITS: Limits = Limits {
     // A frame holds a whole archive chunk.
     max_frame_bytes: Some(256 << 10),
+    window_bytes: shoal_rpc::dial::LARGE_WINDOW_BYTES,
     ..Limits::new(Protocol::Grpc)
 };
 const NODE_LIMITS: Limits = Limits {

@@ -39,6 +39,9 @@ pub(crate) struct Remove {
     /// whose files or variables exist only in the cluster
     #[arg(short, long)]
     force: bool,
+    /// As in Compose; all services of the stack are removed anyway
+    #[arg(long, hide = true)]
+    remove_orphans: bool,
     #[command(flatten)]
     accept: AcceptFlag,
 }

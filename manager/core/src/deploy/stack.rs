@@ -74,6 +74,7 @@ pub fn deploy_stack(
     let networks = pass.apply_networks(&mut warnings)?;
     let payloads = pass.apply_payloads()?;
     let mut summary = pass.apply_services(&networks, &payloads)?;
+    super::schedule_notes::add(store, &spec, context.now, &mut summary);
 
     let spec = without_payload_data(spec, &payloads);
     save_stack(stack, current, spec, context, changes);

@@ -235,7 +235,10 @@ fn act_as_agents(
 ) {
     for service in services.iter().filter_map(|id| store.service(*id)) {
         for task in store.service_tasks(service.id) {
-            let is_outdated = service.removing || task.spec_version != service.spec_version;
+            // A new spec does not interrupt the run of a scheduled job.
+            let is_replaced =
+                task.spec_version != service.spec_version && service.spec.schedule.is_none();
+            let is_outdated = service.removing || is_replaced;
             let is_stopping = task.desired > TaskState::Running && task.holds_resources();
             if is_outdated || is_stopping {
                 changes.delete(&Object::Task(Arc::clone(task)));
