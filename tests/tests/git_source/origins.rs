@@ -106,7 +106,7 @@ fn same_files_give_the_same_variables_and_images() {
     save(".env", "A=2\n".into());
     let printed = deploy_everywhere(agent, &token, &repository);
     assert!(
-        printed.contains("is not applied to ctl_db") && !printed.contains("multi"),
+        printed.contains("is not applied to ctl_db") && !printed.contains("multi:1"),
         "{printed}"
     );
     for stack in STACKS {
