@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
+use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::TaskStatus;
 
 use super::*;
@@ -200,6 +201,10 @@ fn only_writer_on_shared_storage_is_fenced_or_waits() {
     ];
     for (index, (managers, edit, is_replaced)) in cases.into_iter().enumerate() {
         let mut leader = Leader::new(4);
+        leader.cluster.put(crate::testing::edge_cluster(&[]));
+        for number in 1..=4 {
+            leader.edit_host(number, |node| node.description.protocol = PROTOCOL_VERSION);
+        }
         for number in (1..=4).rev().take(managers as usize) {
             leader.edit_host(number, |node| node.raft_id = NonZeroU64::new(number as u64));
         }
