@@ -40,6 +40,7 @@ cluster/move Volume moves
 cluster/mirror Mirrored volumes
 cluster/migrate Migration from Docker
 cluster/backup Volume backups
+host/written-data Volume moves
 host/syslog Logs and metrics
 host/metrics Logs and metrics
 cluster/dashboard Dashboard

@@ -12,3 +12,6 @@ mod network_volumes;
 mod node_loss;
 pub(crate) mod project;
 mod replicas;
+mod undeclared;
+mod undeclared_run;
+mod writers;

@@ -118,19 +118,9 @@ async fn prune(
         without_labels: filter_values(&filters, "label!"),
         // A stale copy may be the last one that is left.
         stale: Some(false),
-        dry_run: true,
         ..PruneVolumesRequest::default()
     };
 
-    let mut selected =
-        api.client.volumes.prune_volumes(request.clone()).await?.into_inner().selected;
-    selected.retain(|volume| filter::dependents(volume).is_empty());
-    let names: Vec<String> = selected.into_iter().map(|volume| volume.name).collect();
-    if names.is_empty() {
-        return Ok(Json(json!({ "VolumesDeleted": [], "SpaceReclaimed": 0 })));
-    }
-
-    let request = PruneVolumesRequest { names, dry_run: false, ..request };
     let pruned = api.client.volumes.prune_volumes(request).await?.into_inner();
     for error in &pruned.errors {
         tracing::warn!(%error, "cannot prune a volume");

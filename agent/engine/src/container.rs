@@ -24,6 +24,7 @@ pub(crate) mod mirrored_volumes;
 mod mount_sources;
 mod mounts;
 mod namespaces;
+mod nested_volumes;
 mod remove;
 mod runtime_request;
 pub(crate) mod secret_config_paths;
@@ -41,6 +42,7 @@ pub(crate) use mounts::{
     has_writable_storage, prepare_volumes, rootfs, stopped_files, volume,
 };
 pub(crate) use namespaces::{UnknownMode, namespaces};
+pub(crate) use nested_volumes::{is_nested, mounts_of};
 pub(crate) use remove::remove_layer;
 pub use runtime_request::short_id;
 pub(crate) use runtime_request::{

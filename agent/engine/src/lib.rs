@@ -34,6 +34,7 @@ pub use backup::state::{StateError, StateRepository};
 pub use build::CommandRunner;
 pub use client_disconnect::Caller;
 pub use container::dns_clients::restore as restore_dns_clients;
+pub use container::drill::has_drill_data;
 pub use container::short_id;
 pub use git::{CommitArchive, FetchError, GitClient, RemoteRepository, SubmoduleError};
 pub use grpc::builds::BuildsApi;

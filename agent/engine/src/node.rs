@@ -65,7 +65,7 @@ pub use leader_client::LeaderClient;
 pub(crate) use leader_client::LeaderError;
 pub(crate) use lease::Lease;
 pub(crate) use manual_restarts::Restarts;
-pub(crate) use network::{LocalNetwork, NodeNetwork};
+pub(crate) use network::{LocalNetwork, NodeNetwork, OutboundLimits, OutboundRule};
 pub use open::NodeConfig;
 pub(crate) use peer_addresses::PeerAddresses;
 pub(crate) use ports::{PortError, Ports, Publisher, host_port, port};

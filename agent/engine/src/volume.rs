@@ -18,6 +18,9 @@ mod project_files;
 mod records;
 mod references;
 mod staging;
+mod takeover;
+pub(crate) mod write_watch;
+mod written;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -71,6 +74,10 @@ pub struct Volumes {
     /// added.
     dir_holders: VolumeRefs,
     pub(crate) devices: mirrored::Devices,
+    /// The identity of each copy that [`write_watch`] knows to hold no data, by name.
+    unwritten: Mutex<BTreeMap<String, String>>,
+    /// The volumes that an image has filled since [`write_watch`] last looked.
+    populated: watch::Sender<BTreeSet<String>>,
 }
 
 /// A volume's metadata.
@@ -167,6 +174,8 @@ impl Volumes {
             swapping: Mutex::default(),
             trash_counter: AtomicU64::default(),
             devices: mirrored::Devices::default(),
+            unwritten: Mutex::default(),
+            populated: watch::Sender::default(),
         };
 
         volumes.finish_removals()?;

@@ -100,6 +100,9 @@ fn read_mount(names: &ProjectIndex<'_>, mut section: Section<'_>, log: &mut Log)
         read_only: section.flag("read_only").unwrap_or(false),
         ..Mount::default()
     };
+    if kind == Some(MountType::Volume) && source.is_empty() {
+        mount.disposable = section.flag("x-shoal-disposable").unwrap_or(false);
+    }
     set_source(names, kind, source, &mut mount);
     read_extensions(&mut section, is_bind, &mut mount, log);
 

@@ -12,6 +12,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("x-shoal-affinity", "Places tasks with the tasks of these services."),
     ("x-shoal-anti-affinity", "Places tasks away from the tasks of these services."),
     ("x-shoal-backup", "Sets the backup schedule and retention. Use false for no backups."),
+    ("x-shoal-cloud-metadata", "Lets the tasks reach the cloud provider's metadata service."),
     ("x-shoal-disposable", "Lets tasks move to another node without this data."),
     ("x-shoal-docker-socket", "Sets the role that a mounted Docker socket grants."),
     ("x-shoal-env", "Delivers the secret or config as this environment variable."),

@@ -131,6 +131,7 @@ pub(super) const SERVICE: &[Attribute] = &[
     ),
     attr("volumes_from", STRINGS),
     attr("working_dir", Kind::Text),
+    attr("x-shoal-cloud-metadata", Kind::Bool),
     attr("x-shoal-docker-socket", Kind::Choice(&["admin", "viewer"])),
     attr("x-shoal-fencing", Kind::Bool),
     print_if_set("x-shoal-image-update", Kind::Named("mode", &Kind::Record(IMAGE_UPDATE))),

@@ -38,6 +38,7 @@ Grants (\"*\" matches any text in names and addresses, but not in bind=):
   subnet=CIDR      Create a network with this subnet
   bind=PATH        Mount exactly this host path
   capability=NAME  Add this Linux capability
+  cloud-metadata   Reach the cloud's metadata service, and use the nodes' role
   host             Use privileged, host namespaces, devices and any host path; equivalent to root
 
 Quotas, which are set like grants and apply to all of the deployer's stacks together:
@@ -105,7 +106,7 @@ const TABLE: Table<'_> = Table {
 };
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
-    let mut tokens = TokensClient::new(client.transport());
+    let mut tokens = client.tokens.clone();
     match command {
         Command::Create(args) => create(client.transport(), args).await?,
         Command::Ls(args) => {

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use shoal_docker::filter::volume::{dependents, matcher, parse as filter};
+use shoal_docker::filter::volume::{matcher, parse as filter};
 use shoal_docker::filter::{Filter, FilterError, parse_bool};
 use shoal_docker::object;
 use shoal_proto::ByteSize;
@@ -144,7 +144,7 @@ pub(crate) struct Ls {
 /// Options for `ctl volume prune`.
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// Remove all unused volumes, not just anonymous ones
+    /// Also remove unused named volumes, and anonymous volumes to which a service has written
     #[arg(short, long)]
     pub(super) all: bool,
     /// Do not prompt for confirmation
@@ -293,14 +293,17 @@ pub(super) async fn preview_prune(
 ) -> Result<Vec<Volume>, Status> {
     let request = PruneVolumesRequest { dry_run: true, ..prune_request(args) };
     let selected = client.volumes.prune_volumes(request).await?.into_inner().selected;
-    // With `--force`, list only the volumes that services need.
-    let is_shown = |volume: &&Volume| !args.force || !dependents(volume).is_empty();
     let describe = |volume: &Volume| {
-        let stale = if volume.stale { ", stale copy" } else { "" };
-        let users = records::used_by(dependents(volume));
-        format!("{} ({}){stale}{users}", volume.name, ByteSize(volume.size))
+        let kind = match (volume.stale, volume.service_data) {
+            (true, _) => ", stale copy",
+            (false, true) => ", written by a service",
+            (false, false) => "",
+        };
+        format!("{} ({}){kind}", volume.name, ByteSize(volume.size))
     };
-    confirm::list("Volumes to delete", selected.iter().filter(is_shown).map(describe));
+    if !args.force {
+        confirm::list("Volumes to delete", selected.iter().map(describe));
+    }
     for volume in &selected {
         remove::warn_if_last_copy(client, volume).await;
     }
@@ -314,9 +317,7 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    if selected.iter().any(|volume| !dependents(volume).is_empty()) {
-        confirm::accept("delete volumes that services need", args.force)?;
-    } else if !args.force && !confirm("these volumes and their data")? {
+    if !args.force && !confirm("these volumes and their data")? {
         return Ok(ExitCode::SUCCESS);
     }
 

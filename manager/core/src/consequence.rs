@@ -9,6 +9,7 @@
 //! Reconciliation, including failover, is never reviewed. A Git approval is compared with the
 //! descriptions, so they must not contain times or counts.
 
+mod anonymous;
 mod auth;
 mod coverage;
 mod data;
@@ -144,6 +145,7 @@ pub fn review(store: &Store, changes: &Changes, request: Request<'_>) -> Result<
         found: BTreeSet::new(),
         suspected: BTreeSet::new(),
     };
+    anonymous::detect(&mut review);
     auth::detect(&mut review);
     coverage::detect(&mut review);
     data::detect(&mut review);

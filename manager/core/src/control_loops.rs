@@ -18,6 +18,7 @@ use crate::orchestrator::{self, LeaderState};
 use crate::rules::{node_shutdown, payload_version, revision};
 use crate::scheduler::Scheduler;
 use crate::store::{Change, Changes, Conflict, Event, Key, Node, Object, Store, Volume};
+use crate::volume::anonymous::recorder;
 use crate::volume_operation::backup::{BackupScheduler, policy};
 use crate::{volume, volume_operation};
 use dependents::DependentIndex;
@@ -40,6 +41,8 @@ pub struct Control {
     services: BTreeSet<ServiceId>,
     stacks: BTreeSet<StackId>,
     volumes: BTreeSet<VolumeId>,
+    /// Services whose tasks may have anonymous volumes that the records do not reflect.
+    unrecorded: BTreeSet<ServiceId>,
     /// Whether the storage in the volume records may be outdated.
     has_storage_changes: bool,
     /// Records with a timed reconciliation, and when it is due.
@@ -86,6 +89,7 @@ impl Control {
             services: BTreeSet::new(),
             stacks: BTreeSet::new(),
             volumes: BTreeSet::new(),
+            unrecorded: BTreeSet::new(),
             has_storage_changes: true,
             expiring_volumes: BTreeMap::new(),
             waiting: BTreeMap::new(),
@@ -130,6 +134,7 @@ impl Control {
         for id in services {
             self.settled.remove(&id);
             self.services.insert(id);
+            self.unrecorded.insert(id);
             self.allocator.enqueue(id);
             self.volumes.extend(store.service_tasks(id).flat_map(|task| task.volumes()));
         }
@@ -140,6 +145,7 @@ impl Control {
     /// Queues every object for reconciliation. Used after missing commits.
     pub fn resync(&mut self, store: &Store) {
         self.services.extend(store.services().map(|service| service.id));
+        self.unrecorded.extend(store.services().map(|service| service.id));
         self.settled.clear();
         self.dependents = DependentIndex::from_store(store);
         self.allocator.enqueue_all(store);
@@ -157,6 +163,7 @@ impl Control {
         self.scheduler.observe(store.version(), events);
         for event in events {
             self.has_storage_changes |= volume::storage::is_affected_by(event);
+            recorder::enqueue(store, event, &mut self.unrecorded);
             // Normal task progress in a settled service concerns only its dependents.
             if let Some(task) = event.progress()
                 && self.settled.contains(&task.service)
@@ -245,6 +252,19 @@ impl Control {
         self.services.extend(self.dependents.dependents(name));
     }
 
+    /// Records the anonymous volumes of queued services until the batch is full.
+    fn record_anonymous_volumes(&mut self, view: &mut View, context: &mut Context<'_>) {
+        while !view.is_full()
+            && let Some(id) = self.unrecorded.pop_first()
+        {
+            let mut changes = Changes::default();
+            recorder::run(&view.store, id, context, &mut changes);
+            if !changes.is_empty() && !view.stage_partial(changes, |_| true) {
+                self.unrecorded.insert(id);
+            }
+        }
+    }
+
     /// Advances volume operations, then reconciles queued records until the batch is full.
     fn reconcile_volumes(&mut self, view: &mut View, context: &mut Context<'_>) {
         view.run(|store, changes| volume_operation::reconcile(store, context, changes));
@@ -329,6 +349,7 @@ impl Control {
         // First, so that a full batch never delays a failover.
         let mirror_delay =
             view.run(|store, changes| self.mirrors.run_if_due(store, uptime, context, changes));
+        self.record_anonymous_volumes(&mut view, context);
         self.reconcile_volumes(&mut view, context);
         self.reconcile_services(&mut view, is_held, context);
         self.reconcile_stacks(&mut view, context);
@@ -432,7 +453,8 @@ impl Control {
     ) -> Option<SystemTime> {
         let first_placed = view.decided.len();
         let retry_at = view.run(|store, changes| {
-            if is_held {
+            // A task must not be placed away from a volume that has no record yet.
+            if is_held || !self.unrecorded.is_empty() {
                 return None;
             }
             match boot_delay {
@@ -455,7 +477,8 @@ impl Control {
 
     /// Returns when to run again, given the `deadlines` that this run's loops have returned.
     fn wake_at(&self, deadlines: &[Option<SystemTime>], now: SystemTime) -> Option<SystemTime> {
-        if !self.services.is_empty() || !self.stacks.is_empty() || !self.volumes.is_empty() {
+        let has_volume_work = !self.volumes.is_empty() || !self.unrecorded.is_empty();
+        if !self.services.is_empty() || !self.stacks.is_empty() || has_volume_work {
             return Some(now);
         }
         let timers = self.waiting.values().chain(self.expiring_volumes.values());

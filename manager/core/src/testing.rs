@@ -287,6 +287,8 @@ pub(crate) fn service(number: u128, name: &str, replicas: u64) -> Service {
         image_platforms: Vec::new(),
         image_update: Box::default(),
         imposed_constraints: Vec::new(),
+        keeps_cloud_metadata: false,
+        strict_mounts: false,
     }
 }
 

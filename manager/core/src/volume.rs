@@ -1,5 +1,5 @@
-//! Keeps tasks with their data: a task with a named volume or a writable bind mount never starts on
-//! empty, stale or another slot's data unless the operator has asked for that.
+//! Keeps tasks with their data: a task with a volume or a writable bind mount never starts on empty,
+//! stale or another slot's data unless the operator has asked for that.
 //!
 //! A [`Volume`](crate::store::Volume) record names the current copy. The scheduler creates or
 //! follows records and gives each task a claim on that copy. The node stores the copy's identity
@@ -8,6 +8,7 @@
 
 mod admin;
 pub(crate) mod advice;
+pub(crate) mod anonymous;
 mod backup_only;
 pub(crate) mod claim;
 pub(crate) mod data_time;
@@ -20,11 +21,13 @@ pub(crate) mod mounts;
 pub(crate) mod offline;
 pub(crate) mod placement;
 pub(crate) mod reconcile;
+pub(crate) mod renumbering;
 mod restore;
 pub(crate) mod source_set;
 pub(crate) mod storage;
 pub(crate) mod unavailable;
 pub(crate) mod unrecorded;
+pub(crate) mod writers;
 pub(crate) mod written_sources;
 
 use std::sync::Arc;

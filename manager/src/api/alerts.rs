@@ -267,6 +267,7 @@ fn status_notes(store: &Store) -> Vec<String> {
         shoal_core::rules::node_shutdown::notes(store),
         shoal_core::orchestrator::single_node_notes(store),
         shoal_core::rules::host_features::status_notes(store),
+        shoal_core::rules::cloud_metadata::status_notes(store),
     ]
     .concat()
 }

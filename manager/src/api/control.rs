@@ -498,7 +498,7 @@ impl Control for Api {
         _request: Request<BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         let store = self.store().await?;
-        Ok(Response::new(cluster::backup(&store)))
+        cluster::backup(&store).map(Response::new)
     }
 
     async fn move_volume(

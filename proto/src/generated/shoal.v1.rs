@@ -145,6 +145,13 @@ pub struct BackupStatus {
     /// Since when another operation delays the backup that the volume's own schedule has made due.
     #[prost(message, optional, tag = "202")]
     pub waiting_since: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether the last attempt left the data out, because it exceeds BackupJob.max_bytes.
+    #[prost(bool, tag = "370")]
+    pub too_large: bool,
+    /// Whether the stack was restored from a backup that lacks this data. No task mounts the volume
+    /// until an operator restores, adopts or resets it.
+    #[prost(bool, tag = "371")]
+    pub unrestored: bool,
 }
 impl ::prost::Name for BackupStatus {
     const NAME: &'static str = "BackupStatus";
@@ -202,6 +209,12 @@ pub struct BackupJob {
     /// When the snapshot to restore was taken. Unset if one-shot services need not be compared with it.
     #[prost(message, optional, tag = "46")]
     pub data_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Take no snapshot if the files are larger than this in total. 0 for no limit.
+    #[prost(uint64, tag = "370")]
+    pub max_bytes: u64,
+    /// Take no snapshot of an anonymous volume to which nothing was written.
+    #[prost(bool, tag = "371")]
+    pub only_if_written: bool,
 }
 impl ::prost::Name for BackupJob {
     const NAME: &'static str = "BackupJob";
@@ -233,6 +246,9 @@ pub struct BackupResult {
     /// How long the volume's users were paused.
     #[prost(message, optional, tag = "30")]
     pub pause: ::core::option::Option<::prost_types::Duration>,
+    /// Set if there is no snapshot.
+    #[prost(enumeration = "BackupSkip", tag = "370")]
+    pub skip: i32,
 }
 impl ::prost::Name for BackupResult {
     const NAME: &'static str = "BackupResult";
@@ -445,13 +461,13 @@ pub struct VolumeSnapshots {
     /// Oldest first.
     #[prost(message, repeated, tag = "1")]
     pub snapshots: ::prost::alloc::vec::Vec<VolumeSnapshot>,
-    /// The instance of this cluster. Only managers set this field and the following fields.
+    /// The instance of this cluster. Only managers set this field and `history`.
     #[prost(string, tag = "2")]
     pub instance: ::prost::alloc::string::String,
     /// The history of the volume's current copy, if it has a copy.
     #[prost(string, tag = "3")]
     pub history: ::prost::alloc::string::String,
-    /// Why repositories of manual backups could not be read.
+    /// Which snapshots or repositories of manual backups could not be read.
     #[prost(string, repeated, tag = "4")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -625,6 +641,39 @@ impl ::prost::Name for DeleteSnapshotsResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.DeleteSnapshotsResponse".into()
+    }
+}
+/// Why the backup of a volume has ended without a snapshot, although it did not fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BackupSkip {
+    /// There is a snapshot.
+    Unspecified = 0,
+    /// Nothing was written to the volume.
+    Unwritten = 1,
+    /// The files exceed BackupJob.max_bytes.
+    TooLarge = 2,
+}
+impl BackupSkip {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BACKUP_SKIP_UNSPECIFIED",
+            Self::Unwritten => "BACKUP_SKIP_UNWRITTEN",
+            Self::TooLarge => "BACKUP_SKIP_TOO_LARGE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BACKUP_SKIP_UNSPECIFIED" => Some(Self::Unspecified),
+            "BACKUP_SKIP_UNWRITTEN" => Some(Self::Unwritten),
+            "BACKUP_SKIP_TOO_LARGE" => Some(Self::TooLarge),
+            _ => None,
+        }
     }
 }
 /// Why a snapshot is restored only by explicit choice, and does not count for the retention rules.
@@ -882,9 +931,12 @@ pub struct BackupCoverage {
     /// The cluster's policy. If unset, the cluster state and the images are not backed up.
     #[prost(message, optional, tag = "1")]
     pub policy: ::core::option::Option<BackupPolicy>,
-    /// Number of volumes and host paths with scheduled backups.
+    /// Number of volumes and host paths that have scheduled backups and a snapshot.
     #[prost(uint32, tag = "2")]
     pub covered: u32,
+    /// Number of volumes and host paths with data whose first scheduled backup is yet to succeed.
+    #[prost(uint32, tag = "370")]
+    pub pending: u32,
     /// What has no scheduled backups, or would not survive the loss of a node.
     #[prost(message, repeated, tag = "3")]
     pub gaps: ::prost::alloc::vec::Vec<BackupGap>,
@@ -3885,6 +3937,9 @@ pub struct RecoveredVolume {
     /// ID of the restore operation.
     #[prost(string, tag = "9")]
     pub operation_id: ::prost::alloc::string::String,
+    /// Whether nothing had been written to the copy at the time of the backup.
+    #[prost(bool, tag = "370")]
+    pub unwritten: bool,
 }
 impl ::prost::Name for RecoveredVolume {
     const NAME: &'static str = "RecoveredVolume";
@@ -5494,6 +5549,10 @@ pub enum AlertCondition {
     NetworkPathBroken = 15,
     /// The requests of a service's HTTP route fail, although the service has healthy tasks.
     RouteFailing = 16,
+    /// A published port bypasses the access rules of a route, and nobody has accepted that.
+    RouteBypassed = 320,
+    /// Replicas have written to their own copies of a project file.
+    ProjectFileWritten = 350,
     /// A service has no running task, and no other alert says why.
     ServiceDown = 17,
     /// A node cannot write to its data directory.
@@ -5520,6 +5579,8 @@ pub enum AlertCondition {
     HostError = 76,
     /// No node holds a floating address, or its webhook fails.
     AddressDown = 123,
+    /// Traffic between nodes is not encrypted, although no admin has turned encryption off.
+    TrafficUnencrypted = 310,
     /// A mirrored volume has lost its protection, and does not fail over.
     MirrorDegraded = 147,
     /// No reachable copy of a mirrored volume is known to have every write, so its services wait.
@@ -5568,6 +5629,8 @@ impl AlertCondition {
             Self::IngressFailed => "ALERT_CONDITION_INGRESS_FAILED",
             Self::NetworkPathBroken => "ALERT_CONDITION_NETWORK_PATH_BROKEN",
             Self::RouteFailing => "ALERT_CONDITION_ROUTE_FAILING",
+            Self::RouteBypassed => "ALERT_CONDITION_ROUTE_BYPASSED",
+            Self::ProjectFileWritten => "ALERT_CONDITION_PROJECT_FILE_WRITTEN",
             Self::ServiceDown => "ALERT_CONDITION_SERVICE_DOWN",
             Self::DiskFull => "ALERT_CONDITION_DISK_FULL",
             Self::BackupOverdue => "ALERT_CONDITION_BACKUP_OVERDUE",
@@ -5581,6 +5644,7 @@ impl AlertCondition {
             Self::HostWarning => "ALERT_CONDITION_HOST_WARNING",
             Self::HostError => "ALERT_CONDITION_HOST_ERROR",
             Self::AddressDown => "ALERT_CONDITION_ADDRESS_DOWN",
+            Self::TrafficUnencrypted => "ALERT_CONDITION_TRAFFIC_UNENCRYPTED",
             Self::MirrorDegraded => "ALERT_CONDITION_MIRROR_DEGRADED",
             Self::MirrorWaiting => "ALERT_CONDITION_MIRROR_WAITING",
             Self::MirrorDifferent => "ALERT_CONDITION_MIRROR_DIFFERENT",
@@ -5615,6 +5679,8 @@ impl AlertCondition {
             "ALERT_CONDITION_INGRESS_FAILED" => Some(Self::IngressFailed),
             "ALERT_CONDITION_NETWORK_PATH_BROKEN" => Some(Self::NetworkPathBroken),
             "ALERT_CONDITION_ROUTE_FAILING" => Some(Self::RouteFailing),
+            "ALERT_CONDITION_ROUTE_BYPASSED" => Some(Self::RouteBypassed),
+            "ALERT_CONDITION_PROJECT_FILE_WRITTEN" => Some(Self::ProjectFileWritten),
             "ALERT_CONDITION_SERVICE_DOWN" => Some(Self::ServiceDown),
             "ALERT_CONDITION_DISK_FULL" => Some(Self::DiskFull),
             "ALERT_CONDITION_BACKUP_OVERDUE" => Some(Self::BackupOverdue),
@@ -5628,6 +5694,7 @@ impl AlertCondition {
             "ALERT_CONDITION_HOST_WARNING" => Some(Self::HostWarning),
             "ALERT_CONDITION_HOST_ERROR" => Some(Self::HostError),
             "ALERT_CONDITION_ADDRESS_DOWN" => Some(Self::AddressDown),
+            "ALERT_CONDITION_TRAFFIC_UNENCRYPTED" => Some(Self::TrafficUnencrypted),
             "ALERT_CONDITION_MIRROR_DEGRADED" => Some(Self::MirrorDegraded),
             "ALERT_CONDITION_MIRROR_WAITING" => Some(Self::MirrorWaiting),
             "ALERT_CONDITION_MIRROR_DIFFERENT" => Some(Self::MirrorDifferent),
@@ -6409,7 +6476,7 @@ pub struct BackupRun {
     /// Why the run failed.
     #[prost(string, tag = "9")]
     pub error: ::prost::alloc::string::String,
-    /// What the backup does not cover.
+    /// Problems that do not make the backup incomplete, such as data that the user has excluded.
     #[prost(string, repeated, tag = "10")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The snapshot of the state and the images. Unset without a cluster policy.
@@ -6421,6 +6488,10 @@ pub struct BackupRun {
     /// Set if the run did not fail by itself, such as "canceled by ann". It then raises no alert.
     #[prost(string, tag = "201")]
     pub cancellation: ::prost::alloc::string::String,
+    /// The data that makes the backup incomplete, although no backup of a volume has failed. Set once
+    /// the volumes are backed up.
+    #[prost(message, repeated, tag = "370")]
+    pub omissions: ::prost::alloc::vec::Vec<BackupOmission>,
 }
 impl ::prost::Name for BackupRun {
     const NAME: &'static str = "BackupRun";
@@ -6430,6 +6501,29 @@ impl ::prost::Name for BackupRun {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.BackupRun".into()
+    }
+}
+/// Data of a service that is neither backed up nor declared to need no backup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupOmission {
+    /// Name of the service's stack. Empty if it has none.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The data, such as "volume shop_data" or "path /srv/media".
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// Why it is left out, and the remedy.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BackupOmission {
+    const NAME: &'static str = "BackupOmission";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupOmission".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupOmission".into()
     }
 }
 /// The part of a backup run that concerns one volume.
@@ -6509,7 +6603,7 @@ impl ::prost::Name for SavedState {
     }
 }
 /// A backup of the cluster or a stack, as the repository lists it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupSummary {
     /// The backup's ID.
     #[prost(string, tag = "1")]
@@ -6547,6 +6641,17 @@ pub struct BackupSummary {
     /// Why the backup is restored only by its ID, if that is the case.
     #[prost(enumeration = "SnapshotDoubt", tag = "40")]
     pub doubt: i32,
+    /// What is missing, by stack name. The empty name stands for the services outside stacks. Backups
+    /// of earlier releases have no reasons.
+    #[prost(btree_map = "string, string", tag = "370")]
+    pub reasons: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Those of `incomplete_stacks` that lack only the run's `omissions`. No earlier backup is
+    /// preferred for them.
+    #[prost(string, repeated, tag = "371")]
+    pub undecided_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for BackupSummary {
     const NAME: &'static str = "BackupSummary";
@@ -7208,7 +7313,7 @@ pub struct MoveVolumeRequest {
     /// Target node by name or ID. If empty, the eligible node with the fewest tasks is chosen.
     #[prost(string, tag = "2")]
     pub to: ::prost::alloc::string::String,
-    /// Move even if anonymous volumes of the users stay behind, or a mirrored volume is unprotected
+    /// Move even if a mirrored volume is unprotected
     /// during the move.
     #[prost(bool, tag = "3")]
     pub force: bool,
@@ -7697,7 +7802,7 @@ pub mod volume_transfer_server {
     }
 }
 crate::grpc::wire_message!(VolumeChunk);
-/// The cluster's record of a named local volume or a writable host path.
+/// The cluster's record of a local volume or a writable host path.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterVolume {
     #[prost(string, tag = "1")]
@@ -7755,6 +7860,12 @@ pub struct ClusterVolume {
     /// responses; see GetVolumeOperation.
     #[prost(message, repeated, tag = "200")]
     pub earlier_operations: ::prost::alloc::vec::Vec<VolumeOperation>,
+    /// The slots whose tasks get the volume although their spec does not name it.
+    #[prost(message, repeated, tag = "380")]
+    pub anonymous_mounts: ::prost::alloc::vec::Vec<AnonymousMount>,
+    /// Whether the node has reported that nothing was written to the current copy.
+    #[prost(bool, tag = "381")]
+    pub empty: bool,
 }
 impl ::prost::Name for ClusterVolume {
     const NAME: &'static str = "ClusterVolume";
@@ -7764,6 +7875,46 @@ impl ::prost::Name for ClusterVolume {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ClusterVolume".into()
+    }
+}
+/// The place of an anonymous volume, or of a named volume that has taken over its data.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AnonymousMount {
+    /// Full service name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// Follows the service through a rename. If no service has this ID, the name and the stack decide.
+    #[prost(string, tag = "2")]
+    pub service_id: ::prost::alloc::string::String,
+    /// Name of the service's stack, if any.
+    #[prost(string, tag = "3")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub slot: u64,
+    /// Mount target. Empty until the node has reported it.
+    #[prost(string, tag = "5")]
+    pub target: ::prost::alloc::string::String,
+    /// Whether the slot's current task does without the mount. A rollback can bring it back.
+    #[prost(bool, tag = "6")]
+    pub unmounted: bool,
+    /// The image of the last task that had the mount.
+    #[prost(string, tag = "7")]
+    pub image: ::prost::alloc::string::String,
+    /// The placement constraints of that task.
+    #[prost(string, repeated, tag = "8")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For a named volume, the anonymous volume whose data it takes over.
+    #[prost(string, tag = "9")]
+    pub takes_over: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AnonymousMount {
+    const NAME: &'static str = "AnonymousMount";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AnonymousMount".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AnonymousMount".into()
     }
 }
 /// What backups and restores need to know about data outside the agent's data directory.
@@ -7874,6 +8025,12 @@ pub struct VolumeCopy {
     /// Whether a stale copy on such a device is unusable, because its resync did not finish.
     #[prost(bool, tag = "138")]
     pub inconsistent: bool,
+    /// Whether the volume has no files other than those that an image has put there.
+    #[prost(bool, tag = "380")]
+    pub empty: bool,
+    /// The mount target for which an anonymous volume was created.
+    #[prost(string, tag = "381")]
+    pub anonymous_target: ::prost::alloc::string::String,
 }
 impl ::prost::Name for VolumeCopy {
     const NAME: &'static str = "VolumeCopy";
@@ -7898,6 +8055,12 @@ pub struct VolumeClaim {
     pub volume_id: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub copy_id: ::prost::alloc::string::String,
+    /// Whether the claim follows an AnonymousMount, and not a source in the task's spec.
+    #[prost(bool, tag = "380")]
+    pub implicit: bool,
+    /// An anonymous volume on the node whose data moves into this volume, if this one has none.
+    #[prost(string, tag = "381")]
+    pub takes_over: ::prost::alloc::string::String,
 }
 impl ::prost::Name for VolumeClaim {
     const NAME: &'static str = "VolumeClaim";
@@ -9321,6 +9484,10 @@ pub struct TaskSpec {
     /// except at paths that it mounts itself. Named volumes are listed in the task's own mounts.
     #[prost(message, repeated, tag = "22")]
     pub volumes_from: ::prost::alloc::vec::Vec<VolumesFrom>,
+    /// Replace a lost task only once its node has reconnected or was removed. The managers set this or
+    /// `fenced` in the task of a single replica that writes to shared storage.
+    #[prost(bool, tag = "360")]
+    pub waits_for_node: bool,
 }
 impl ::prost::Name for TaskSpec {
     const NAME: &'static str = "TaskSpec";
@@ -9509,6 +9676,13 @@ pub struct TaskStatus {
     /// The action that `error` recommends, if only the node knows it.
     #[prost(message, optional, tag = "192")]
     pub remedy: ::core::option::Option<Remedy>,
+    /// Targets of the writable mounts that hold a VOLUME of the image and are not declared as shared, or
+    /// that take over an anonymous volume. Set once the task is ready.
+    #[prost(string, repeated, tag = "360")]
+    pub exclusive_mounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// ID of the task on the same node that writes to this task's data, and that must stop first.
+    #[prost(string, tag = "361")]
+    pub awaited_writer: ::prost::alloc::string::String,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";
@@ -9683,6 +9857,12 @@ pub struct Task {
     /// Set only in assignments, for the tasks of a service that has HTTP routes.
     #[prost(message, optional, tag = "94")]
     pub port_gate: ::core::option::Option<PortGate>,
+    /// Set only in assignments, if the task's service gives up data that the task writes to.
+    #[prost(message, optional, tag = "360")]
+    pub departure: ::core::option::Option<Departure>,
+    /// See Service.strict_mounts. Set only in assignments.
+    #[prost(bool, tag = "310")]
+    pub strict_mounts: bool,
 }
 impl ::prost::Name for Task {
     const NAME: &'static str = "Task";
@@ -9692,6 +9872,27 @@ impl ::prost::Name for Task {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.Task".into()
+    }
+}
+/// The data that a task's service gives up. Tasks of other services wait for the task to stop before
+/// they begin to write to that data.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Departure {
+    /// Whether the service gives up all of it, because it is being removed, is stopped or has no replicas.
+    #[prost(bool, tag = "1")]
+    pub all: bool,
+    /// Otherwise, the targets of the task's mounts whose sources the service no longer writes to.
+    #[prost(string, repeated, tag = "2")]
+    pub targets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for Departure {
+    const NAME: &'static str = "Departure";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Departure".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Departure".into()
     }
 }
 /// A co-located task whose namespaces or volumes another task shares.
@@ -11618,6 +11819,9 @@ pub struct ResolveImageRequest {
     /// Set by the server for a deployer.
     #[prost(message, optional, tag = "4")]
     pub reader: ::core::option::Option<ImageReader>,
+    /// Digest of an earlier image of the same repository, to compare the result with.
+    #[prost(string, tag = "350")]
+    pub earlier_digest: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ResolveImageRequest {
     const NAME: &'static str = "ResolveImageRequest";
@@ -11629,7 +11833,7 @@ impl ::prost::Name for ResolveImageRequest {
         "/shoal.v1.ResolveImageRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResolveImageResponse {
     /// Resolved digest. For a locally built image this is the manifest digest, and other nodes pull
     /// the image from this node.
@@ -11640,6 +11844,9 @@ pub struct ResolveImageResponse {
     pub cached: bool,
     #[prost(enumeration = "ImageOrigin", tag = "3")]
     pub origin: i32,
+    /// Set if the request has an earlier digest, and both images can be read.
+    #[prost(message, optional, tag = "350")]
+    pub earlier: ::core::option::Option<EarlierImage>,
 }
 impl ::prost::Name for ResolveImageResponse {
     const NAME: &'static str = "ResolveImageResponse";
@@ -11649,6 +11856,29 @@ impl ::prost::Name for ResolveImageResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ResolveImageResponse".into()
+    }
+}
+/// An image that a tag has had, compared with its current image.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EarlierImage {
+    /// The paths that the earlier image declares with VOLUME.
+    #[prost(string, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether both images are indexes. Otherwise, they differ for every platform.
+    #[prost(bool, tag = "2")]
+    pub are_indexes: bool,
+    /// The platforms for which the two indexes have different manifests.
+    #[prost(message, repeated, tag = "3")]
+    pub changed_platforms: ::prost::alloc::vec::Vec<Platform>,
+}
+impl ::prost::Name for EarlierImage {
+    const NAME: &'static str = "EarlierImage";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.EarlierImage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.EarlierImage".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12184,6 +12414,9 @@ pub struct TagImageRequest {
     /// Set by the server for a deployer.
     #[prost(message, optional, tag = "3")]
     pub reader: ::core::option::Option<ImageReader>,
+    /// If set, the image becomes this stack's last build of the tag, and other stacks keep theirs.
+    #[prost(string, tag = "320")]
+    pub stack: ::prost::alloc::string::String,
 }
 impl ::prost::Name for TagImageRequest {
     const NAME: &'static str = "TagImageRequest";
@@ -13657,6 +13890,10 @@ pub struct BuildSpec {
     /// expired.
     #[prost(bool, tag = "79")]
     pub for_deploy: bool,
+    /// The stack that the image is built for. It has its own cache mounts, its own results of steps
+    /// that use a secret or an SSH agent, and its own last build of each tag.
+    #[prost(string, tag = "320")]
+    pub stack: ::prost::alloc::string::String,
     /// Builds share cached steps, cache mounts and synced contexts only within one scope. The server
     /// sets this field and the following fields for a deployer.
     #[prost(string, tag = "27")]
@@ -13993,6 +14230,65 @@ impl ::prost::Name for ListBuildCacheResponse {
         "/shoal.v1.ListBuildCacheResponse".into()
     }
 }
+/// Request for Builds.ListStackBuilds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListStackBuildsRequest {}
+impl ::prost::Name for ListStackBuildsRequest {
+    const NAME: &'static str = "ListStackBuildsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListStackBuildsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListStackBuildsRequest".into()
+    }
+}
+/// Response of Builds.ListStackBuilds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListStackBuildsResponse {
+    /// The tags, unless a user has built, tagged, loaded or pulled another image under them since.
+    #[prost(message, repeated, tag = "1")]
+    pub tags: ::prost::alloc::vec::Vec<StackBuilds>,
+}
+impl ::prost::Name for ListStackBuildsResponse {
+    const NAME: &'static str = "ListStackBuildsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListStackBuildsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListStackBuildsResponse".into()
+    }
+}
+/// The images that stacks have built under one tag.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackBuilds {
+    /// The fully qualified tag.
+    #[prost(string, tag = "1")]
+    pub tag: ::prost::alloc::string::String,
+    /// The stack whose build has the tag. Empty if the tag has been removed.
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// The digest of each stack's last build, by stack name.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub digests: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Whether the holder's build has been pushed, so that the tag follows its registry.
+    #[prost(bool, tag = "4")]
+    pub is_pushed: bool,
+}
+impl ::prost::Name for StackBuilds {
+    const NAME: &'static str = "StackBuilds";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackBuilds".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackBuilds".into()
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneBuildCacheRequest {
     /// Also remove recently used entries and cache mounts.
@@ -14146,6 +14442,21 @@ pub mod builds_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Lists the tags that stacks have built on the node, with each stack's last build.
+        pub fn list_stack_builds(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListStackBuildsRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListStackBuildsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Builds/ListStackBuilds",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Removes entries from the node's build cache.
         pub fn prune_build_cache(
             &mut self,
@@ -14193,6 +14504,14 @@ pub mod builds_server {
             request: tonic::Request<super::ListBuildCacheRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListBuildCacheResponse>,
+            tonic::Status,
+        >;
+        /// Lists the tags that stacks have built on the node, with each stack's last build.
+        async fn list_stack_builds(
+            &self,
+            request: tonic::Request<super::ListStackBuildsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStackBuildsResponse>,
             tonic::Status,
         >;
         /// Removes entries from the node's build cache.
@@ -14301,6 +14620,13 @@ pub mod builds_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Builds/ListStackBuilds" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_stack_builds(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Builds/PruneBuildCache" => {
                     call.with_message(
                         inner,
@@ -14352,6 +14678,8 @@ crate::grpc::wire_message!(BuildRequest);
 crate::grpc::wire_message!(BuildProgress);
 crate::grpc::wire_message!(ListBuildCacheRequest);
 crate::grpc::wire_message!(ListBuildCacheResponse);
+crate::grpc::wire_message!(ListStackBuildsRequest);
+crate::grpc::wire_message!(ListStackBuildsResponse);
 crate::grpc::wire_message!(PruneBuildCacheRequest);
 crate::grpc::wire_message!(PruneBuildCacheResponse);
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -14405,6 +14733,9 @@ pub struct IssueCertificateRequest {
     /// Set, without a token or a client certificate, by a worker whose certificate is not valid.
     #[prost(message, optional, tag = "7")]
     pub readmission: ::core::option::Option<ReadmissionProof>,
+    /// Whether a joining node has neither implementation of WireGuard.
+    #[prost(bool, tag = "8")]
+    pub lacks_wireguard: bool,
 }
 impl ::prost::Name for IssueCertificateRequest {
     const NAME: &'static str = "IssueCertificateRequest";
@@ -14766,6 +15097,9 @@ pub struct ClusterEncryption {
     /// Why the last attempt to turn encryption on failed. Empty if it succeeded.
     #[prost(message, repeated, tag = "3")]
     pub failures: ::prost::alloc::vec::Vec<EncryptionBlocker>,
+    /// Whether no admin has chosen the mode, so that the leader turns encryption on once it works.
+    #[prost(bool, tag = "4")]
+    pub automatic: bool,
 }
 impl ::prost::Name for ClusterEncryption {
     const NAME: &'static str = "ClusterEncryption";
@@ -15758,6 +16092,9 @@ pub struct ReadBackupsResponse {
     /// Oldest first.
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<BackupSummary>,
+    /// Names the snapshots that cannot be read.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ReadBackupsResponse {
     const NAME: &'static str = "ReadBackupsResponse";
@@ -17118,6 +17455,13 @@ pub struct SourceMount {
     /// files that it lacks. With `host_path`, whether the node has recorded that commit's files.
     #[prost(bool, tag = "50")]
     pub is_committed: bool,
+    /// ID of the node from which the path was copied. Its later changes reach the copies. Only admins can
+    /// set it.
+    #[prost(string, tag = "350")]
+    pub origin_node_id: ::prost::alloc::string::String,
+    /// The path on that node, without symlinks.
+    #[prost(string, tag = "351")]
+    pub origin_path: ::prost::alloc::string::String,
 }
 impl ::prost::Name for SourceMount {
     const NAME: &'static str = "SourceMount";
@@ -17320,6 +17664,46 @@ impl ::prost::Name for CompareVolumeFilesResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.CompareVolumeFilesResponse".into()
+    }
+}
+/// A file or a directory on a node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadProjectPathRequest {
+    /// The absolute path, which must have no symlinks.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// Digest of the files that the caller knows.
+    #[prost(string, tag = "2")]
+    pub known_digest: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ReadProjectPathRequest {
+    const NAME: &'static str = "ReadProjectPathRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReadProjectPathRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReadProjectPathRequest".into()
+    }
+}
+/// The current files of a path. Empty if the caller knows them, or if they are still being written.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadProjectPathResponse {
+    /// Digest of the files, without their modification times.
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+    /// An encoded FileTree.
+    #[prost(bytes = "vec", tag = "2")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for ReadProjectPathResponse {
+    const NAME: &'static str = "ReadProjectPathResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReadProjectPathResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReadProjectPathResponse".into()
     }
 }
 /// What a task would do to a file.
@@ -18241,6 +18625,13 @@ pub struct ServiceSpec {
     /// Changing it does not start a run.
     #[prost(message, optional, tag = "210")]
     pub job_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Replace a lost task at once, even if it is the only replica and writes to shared storage.
+    #[prost(bool, tag = "360")]
+    pub unfenced: bool,
+    /// Whether the tasks may reach cloud metadata services although the cluster blocks them. Changing
+    /// it does not replace tasks. If unset, Service.keeps_cloud_metadata decides.
+    #[prost(bool, optional, tag = "310")]
+    pub cloud_metadata: ::core::option::Option<bool>,
 }
 impl ::prost::Name for ServiceSpec {
     const NAME: &'static str = "ServiceSpec";
@@ -18330,10 +18721,10 @@ pub struct HttpRoute {
     /// Maximum size of a request body in bytes. Unlimited if unset.
     #[prost(uint64, optional, tag = "14")]
     pub max_body: ::core::option::Option<u64>,
-    /// Time limit for the response headers. Defaults to 60 s.
+    /// Time limit for the response headers. Defaults to 60 s, and to none for gRPC.
     #[prost(message, optional, tag = "15")]
     pub response_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Longest pause in a request body. Defaults to 60 s.
+    /// Longest pause in a request body. Defaults to 60 s, and to none for gRPC.
     #[prost(message, optional, tag = "16")]
     pub idle_timeout: ::core::option::Option<::prost_types::Duration>,
     /// How long requests wait after the last healthy task is gone. Defaults to 30 s.
@@ -18510,6 +18901,14 @@ pub struct Service {
     /// apply to every task, whatever its spec says.
     #[prost(string, repeated, tag = "60")]
     pub imposed_constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the service could reach cloud metadata services when an upgrade blocked them, and still
+    /// can. Cleared once its spec sets `cloud_metadata`.
+    #[prost(bool, tag = "310")]
+    pub keeps_cloud_metadata: bool,
+    /// Whether a deployer without the "host" grant has configured the tasks. Nodes then check their bind
+    /// mounts as under strict-mounts.
+    #[prost(bool, tag = "311")]
+    pub strict_mounts: bool,
 }
 impl ::prost::Name for Service {
     const NAME: &'static str = "Service";
@@ -19111,6 +19510,10 @@ pub struct CloneOrigin {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Whether the services make no outbound connections unless they have the label
+    /// "shoal.clone.outbound". True for every new clone.
+    #[prost(bool, tag = "310")]
+    pub offline: bool,
 }
 impl ::prost::Name for CloneOrigin {
     const NAME: &'static str = "CloneOrigin";
@@ -19966,6 +20369,9 @@ impl ::prost::Name for BackupRequest {
 pub struct BackupPart {
     #[prost(bytes = "vec", tag = "1")]
     pub data: ::prost::alloc::vec::Vec<u8>,
+    /// The key that opens the file.
+    #[prost(enumeration = "BackupFileKey", tag = "2")]
+    pub key: i32,
 }
 impl ::prost::Name for BackupPart {
     const NAME: &'static str = "BackupPart";
@@ -21887,6 +22293,42 @@ impl ::prost::Name for StreamCursor {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.StreamCursor".into()
+    }
+}
+/// The key that opens a backup file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BackupFileKey {
+    Unspecified = 0,
+    /// The file is not encrypted.
+    None = 1,
+    /// The unlock key, because autolock is on.
+    Unlock = 2,
+    /// The recovery key.
+    Recovery = 3,
+}
+impl BackupFileKey {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BACKUP_FILE_KEY_UNSPECIFIED",
+            Self::None => "BACKUP_FILE_KEY_NONE",
+            Self::Unlock => "BACKUP_FILE_KEY_UNLOCK",
+            Self::Recovery => "BACKUP_FILE_KEY_RECOVERY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BACKUP_FILE_KEY_UNSPECIFIED" => Some(Self::Unspecified),
+            "BACKUP_FILE_KEY_NONE" => Some(Self::None),
+            "BACKUP_FILE_KEY_UNLOCK" => Some(Self::Unlock),
+            "BACKUP_FILE_KEY_RECOVERY" => Some(Self::Recovery),
+            _ => None,
+        }
     }
 }
 /// The kinds of objects that Control.Watch delivers.
@@ -24872,13 +25314,13 @@ impl ::prost::Name for Consequence {
 #[repr(i32)]
 pub enum ConsequenceKind {
     Unspecified = 0,
-    /// Going back removes an access rule of a route, and the rule cannot be kept.
+    /// A route loses an access rule. Going back keeps the rule if it can.
     PublicRoute = 1,
     /// Going back gives a stored variable of a Git source an earlier value.
     RevertedVariable = 2,
     /// Data becomes older than the last completed migration, which then runs again.
     OutdatedData = 3,
-    /// An anonymous volume is deleted or left behind.
+    /// A service leaves the data in an anonymous volume behind.
     AnonymousVolume = 4,
     /// A service starts on empty or other data.
     OtherData = 5,
@@ -24896,8 +25338,6 @@ pub enum ConsequenceKind {
     UndoneChange = 11,
     /// A published port bypasses the access rules of a route.
     BypassedRoute = 12,
-    /// An image's VOLUME lies beneath a named mount, which therefore lacks its data.
-    NestedVolume = 13,
     /// A backup or a restore omits data.
     OmittedData = 14,
     /// A volume loses its mirror.
@@ -24908,7 +25348,7 @@ pub enum ConsequenceKind {
     DeployerImage = 17,
     /// Compose files or variables are deleted, of which the cluster may have the only copy.
     LostSource = 18,
-    /// A removal leaves anonymous volumes on their nodes, where they take up space until a prune.
+    /// A removal leaves written anonymous volumes on their nodes, where they take up space.
     KeptVolume = 19,
     /// The auth service of a route in its own stack stops, so that the route admits nobody.
     LockedRoute = 20,
@@ -24933,7 +25373,6 @@ impl ConsequenceKind {
             Self::RolledBackRevision => "CONSEQUENCE_KIND_ROLLED_BACK_REVISION",
             Self::UndoneChange => "CONSEQUENCE_KIND_UNDONE_CHANGE",
             Self::BypassedRoute => "CONSEQUENCE_KIND_BYPASSED_ROUTE",
-            Self::NestedVolume => "CONSEQUENCE_KIND_NESTED_VOLUME",
             Self::OmittedData => "CONSEQUENCE_KIND_OMITTED_DATA",
             Self::MirrorRemoval => "CONSEQUENCE_KIND_MIRROR_REMOVAL",
             Self::BackupRemoval => "CONSEQUENCE_KIND_BACKUP_REMOVAL",
@@ -24959,7 +25398,6 @@ impl ConsequenceKind {
             "CONSEQUENCE_KIND_ROLLED_BACK_REVISION" => Some(Self::RolledBackRevision),
             "CONSEQUENCE_KIND_UNDONE_CHANGE" => Some(Self::UndoneChange),
             "CONSEQUENCE_KIND_BYPASSED_ROUTE" => Some(Self::BypassedRoute),
-            "CONSEQUENCE_KIND_NESTED_VOLUME" => Some(Self::NestedVolume),
             "CONSEQUENCE_KIND_OMITTED_DATA" => Some(Self::OmittedData),
             "CONSEQUENCE_KIND_MIRROR_REMOVAL" => Some(Self::MirrorRemoval),
             "CONSEQUENCE_KIND_BACKUP_REMOVAL" => Some(Self::BackupRemoval),
@@ -25131,6 +25569,10 @@ pub struct Volume {
     /// Whether this is an anonymous volume created for a container.
     #[prost(bool, tag = "6")]
     pub anonymous: bool,
+    /// Whether this is an anonymous volume to which a service has written. Only a prune of all volumes or
+    /// of stale volumes removes it.
+    #[prost(bool, tag = "380")]
+    pub service_data: bool,
     /// Containers (running or stopped) and non-terminal tasks that use the volume.
     #[prost(string, repeated, tag = "7")]
     pub used_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -25233,6 +25675,42 @@ impl ::prost::Name for ListVolumesResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ListVolumesResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindHostPathsRequest {
+    /// Absolute paths.
+    #[prost(string, repeated, tag = "1")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for FindHostPathsRequest {
+    const NAME: &'static str = "FindHostPathsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FindHostPathsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FindHostPathsRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FindHostPathsResponse {
+    /// The paths that are a file or directory with contents. Each value identifies that file, and is equal
+    /// only for nodes that share one host.
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub found: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for FindHostPathsResponse {
+    const NAME: &'static str = "FindHostPathsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FindHostPathsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FindHostPathsResponse".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -25580,6 +26058,21 @@ pub mod volumes_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Reads a project path of this host, of which tasks have copies.
+        pub fn read_project_path(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadProjectPathRequest>,
+        ) -> crate::grpc::Reply<'_, super::ReadProjectPathResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Volumes/ReadProjectPath",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Reports which project files a task would deliver to a volume. Changes none of its files.
         pub fn compare_volume_files(
             &mut self,
@@ -25591,6 +26084,21 @@ pub mod volumes_client {
         {
             let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Volumes/CompareVolumeFiles",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Reports which paths of the host have data, so that a service is placed with it.
+        pub fn find_host_paths(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FindHostPathsRequest>,
+        ) -> crate::grpc::Reply<'_, super::FindHostPathsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Volumes/FindHostPaths",
                 request.into_request(),
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
@@ -25812,12 +26320,28 @@ pub mod volumes_server {
             tonic::Response<super::ListMountChangesResponse>,
             tonic::Status,
         >;
+        /// Reads a project path of this host, of which tasks have copies.
+        async fn read_project_path(
+            &self,
+            request: tonic::Request<super::ReadProjectPathRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadProjectPathResponse>,
+            tonic::Status,
+        >;
         /// Reports which project files a task would deliver to a volume. Changes none of its files.
         async fn compare_volume_files(
             &self,
             request: tonic::Request<super::CompareVolumeFilesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CompareVolumeFilesResponse>,
+            tonic::Status,
+        >;
+        /// Reports which paths of the host have data, so that a service is placed with it.
+        async fn find_host_paths(
+            &self,
+            request: tonic::Request<super::FindHostPathsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindHostPathsResponse>,
             tonic::Status,
         >;
         /// Returns a volume.
@@ -26032,10 +26556,24 @@ pub mod volumes_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Volumes/ReadProjectPath" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_project_path(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Volumes/CompareVolumeFiles" => {
                     call.with_message(
                         inner,
                         |s, r| T::compare_volume_files(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Volumes/FindHostPaths" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::find_host_paths(s, r),
                         Responses::message,
                     )
                 }
@@ -26169,8 +26707,12 @@ crate::grpc::wire_message!(ListVolumesRequest);
 crate::grpc::wire_message!(ListVolumesResponse);
 crate::grpc::wire_message!(ListMountChangesRequest);
 crate::grpc::wire_message!(ListMountChangesResponse);
+crate::grpc::wire_message!(ReadProjectPathRequest);
+crate::grpc::wire_message!(ReadProjectPathResponse);
 crate::grpc::wire_message!(CompareVolumeFilesRequest);
 crate::grpc::wire_message!(CompareVolumeFilesResponse);
+crate::grpc::wire_message!(FindHostPathsRequest);
+crate::grpc::wire_message!(FindHostPathsResponse);
 crate::grpc::wire_message!(VolumeRequest);
 crate::grpc::wire_message!(RemoveVolumeResponse);
 crate::grpc::wire_message!(PruneVolumesRequest);
@@ -30140,6 +30682,13 @@ pub struct ServiceFrontend {
     /// Whether the service's names resolve to its container's address rather than to a virtual IP.
     #[prost(bool, tag = "9")]
     pub single_container: bool,
+    /// Whether the tasks may reach cloud metadata services although the cluster blocks them.
+    #[prost(bool, tag = "310")]
+    pub cloud_metadata: bool,
+    /// The tasks' hostname, unless it is a template. In the service's stack, it never resolves to
+    /// another stack, even while no task runs.
+    #[prost(string, tag = "320")]
+    pub hostname: ::prost::alloc::string::String,
     /// Whether published ports fall back to unready tasks while no task is ready.
     #[prost(bool, tag = "10")]
     pub publishes_unready: bool,
@@ -30693,6 +31242,10 @@ pub struct StackRestore {
     /// Set if the restore did not fail by itself, such as "canceled by ann". It then raises no alert.
     #[prost(string, tag = "201")]
     pub cancellation: ::prost::alloc::string::String,
+    /// Describes each volume and host path whose data neither the backup nor the cluster has, with the
+    /// commands that end the wait of its services.
+    #[prost(string, repeated, tag = "370")]
+    pub missing_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for StackRestore {
     const NAME: &'static str = "StackRestore";
@@ -30795,6 +31348,13 @@ pub struct StackRestorePlan {
         ::prost::alloc::string::String,
         ::prost::alloc::vec::Vec<u8>,
     >,
+    /// The backup's records of the data that it lacks.
+    #[prost(message, repeated, tag = "370")]
+    pub unsaved: ::prost::alloc::vec::Vec<ClusterVolume>,
+    /// The IDs of the records that receive anonymous volumes, each with the backup's
+    /// `anonymous_mounts` and `users`.
+    #[prost(message, repeated, tag = "371")]
+    pub anonymous: ::prost::alloc::vec::Vec<ClusterVolume>,
 }
 impl ::prost::Name for StackRestorePlan {
     const NAME: &'static str = "StackRestorePlan";
@@ -34997,7 +35557,8 @@ pub struct ProjectOptions {
     /// Also remove services that were deployed to the stack from other compose files.
     #[prost(bool, tag = "1")]
     pub prune: bool,
-    /// Resolve all image tags again. By default, a service keeps its digest until its image changes.
+    /// Update every service whose tag has moved. By default, a service keeps its digest if it has data in
+    /// a VOLUME of its image, `pull_policy: missing` or an image update policy.
     #[prost(bool, tag = "2")]
     pub resolve_images: bool,
     /// Decisions about mounted files that a task has changed, in the form of ProjectFile.path.
@@ -36852,6 +37413,9 @@ pub struct Peer {
     /// Whether the node must keep its containers from cloud metadata services.
     #[prost(bool, tag = "7")]
     pub block_cloud_metadata: bool,
+    /// Standalone containers that were created before this time are exempt from that block.
+    #[prost(message, optional, tag = "310")]
+    pub metadata_blocked_at: ::core::option::Option<::prost_types::Timestamp>,
     /// Whether the cluster is a restored copy whose containers and logs must not reach other hosts.
     #[prost(bool, tag = "55")]
     pub isolated: bool,
@@ -38021,7 +38585,7 @@ pub struct UserAccount {
     /// Expiry time of the user's link. Unset if the user has no usable link.
     #[prost(message, optional, tag = "9")]
     pub link_expires_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Names of the API tokens that the user created. They do not depend on the user.
+    /// Names of the unexpired API tokens that the user created, directly or with such a token.
     #[prost(string, repeated, tag = "10")]
     pub created_tokens: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Names of the users whom the user invited.
@@ -38279,6 +38843,10 @@ pub struct RemoveUserRequest {
     /// The user's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Whether to revoke or keep the user's `created_tokens`. The call fails with FAILED_PRECONDITION if
+    /// there are any and this is unset.
+    #[prost(bool, optional, tag = "320")]
+    pub revoke_tokens: ::core::option::Option<bool>,
 }
 impl ::prost::Name for RemoveUserRequest {
     const NAME: &'static str = "RemoveUserRequest";
@@ -39457,6 +40025,20 @@ pub struct ClusterState {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Whether an upgrade has yet to block cloud metadata services. It waits for all nodes.
+    #[prost(bool, tag = "310")]
+    pub pending_metadata_block: bool,
+    /// The recovery key of a cluster that has had no backup policy. Empty until an admin has seen it.
+    #[prost(string, tag = "311")]
+    pub recovery_key: ::prost::alloc::string::String,
+    /// Whether backup files are written in plaintext for as long as there is no key, as they were before
+    /// the cluster's upgrade.
+    #[prost(bool, tag = "312")]
+    pub plaintext_backups: bool,
+    /// When an upgrade blocked cloud metadata services. Older standalone containers keep their access,
+    /// until an admin sets the cluster's setting.
+    #[prost(message, optional, tag = "313")]
+    pub metadata_blocked_at: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for ClusterState {
     const NAME: &'static str = "ClusterState";

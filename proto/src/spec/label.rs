@@ -8,6 +8,14 @@ pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 pub const CLONE_CONFINED_LABEL: &str = "shoal.clone.confined";
 /// A service with this label, set to its clone's name, keeps its privileges and devices.
 pub const CLONE_HOST_ACCESS_LABEL: &str = "shoal.clone.host-access";
+/// The label of a clone's containers that must not connect to anything outside their networks.
+pub const CLONE_OFFLINE_LABEL: &str = "shoal.clone.offline";
+/// A service with this label, set to its clone's name, may make outbound connections.
+pub const CLONE_OUTBOUND_LABEL: &str = "shoal.clone.outbound";
+/// A standalone container with this label, set to `true`, may reach cloud metadata services.
+pub const CLOUD_METADATA_LABEL: &str = "shoal.cloud-metadata";
+/// The label of containers whose bind mounts are checked as under `strict-mounts`.
+pub const STRICT_MOUNTS_LABEL: &str = "shoal.strict-mounts";
 /// Label that lets a network have the same subnet as a host route, such as that of the idle bridge
 /// which a migration leaves in Docker.
 pub const SHARED_SUBNET_LABEL: &str = "shoal.shared-subnet";

@@ -1,6 +1,6 @@
 //! Single-host benchmarks, compared with Docker if it is installed: `containers`, `images` (see
 //! that module for subsets), `syslog`, `metrics`, `health`, `readiness`, `docker-api`,
-//! `docker-build` and `builds`.
+//! `docker-build`, `builds` and `written-data`.
 //!
 //! Runs are interleaved, and medians and ratios are reported. A missed target does not fail the
 //! run. Run with `make bench`.
@@ -19,6 +19,7 @@ mod podman;
 mod readiness;
 mod shoal;
 mod syslog;
+mod written_data;
 
 use docker::Docker;
 use shoal::Shoal;
@@ -72,6 +73,9 @@ fn main() {
     }
     if is_selected("docker-api") {
         docker_api::measure(&mut report, docker.as_ref());
+    }
+    if is_selected("written-data") {
+        written_data::measure(&mut report);
     }
     report.print();
 }

@@ -22,11 +22,7 @@ const WRITERS: [&str; 3] = ["t_anon", "t_nested", "t_path"];
 
 /// Sets a policy on the empty cluster, and deploys `compose`. Returns the repository and its key.
 fn deploy(agent: &Agent, compose: &str) -> (String, String) {
-    write_file(
-        agent,
-        "db/Dockerfile",
-        "FROM busybox\nWORKDIR /var/lib/db/data\nVOLUME /var/lib/db/data",
-    );
+    write_file(agent, "db/Dockerfile", "FROM busybox\nVOLUME /var/lib/db/data");
     ctl(agent, 0, "build -q -t db /srv/t/db");
     let repository = agent.dir().join("backups").display().to_string();
     fs::create_dir(&repository).unwrap();

@@ -55,21 +55,3 @@ fn refused_deploy_changes_nothing_and_consent_is_specific() {
 
     deploy(&agent, 0, &file, &["--accept", "unset-variable,other-data"]);
 }
-
-#[test]
-fn deploy_reports_a_volume_of_the_image_beneath_a_named_mount() {
-    let _permit = serial_guard();
-    if skip() {
-        return;
-    }
-    let agent = Agent::start();
-    agent.import_busybox();
-    let _ = agent.file("Dockerfile", "FROM busybox\nVOLUME /db/data\n");
-    let file = agent.file(
-        "shop.yml",
-        "services:\n  db: {build: ., command: sleep 1000, stop_grace_period: 0s, \
-         volumes: ['data:/db']}\nvolumes: {data: {}}",
-    );
-    let warnings = deploy(&agent, 0, &file, &[]);
-    assert_has(&warnings, &["keeps /db/data of service shop_db in an anonymous volume"]);
-}

@@ -41,7 +41,7 @@ fn removal_keeps_an_anonymous_volume_with_data_until_it_is_deleted() {
 
     deploy_shop(agent);
     let removed = agent.expect_exit(0, &["stack", "rm", "shop"]);
-    assert!(removed.stderr.contains("ctl volume prune"), "{removed:#?}");
+    assert!(removed.stderr.contains("ctl volume rm"), "{removed:#?}");
     until("the empty volume is deleted", || anonymous_volumes(agent), |names| names.len() == 1);
     let kept = anonymous_volumes(agent).remove(0);
     let mount = format!("{kept}:/rows");
@@ -56,7 +56,8 @@ fn removal_keeps_an_anonymous_volume_with_data_until_it_is_deleted() {
     agent.must(&["stack", "stop", "shop"]);
     agent.must(&["stack", "rm", "shop"]);
     until("the empty volume is deleted", || anonymous_volumes(agent), |names| names.len() == 1);
-    let prune = || agent.must(&["volume", "prune", "-f"]);
+    assert!(!agent.must(&["volume", "prune", "-f"]).contains("Deleted Volumes"));
+    let prune = || agent.must(&["volume", "prune", "-af", "--filter", "name=-"]);
     until("the kept volume is pruned", prune, |pruned| pruned.contains("Deleted Volumes"));
 
     deploy_shop(agent);

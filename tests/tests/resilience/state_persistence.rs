@@ -267,7 +267,7 @@ fn replacement_task_inherits_layer_and_volumes() {
     assert!(!shown.contains("started with"), "{shown}");
 
     agent.must(&["service", "rm", "db"]);
-    let prune = || agent.must(&["volume", "prune", "-f"]);
+    let prune = || agent.must(&["volume", "prune", "-af"]);
     until("the kept volume is pruned", prune, |pruned| pruned.contains("Deleted Volumes"));
     let left = || {
         let data = agent.dir().join("data");
@@ -537,7 +537,7 @@ fn start_first_shares_volumes_and_rollback_restores_layer() {
     assert_eq!((volumes.lines().count(), agent.must(&["volume", "ls", "-q"])), (1, volumes));
     assert_eq!(agent.must(&["exec", "db.1", "ls", "/data"]), "kept\nnew\n");
     agent.must(&["service", "rm", "db"]);
-    let prune = || agent.must(&["volume", "prune", "-f"]);
+    let prune = || agent.must(&["volume", "prune", "-af"]);
     until("the kept volume is pruned", prune, |pruned| pruned.contains("Deleted Volumes"));
     let left = || fs::read_dir(agent.dir().join("data/volumes")).unwrap().count();
     until("the service's storage is removed", left, |count| *count == 0);
@@ -570,11 +570,9 @@ fn replacement_prefers_node_with_its_image_volumes() {
     manager.must(&["kill", task]);
     wait_for_logs(&["own 1 volume 1", "own 2 volume 2"]);
 
-    manager.must(&["node", "update", "--force", "--availability", "drain", node]);
-    let tasks = || manager.must(&["service", "ps", "db"]);
-    until("the task starts with a new writable layer", tasks, |all| {
-        all.contains(&format!("empty anonymous volumes; the previous data is on {node}"))
-    });
+    manager.must(&["node", "drain", "--move-volumes", node]);
+    let read = || manager.ctl(&["exec", "db", "cat", "/data/kept"]).stdout;
+    until("the task has its volume on the other node", read, |text| text == "x\nx\nx\n");
 }
 
 #[test]
@@ -623,7 +621,8 @@ fn delayed_task_inherits_from_crashed_interim_task() {
     }
     let agent = start();
     create_service(&agent, "db", "3s", &[]);
-    agent.must(&["service", "update", "-d", "--constraint-add", "node.labels.x==1", "db"]);
+    let update = ["service", "update", "-d", "--accept=anonymous-volume"];
+    agent.must(&[&update[..], &["--constraint-add", "node.labels.x==1", "db"]].concat());
     crash(&agent, "db");
     assert_eq!(files_at_start(&agent, "db", 2), "start kept own");
     until("the task is running", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
@@ -647,7 +646,8 @@ fn delayed_start_first_task_inherits_from_last_interim_task() {
     }
     let agent = start();
     create_service(&agent, "db", "10ms", &["--update-order", "start-first"]);
-    agent.must(&["service", "update", "-d", "--constraint-add", "node.labels.x==1", "db"]);
+    let update = ["service", "update", "-d", "--accept=anonymous-volume"];
+    agent.must(&[&update[..], &["--constraint-add", "node.labels.x==1", "db"]].concat());
     let running = || agent.must(&["ps", "-q"]);
     // Crash more times than the task history limit.
     for _ in 0..7 {

@@ -54,7 +54,7 @@ fn routine_commands_keep_services_on_their_data() {
     let containers = || ctl(w1, "volume ls --format {{.Links}}").stdout;
     until("no container uses the volume", containers, |count| count == "0\n");
     refused(w1, "volume rm t_data", &["t_db", "--force"]);
-    refused(w1, "volume prune --all", &["t_data", "t_db", "--force"]);
+    assert_eq!(ctl(w1, "volume prune -af").stdout, "Total reclaimed space: 0B\n");
     ctl(m1, "service scale t_db=1 t_host=1");
     expect_live_data(m1);
 
@@ -154,10 +154,10 @@ fn restored_manager_regains_its_data_without_a_deploy() {
     write(m1, "t_host", "/d/f", "live");
     expect_listed(m1, "t_data m1 current t_db");
     expect_listed(m1, "/srv/t/uploads m1 current t_host");
-    ctl(m1, "cluster backup /srv/backup");
+    let key = m1.back_up_cluster("/srv/backup");
 
     reset_membership(m1);
-    m1.set_flags(&["--name", "m1", "--restore", "/srv/backup"]);
+    m1.set_flags(&["--name", "m1", "--restore", "/srv/backup", "--recovery-key", &key]);
     m1.restart();
     // The former node is unknown until it times out.
     let state = ctl(m1, "node inspect -f {{.Status.State}} m1").stdout;

@@ -11,15 +11,17 @@ use rustix::fs::FileType;
 use shoal_files::symlink_safe_path::TracedPath;
 use shoal_files::truncate_text::excerpt;
 use shoal_files::{MAX_PATH, remove_tree};
-use shoal_files::{SafeDir, device, kind, split};
+use shoal_files::{device, kind};
 use shoal_image::Snapshot;
 use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::spec::tmpfs;
+use shoal_proto::spec::volume::Kind;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{PopulateMode, Rootfs, StoppedFiles, VolumeFiles, spec};
 
 use super::docker_socket::SocketMounts;
 use super::mount_sources::{MountSources, normalize};
+use super::nested_volumes::{self, mounts_of, stat_in_image};
 use super::{image_mounts, secret_config_paths};
 use crate::node::Node;
 use crate::span;
@@ -124,7 +126,7 @@ pub(crate) async fn prepare_volumes(
     rootfs: Rootfs,
     is_new: bool,
 ) -> anyhow::Result<()> {
-    let all = effective_mounts(spec, image)?;
+    let all = mounts_of(&node.volumes, id, spec, image)?;
     if all.iter().all(|mount| mount.r#type() != MountType::Volume) {
         return Ok(());
     }
@@ -185,6 +187,7 @@ fn populate_volumes(
     // Keeps the descriptors open for as long as their /proc/self/fd paths are in use.
     let mut open_sources = Vec::new();
     let mut provided = Vec::new();
+    let mut blank = Vec::new();
 
     for AcquiredVolume { mount, name, mut files } in volumes {
         // Populate through an open descriptor of the verified source directory.
@@ -212,6 +215,10 @@ fn populate_volumes(
         } else {
             PopulateMode::IfInterrupted
         };
+        let is_populated = matches!(populate, PopulateMode::IfEmpty) && source.kind == Kind::Dir;
+        if is_populated && node.volumes.is_blank(&name) {
+            blank.push(name.clone());
+        }
         provided.push(VolumeFiles {
             files,
             state_dir: node.volumes.content_dir(&name),
@@ -221,7 +228,11 @@ fn populate_volumes(
         });
     }
 
-    Ok(node.runtime.populate_volumes(rootfs, &provided, remove_tree)?)
+    node.runtime.populate_volumes(rootfs, &provided, remove_tree)?;
+    for name in blank {
+        node.volumes.record_image_files(&name, id);
+    }
+    Ok(())
 }
 
 /// Returns whether the container runs in a user namespace.
@@ -253,17 +264,13 @@ pub(crate) async fn create_volumes(
 
     let holder = id;
     let is_new = true;
-    prepare_volumes(node, id, holder, spec, image, rootfs(snapshot.clone()), is_new).await
+    prepare_volumes(node, id, holder, spec, image, rootfs(snapshot.clone()), is_new).await?;
+    nested_volumes::create_dirs(node, spec, image, snapshot).await
 }
 
-/// Returns whether the image has a regular file at `target`. Does not follow symlinks, which could
-/// resolve to host files.
+/// Returns whether the image has a regular file at `target`.
 fn is_file(snapshot: &Snapshot, target: &str) -> bool {
-    let (dir, name) = split(Path::new(target.trim_start_matches('/')));
-    let stat_in_layer =
-        |layer: &PathBuf| SafeDir::from_path(layer)?.open_dir_nofollow(dir)?.lstat(name);
-    let found = snapshot.lower.iter().find_map(|layer| stat_in_layer(layer).ok());
-    found.is_some_and(|found| kind(&found) == FileType::RegularFile)
+    stat_in_image(snapshot, target).is_some_and(|found| kind(&found) == FileType::RegularFile)
 }
 
 /// Returns the filesystem view of a stopped container: its layers, volumes and bind mounts. Image
@@ -275,7 +282,7 @@ pub(crate) fn stopped_files(
     image: &ImageConfiguration,
     rootfs: Rootfs,
 ) -> anyhow::Result<StoppedFiles> {
-    let mut all = effective_mounts(spec, image)?;
+    let mut all = mounts_of(&node.volumes, id, spec, image)?;
     SocketMounts::extract(node, &mut all);
 
     let is_persistent =
@@ -445,7 +452,7 @@ fn build_mount(
     if is_device && !mount.read_only {
         spec::add_option(&mut built, spec::PRIVATE_DEVICE);
     }
-    if mount.r#type() == MountType::Bind && !node.strict_mounts {
+    if mount.r#type() == MountType::Bind && !sources.is_strict {
         spec::add_option(&mut built, spec::TRUSTED_SYMLINKS);
     }
     Ok(built)

@@ -187,7 +187,7 @@ pub(crate) fn build(
     let shared_hostname = shared_hostname(node, spec, sandbox);
     let hostname = shared_hostname.as_ref().unwrap_or(&sandbox.hostname);
 
-    let mut requested = mounts::effective_mounts(spec, image)?;
+    let mut requested = super::mounts_of(&node.volumes, id, spec, image)?;
     let docker_socket = SocketMounts::extract(node, &mut requested);
     let cdi_mounts: Vec<_> = edits.mounts.iter().map(cdi::Bind::as_mount).collect();
     let all = [&requested[..], &cdi_mounts].concat();

@@ -104,6 +104,11 @@ impl Assigned {
         self.peers.values().next().is_some_and(|peer| peer.block_cloud_metadata)
     }
 
+    /// Returns the time before which a standalone container is exempt from that block, if any.
+    pub(crate) fn metadata_blocked_at(&self) -> Option<std::time::SystemTime> {
+        self.peers.values().next()?.metadata_blocked_at?.try_into().ok()
+    }
+
     /// Returns whether the node `node_id` leaves ingress ports and the HTTP ingress to edge nodes.
     pub(crate) fn is_private(&self, node_id: &str) -> bool {
         self.peers.get(node_id).is_some_and(|peer| peer.private)

@@ -70,7 +70,8 @@ impl StandaloneContainers {
     pub(super) fn mounted_volumes(&self, record: &ContainerRecord) -> Vec<(String, Mount)> {
         let image = serde_json::from_str(&record.image_config).unwrap_or_default();
         let mounts =
-            container::effective_mounts(record.config().spec(), &image).unwrap_or_default();
+            container::mounts_of(&self.node().volumes, &record.id, record.config().spec(), &image);
+        let mounts = mounts.unwrap_or_default();
         let name = |mount: &Mount| container::volume(&self.node().volumes, &record.id, mount);
         mounts.into_iter().filter_map(|mount| Some((name(&mount)?, mount))).collect()
     }

@@ -6,6 +6,7 @@ mod desired_network;
 mod encryption;
 mod http_ingress;
 mod network_state;
+mod outbound;
 mod stable_address;
 
 pub(crate) use desired_network::mtu;

@@ -2,7 +2,7 @@
 //! does.
 //!
 //! The node needs no notice of a removal, which it would miss while it is down. It deletes data only
-//! if it knows that the slot has moved on to other storage, or that the data is that of a job run.
+//! if that is disposable or belongs to a job run.
 
 use std::io;
 
@@ -19,18 +19,18 @@ pub(super) async fn mark(node: &Node, removed: &[Task], assigned: &Assigned) {
     for task in removed {
         // A worker has its task as it was first assigned.
         let task = previous.task(&task.id).unwrap_or(task);
-        if !has_current_data(node, task) {
+        let names = volumes(node, task);
+        if names.is_empty() {
             continue;
         }
 
-        let is_heir = |other: &&Task| is_same_slot(other, task) && has_current_data(node, other);
+        let is_heir = |other: &&Task| is_same_slot(other, task) && volumes(node, other) == names;
         let heirs: Vec<String> =
             assigned.tasks().filter(is_heir).map(|heir| heir.id.clone()).collect();
         let stack = task.spec().container().labels.get(STACK_LABEL).cloned();
 
         let node = node.clone();
-        let id = task.id.clone();
-        let keep = move || node.volumes.keep_data(&id, &heirs, stack.as_deref());
+        let keep = move || node.volumes.keep_data(names, &heirs, stack.as_deref());
         if let Err(error) = shoal_spawn::blocking(keep).await.map_err(io::Error::from).flatten() {
             tracing::warn!(
                 task.id = task.id,
@@ -42,9 +42,8 @@ pub(super) async fn mark(node: &Node, removed: &[Task], assigned: &Assigned) {
     }
 }
 
-/// Returns whether the task has anonymous volumes with which its slot would continue.
-fn has_current_data(node: &Node, task: &Task) -> bool {
-    let status = node.statuses.status(&task.id);
-    let has_volumes = status.is_some_and(|status| !status.anonymous_volumes.is_empty());
-    has_volumes && task.job_iteration == 0 && !task.storage_superseded
+/// Returns the anonymous volumes in which the task keeps its slot's data.
+fn volumes(node: &Node, task: &Task) -> Vec<String> {
+    let status = node.statuses.status(&task.id).filter(|_| task.job_iteration == 0);
+    status.map(|status| status.anonymous_volumes).unwrap_or_default()
 }

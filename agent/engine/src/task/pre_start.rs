@@ -11,7 +11,7 @@ use shoal_proto::spec::pre_start;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType, Task, TaskState};
 
 use super::{effective_spec, image_with};
-use crate::container::{clean, effective_mounts, prepare_volumes, rootfs};
+use crate::container::{clean, effective_mounts, is_nested, prepare_volumes, rootfs};
 use crate::node::Node;
 use crate::volume::Volumes;
 
@@ -126,7 +126,9 @@ pub(super) fn unshared_volumes(task: &Task, spec: &ContainerSpec, image: &Image)
     // The Compose loader has warned about the anonymous volumes that the file declares.
     let declared: Vec<_> = spec.mounts.iter().map(|mount| clean(mount.target.as_ref())).collect();
     let mut mounts = effective_mounts(spec, &image.config).unwrap_or_default();
-    mounts.retain(|mount| !declared.contains(&clean(mount.target.as_ref())));
+    mounts.retain(|mount| {
+        !declared.contains(&clean(mount.target.as_ref())) && !is_nested(spec, mount)
+    });
 
     let warning = |mount: &Mount| {
         format!(

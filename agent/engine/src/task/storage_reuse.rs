@@ -8,7 +8,7 @@
 
 use anyhow::anyhow;
 use shoal_image::Image;
-use shoal_proto::v1::{Mount, MountType, Predecessor, Task, TaskState, TaskStatus};
+use shoal_proto::v1::{Mount, Predecessor, Task, TaskState, TaskStatus};
 
 use crate::container;
 use crate::node::Node;
@@ -22,9 +22,9 @@ pub(super) struct Inheritance {
     /// Identifies the chain of tasks that reused this storage, by the first's `created_version`.
     pub(super) lineage: u64,
 
-    /// The anonymous volumes that the task mounts, which can only be reused on this node.
+    /// The anonymous volumes that the task mounts, except for disposable volumes.
     pub(super) anonymous_volumes: Vec<String>,
-    /// Whether a predecessor ran with anonymous volumes on this node.
+    /// Whether a predecessor ran with these volumes.
     pub(super) were_volumes_used: bool,
 }
 
@@ -54,16 +54,13 @@ pub(super) async fn take_over(
         hand_over_volumes(node, &older, &task.id).await?;
     }
 
-    let mounts = container::effective_mounts(&super::effective_spec(node, task)?, &image.config)?;
-    let anonymous = mounts.iter().filter(|mount| is_anonymous(mount));
-    let anonymous_volumes =
-        anonymous.map(|mount| node.volumes.anonymous_at(&task.id, &mount.target)).collect();
-    update_volumes(node, task, mounts).await?;
+    let anonymous_volumes = update_volumes(node, task, image).await?;
 
     take_over_layer(node, task, image, &finished).await?;
 
     let new_lineage = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
-    let were_volumes_used = local.iter().any(|(_, status)| !status.anonymous_volumes.is_empty());
+    let were_volumes_used = task.volume_claims.iter().any(|claim| claim.implicit)
+        || local.iter().any(|(_, status)| !status.anonymous_volumes.is_empty());
     Ok(Inheritance {
         lineage: lineage.unwrap_or(new_lineage),
         anonymous_volumes,
@@ -152,24 +149,34 @@ async fn take_over_layer(
     Ok(())
 }
 
-fn is_anonymous(mount: &Mount) -> bool {
-    mount.r#type() == MountType::Volume && mount.source.is_empty()
-}
-
-/// Adopts the volumes that were copied for the task's slot, and marks the inherited volumes that the
-/// task does not mount and keeps only for a rollback.
-async fn update_volumes(node: &Node, task: &Task, mounts: Vec<Mount>) -> anyhow::Result<()> {
+/// Decides which anonymous volumes the task mounts, and returns those that are not disposable. It keeps
+/// the other inherited volumes only for a rollback.
+async fn update_volumes(node: &Node, task: &Task, image: &Image) -> anyhow::Result<Vec<String>> {
+    let spec = super::effective_spec(node, task)?;
+    let mut mounts = container::effective_mounts(&spec, &image.config)?;
     let node = node.clone();
-    let id = task.id.clone();
-    let service = task.service_name.clone();
-    let slot = task.slot;
+    let task = task.clone();
+
     let marked = span::spawn_blocking(move || {
-        for mount in mounts.iter().filter(|mount| is_anonymous(mount)) {
-            node.volumes.adopt_slot_volume(&service, slot, &mount.target, &id)?;
+        let (volumes, id) = (&node.volumes, &task.id);
+        for mount in mounts.iter().filter(|mount| mount.is_anonymous()) {
+            volumes.adopt_slot_volume(&task.service_name, task.slot, &mount.target, id)?;
         }
-        let mounted =
-            mounts.iter().filter_map(|mount| container::volume(&node.volumes, &id, mount));
-        node.volumes.mark_unmounted(&id, &mounted.collect::<Vec<_>>())
+
+        // A slot that has data in a volume beneath a named volume keeps it, until that takes it over.
+        let keeps_data = |name: &String| {
+            let mut heirs = task.volume_claims.iter().filter(|claim| claim.takes_over == *name);
+            volumes.holds_data(name) && !heirs.any(|heir| volumes.will_take_over(&heir.name, name))
+        };
+        mounts.retain(|mount| {
+            !container::is_nested(&spec, mount)
+                || volumes.mounted_at(id, &mount.target).as_ref().is_some_and(keeps_data)
+        });
+
+        let name = |mount: &Mount| container::volume(volumes, id, mount);
+        volumes.mark_unmounted(id, &Vec::from_iter(mounts.iter().filter_map(name)))?;
+        let kept = mounts.iter().filter(|mount| mount.is_anonymous() && !mount.disposable);
+        Ok(kept.filter_map(name).collect())
     });
     let marked = marked.await.map_err(std::io::Error::from).flatten();
     marked

@@ -1,7 +1,7 @@
 //! Anonymous volumes. Each is named after the container that it was created for and its mount
 //! target. Later tasks in the slot inherit it under that name, even while the first is still
-//! running. It is removed with its last user, unless that container mounted it by name, or the
-//! volume is marked to be kept.
+//! running. It is removed with its last user, unless that container mounted it by name, or it
+//! holds a service's data.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,7 +28,7 @@ const GUEST: &str = "guest";
 const UNMOUNTED: &str = "aside";
 /// File that prevents the volume from being removed with any container.
 pub(super) const KEPT: &str = "kept";
-/// File that has the effect of [`KEPT`] while the volume has content.
+/// File that has the effect of [`KEPT`] while the volume holds data.
 const KEPT_UNLESS_EMPTY: &str = "kept-unless-empty";
 /// Prefix of a symlink from the name that a successor's volume would have to the volume that it
 /// inherited.
@@ -111,21 +111,54 @@ impl Volumes {
     pub(crate) fn hand_over(&self, from: &str, to: &str) -> io::Result<()> {
         let _changing = self.changing();
         for name in self.owned_by(from)? {
-            // The name that `to` would give its own volume at the same target.
-            let target_hash = &name[name.len() - TARGET_HASH_LEN..];
-            let default_name = format!("{to}-{target_hash}");
-            if name == default_name {
-                // A restore brought back the task that created the volume. Its marker was deleted
-                // when it was removed.
-                self.write_user(&name, to, OWNER)?;
-            } else if self.inherited(&default_name).is_none() && !self.dir(&default_name).exists() {
-                // Write the marker first, so that the symlink never points to a removable volume.
-                self.write_user(&name, to, OWNER)?;
-                symlink(&name, self.dir.join(format!("{INHERITED}{default_name}")))?;
-                sync_entry(&self.dir(&name))?;
+            let default_name = default_name(&name, to);
+            let has_own =
+                self.inherited(&default_name).is_some() || self.dir(&default_name).exists();
+            // The slot's data was moved, restored or reset.
+            let is_stale = self.identity(&name).stale;
+            if !is_stale && (name == default_name || !has_own) {
+                self.link(&name, to)?;
             }
         }
         Ok(())
+    }
+
+    /// Makes the volume `name` the container's anonymous volume at its target, whatever it had before.
+    pub(crate) fn inherit(&self, name: &str, container: &str) -> io::Result<()> {
+        let _changing = self.changing();
+        match fs::remove_file(
+            self.dir.join(format!("{INHERITED}{}", default_name(name, container))),
+        ) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => self.link(name, container),
+        }
+    }
+
+    fn link(&self, name: &str, container: &str) -> io::Result<()> {
+        // Write the marker first, so that the symlink never points to a removable volume.
+        self.write_user(name, container, OWNER)?;
+        let default_name = default_name(name, container);
+        // A restore can bring back the task that created the volume.
+        if name != default_name {
+            symlink(name, self.dir.join(format!("{INHERITED}{default_name}")))?;
+            sync_entry(&self.dir(name))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the container's anonymous volume at `target` if it exists and the container mounts it.
+    pub(crate) fn mounted_at(&self, container: &str, target: &str) -> Option<String> {
+        let name = self.anonymous_at(container, target);
+        let is_unmounted = self.read_marker(&name, container).as_deref() == Some(UNMOUNTED);
+        (self.dir(&name).exists() && !is_unmounted).then_some(name)
+    }
+
+    /// Records the mount target of a volume that was moved or restored to this node.
+    pub(crate) fn set_target(&self, name: &str, target: &str) -> Result<(), VolumeError> {
+        if target.is_empty() || self.dir(name).join(TARGET).exists() {
+            return Ok(());
+        }
+        self.write(name, TARGET, &target)
     }
 
     /// Returns the name under which copied data waits for the first task of a slot. A global
@@ -181,16 +214,16 @@ impl Volumes {
         })
     }
 
-    /// Lets a task's anonymous volumes outlive it unless they are empty, and labels them with its
-    /// `stack`. Skips the volumes that one of the tasks `heirs` has inherited.
+    /// Lets the anonymous volumes `names` outlive their tasks if they hold data, and labels them with
+    /// their `stack`. Skips the volumes that one of the tasks `heirs` has inherited.
     pub(crate) fn keep_data(
         &self,
-        task: &str,
+        mut names: Vec<String>,
         heirs: &[String],
         stack: Option<&str>,
     ) -> io::Result<()> {
         let _changing = self.changing();
-        let mut names = self.owned_by(task)?;
+        names.retain(|name| self.dir(name).exists());
         names.retain(|name| heirs.iter().all(|heir| self.read_marker(name, heir).is_none()));
 
         // The marks come first, because they need no space on a full disk.
@@ -213,11 +246,18 @@ impl Volumes {
         Ok(())
     }
 
-    /// Returns whether the volume outlives its last user. Unreadable data counts as content.
+    /// Returns whether the volume outlives its last user.
     fn is_kept(&self, name: &str) -> bool {
-        let is_marked = |mark: &str| self.dir(name).join(mark).exists();
-        let is_empty = || fs::read_dir(self.path(name)).is_ok_and(|mut data| data.next().is_none());
-        is_marked(KEPT) || (is_marked(KEPT_UNLESS_EMPTY) && !is_empty())
+        self.dir(name).join(KEPT).exists() || self.has_service_data(name)
+    }
+
+    /// Returns whether this is an anonymous volume to which a service has written.
+    pub(crate) fn has_service_data(&self, name: &str) -> bool {
+        let is_of_service = || {
+            [KEPT, KEPT_UNLESS_EMPTY].iter().any(|mark| self.dir(name).join(mark).exists())
+                || !self.identity(name).copy_id.is_empty()
+        };
+        is_anonymous(name) && is_of_service() && self.holds_data(name)
     }
 
     /// Returns the mount target for which an anonymous volume was created.
@@ -313,6 +353,11 @@ impl Volumes {
     }
 }
 
+/// Returns the name that `container` would give its own volume at the target of the volume `name`.
+fn default_name(name: &str, container: &str) -> String {
+    format!("{container}-{}", &name[name.len() - TARGET_HASH_LEN..])
+}
+
 pub(super) fn is_anonymous(name: &str) -> bool {
     Volumes::owner(name).is_some()
 }
@@ -364,7 +409,9 @@ mod tests {
                 volumes.hand_over(&first, &next).unwrap();
             }
 
-            volumes.keep_data(&first, std::slice::from_ref(&next), Some("shop")).unwrap();
+            volumes
+                .keep_data(vec![name.clone()], std::slice::from_ref(&next), Some("shop"))
+                .unwrap();
             // A task can still write while it stops.
             if has_content {
                 fs::write(volumes.path(&name).join("rows"), "1").unwrap();

@@ -141,6 +141,8 @@ impl Volumes {
         let kind = self.source(name).map(|source| source.kind);
         let stack = self.labels(name).remove(STACK_LABEL).unwrap_or_default();
         let device = self.device(name);
+        let is_plain = device.is_none() && matches!(kind, Ok(Kind::Dir));
+        let empty = is_plain && self.unwritten.lock().get(name) == Some(&copy_id);
         Some(VolumeCopy {
             copy_id,
             stale,
@@ -151,6 +153,11 @@ impl Volumes {
             portable: self.is_portable(name),
             stack: stack.chars().take(MAX_STACK_LABEL_CHARS).collect(),
             external_storage: !matches!(kind, Ok(Kind::Dir | Kind::Memory)),
+            empty,
+            anonymous_target: is_anonymous(name)
+                .then(|| self.anonymous_target(name))
+                .flatten()
+                .unwrap_or_default(),
         })
     }
 

@@ -10,7 +10,7 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::VolumePhase;
 use shoal_proto::volume::file_name;
 
-use super::{DATA_DIR, LABELS, VolumeError, Volumes, entries, is_anonymous, is_valid_name};
+use super::{DATA_DIR, LABELS, VolumeError, Volumes, entries, is_valid_name};
 
 /// Name prefix of an operation's directory, which has one subdirectory per volume.
 pub(super) const STAGING_PREFIX: &str = ".staging-";
@@ -46,7 +46,7 @@ impl Volumes {
         name: &str,
         device: Option<&str>,
     ) -> io::Result<PathBuf> {
-        if !is_valid_name(name) || is_anonymous(name) {
+        if !is_valid_name(name) {
             return Err(io::Error::other(VolumeError::Name(name.to_owned())));
         }
         let existing = self.volume(name.to_owned());

@@ -6,6 +6,7 @@ mod placement;
 use std::collections::BTreeMap;
 
 use prost::Message;
+use shoal_proto::spec::label::{CLOUD_METADATA_LABEL, STRICT_MOUNTS_LABEL};
 use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::spec::template::{TemplateContext, expand, has_placeholders};
 use shoal_proto::v1::{
@@ -82,6 +83,15 @@ impl ServiceTemplate {
             stdin_once: false,
             ..task.container().clone()
         };
+
+        // A container label of the service must not grant what its tasks lack.
+        spec.labels.remove(CLOUD_METADATA_LABEL);
+        let uses_metadata = service_spec.cloud_metadata.unwrap_or(service.keeps_cloud_metadata);
+        for (label, applies) in
+            [(CLOUD_METADATA_LABEL, uses_metadata), (STRICT_MOUNTS_LABEL, service.strict_mounts)]
+        {
+            spec.labels.extend(applies.then(|| (label.to_owned(), "true".to_owned())));
+        }
 
         for mode in
             [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode, &mut spec.uts_mode]

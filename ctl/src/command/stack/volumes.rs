@@ -9,7 +9,7 @@ use shoal_proto::v1::{
     ClusterVolume, ClusterVolumeRequest, GetInfoRequest, ListNodesRequest, ListStacksRequest,
     ListTasksRequest, ListVolumesRequest, NodeState, StackSpec, Volume, VolumeCopy, VolumeRequest,
 };
-use shoal_proto::volume::copy_id;
+use shoal_proto::volume::{anonymous_creator, copy_id};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
@@ -81,6 +81,16 @@ impl StackVolumes {
             let names = task.status.unwrap_or_default().anonymous_volumes;
             volumes.anonymous.entry(task.node_id).or_default().extend(names);
         }
+
+        // No task knows the copies that a move or a restore has made.
+        let mut recorded = records::list(client).await?;
+        recorded.retain(|record| volumes.is_own_anonymous(record));
+        for record in recorded {
+            let stale = record.stale_copies.into_iter().map(|copy| copy.node_id);
+            for node in stale.chain([record.node_id]) {
+                volumes.anonymous.entry(node).or_default().insert(record.name.clone());
+            }
+        }
         Ok(volumes)
     }
 
@@ -125,6 +135,11 @@ impl StackVolumes {
             && volume.labels.get(STACK_LABEL).map_or(is_seeded, |owner| *owner == self.stack)
     }
 
+    fn is_own_anonymous(&self, record: &ClusterVolume) -> bool {
+        anonymous_creator(&record.name).is_some()
+            && record.anonymous_mounts.iter().any(|entry| entry.stack == self.stack)
+    }
+
     /// Returns whether `volume` is an unused anonymous volume that a service of the stack has left.
     fn has_left(&self, volume: &Volume) -> bool {
         let is_unused = volume.used_by.is_empty() && volume.services.is_empty();
@@ -141,7 +156,7 @@ impl StackVolumes {
 
         let mut used_records = records::list(client).await?;
         used_records.retain(|record| {
-            self.matches_name(&record.name)
+            (self.matches_name(&record.name) || self.is_own_anonymous(record))
                 && record.users.iter().any(|user| self.services.contains(&user.service))
                 && !records::is_path(record)
         });

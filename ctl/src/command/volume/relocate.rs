@@ -37,7 +37,7 @@ pub(crate) struct Move {
     detach: bool,
     #[command(flatten)]
     timeout: TimeoutFlag,
-    /// Move even if anonymous volumes of the services stay behind, or a mirrored volume is
+    /// Move even if a mirrored volume is
     /// unprotected during the move
     #[arg(short, long)]
     force: bool,

@@ -3,19 +3,16 @@
 #[cfg(test)]
 pub(super) mod tests;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use shoal_proto::NodeId;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{Mount, MountType, ServiceSpec, SourceMount, VolumeReplicas};
 
 use super::{Kind, Origin, Review};
-use crate::rules::placement::PlacementRules;
 use crate::rules::revision::replicas;
 use crate::stack::history;
 use crate::store::{Service, Store, Task};
-use crate::volume::{describe, mounts};
+use crate::volume::{anonymous, describe, mounts};
 
 /// Extensions that mark a host path as a single file, which the leader cannot examine.
 const FILE_EXTENSIONS: &[&str] = &[
@@ -33,10 +30,6 @@ pub(super) fn detect(review: &mut Review<'_>) {
             None => review.check_replaced_service(old, &created),
         }
     }
-}
-
-pub(super) fn is_anonymous(mount: &Mount) -> bool {
-    mount.r#type() == MountType::Volume && mount.source.is_empty()
 }
 
 /// Returns whether the mount's source keeps data that outlives the service's tasks.
@@ -63,16 +56,21 @@ pub(super) fn mount_containing<'a>(service: &'a Service, path: &str) -> Option<&
 
 /// Returns whether the source of a mount of `service` may have data.
 pub(super) fn may_be_written(store: &Store, service: &Service, mount: &Mount) -> bool {
-    let mut records = store.service_volumes(&service.spec.name);
+    if !mount.is_node_local() {
+        return true;
+    }
+
+    let records = store.service_volumes(&service.spec.name);
+    let records: Vec<_> = records.filter(|volume| volume.source == mount.source).collect();
+    // A task can start before its node has reported the volume.
     let has_mounted = |task: &Task| {
-        !task.status.container_id.is_empty()
-            && mounts::of_task(&task.spec).any(|used| used.source == mount.source)
+        task.had_container() && mounts::of_task(&task.spec).any(|used| used.source == mount.source)
     };
-    !mount.is_node_local()
-        || records.any(|volume| volume.source == mount.source && !volume.is_unwritten())
-        || store.copies(&mount.source).next().is_some()
-        // A task can start before its node has reported the volume.
-        || store.service_tasks(service.id).any(|task| has_mounted(task))
+    let is_unreported = records.iter().all(|volume| volume.is_unwritten())
+        && store.service_tasks(service.id).any(|task| has_mounted(task));
+    is_unreported
+        || records.iter().any(|volume| volume.holds_data())
+        || store.copies(&mount.source).any(|(_, copy)| !copy.empty)
 }
 
 fn volume_option<'a>(mount: &'a Mount, name: &str) -> Option<&'a str> {
@@ -119,16 +117,6 @@ fn is_replaced(old: &Service, mount: &Mount, new: &Service) -> bool {
 }
 
 impl Review<'_> {
-    /// Returns how many anonymous volumes a task of the service has, including those of its image.
-    /// A job has none to lose, because each run starts with new volumes.
-    pub(super) fn anonymous_volumes(&self, service: &Service) -> usize {
-        if service.is_job() {
-            return 0;
-        }
-        let tasks = self.before.service_tasks(service.id).filter(|task| !task.storage_superseded);
-        tasks.map(|task| task.status.anonymous_volumes.len()).max().unwrap_or(0)
-    }
-
     /// Returns whether the service's stack has not been opened yet. Its data is then only a copy.
     pub(super) fn is_migrating(&self, service: &Service) -> bool {
         let stack = service.stack.and_then(|id| self.after.stack(id));
@@ -159,55 +147,6 @@ impl Review<'_> {
                 self.add_other_data(mount, new);
             }
         }
-
-        if self.anonymous_volumes(old) > 0 {
-            self.check_anonymous_mounts(old, new);
-            self.check_constraints(old, new);
-        }
-    }
-
-    fn check_anonymous_mounts(&mut self, old: &Service, new: &Service) {
-        let name = &old.spec.name;
-        let writable = mounts::of_service(old).filter(|mount| !mount.read_only);
-        for mount in writable.filter(|mount| is_anonymous(mount)) {
-            let target = &mount.target;
-            let is_kept = mount_at(new, target).is_some_and(is_anonymous);
-            if !is_kept && !self.undoes_addition(old, mount, new) {
-                let description =
-                    format!("deletes the anonymous volume at {target} of service {name}");
-                self.add(Kind::AnonymousVolume, name, &description);
-            }
-        }
-    }
-
-    /// Checks that the new constraints move no task away from its anonymous volumes.
-    fn check_constraints(&mut self, old: &Service, new: &Service) {
-        let origin = self.request.origin;
-        // The tasks of a global service never move, and an excluded node keeps their volumes. If a
-        // failed deploy has moved the tasks, it has also created their volumes.
-        if new.is_global() || origin == Origin::AutomaticRollback {
-            return;
-        }
-
-        let store = self.before;
-        let [old_excluded, new_excluded] = [old, new].map(|service| nodes_to_leave(store, service));
-        let must_leave = |task: &Task| task.node.is_some_and(|id| new_excluded.contains(&id));
-        let was_leaving = |task: &Task| task.node.is_some_and(|id| old_excluded.contains(&id));
-        let holders = || {
-            let tasks = store.service_tasks(old.id);
-            tasks.filter(|task| task.has_anonymous_volumes() && !task.storage_superseded)
-        };
-        // Until an update has finished, the previous node keeps the slot's volumes for a rollback.
-        let returns_to_data = |task: &Task| {
-            origin == Origin::Rollback
-                && holders().any(|other| other.slot == task.slot && !must_leave(other))
-        };
-
-        if holders().any(|task| must_leave(task) && !was_leaving(task) && !returns_to_data(task)) {
-            let name = &old.spec.name;
-            let description = format!("moves service {name} away from its anonymous volumes");
-            self.add(Kind::AnonymousVolume, name, &description);
-        }
     }
 
     /// Returns whether `new` lacks data that `old` has in `mount`.
@@ -215,6 +154,7 @@ impl Review<'_> {
         let is_abandoned = self.request.abandoned_paths.contains(&mount.source);
         let is_safe = || {
             self.finds_data(old, mount, new)
+                || self.keeps_taken_over_data(old, mount, new)
                 || self.is_restored_for(mount, new)
                 || self.follows_project(old, mount, new)
                 || self.is_harmless_path_change(old, mount, new)
@@ -223,6 +163,15 @@ impl Review<'_> {
             && (is_abandoned || !is_safe())
             && !self.undoes_addition(old, mount, new)
             && may_be_written(self.before, old, mount)
+    }
+
+    /// Returns whether `new` returns to an anonymous volume whose data `mount` has taken over. Its tasks
+    /// then go on mounting the named volume.
+    fn keeps_taken_over_data(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
+        anonymous::of_service(self.before, old).any(|(volume, entry)| {
+            (&volume.source, &entry.target) == (&mount.source, &mount.target)
+                && anonymous::is_wanted(new.spec.task(), entry)
+        })
     }
 
     /// Returns whether `new` mounts the source of `mount` with the data of its own backup, which suits
@@ -282,7 +231,7 @@ impl Review<'_> {
     }
 
     /// Returns whether a rollback drops a mount that only the change being rolled back has added.
-    fn undoes_addition(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
+    pub(super) fn undoes_addition(&self, old: &Service, mount: &Mount, new: &Service) -> bool {
         let is_plain_undo = match self.request.origin {
             Origin::AutomaticRollback => true,
             // The volume that the mount has replaced lacks everything that was written since.
@@ -301,17 +250,6 @@ impl Review<'_> {
         );
         self.add(Kind::OtherData, name, &description);
     }
-}
-
-/// Returns the nodes from which the constraints of `service` move its tasks. If no node satisfies
-/// the constraints, the tasks have nowhere to move.
-fn nodes_to_leave(store: &Store, service: &Service) -> BTreeSet<NodeId> {
-    let rules = PlacementRules::from_constraints(&service.spec.task().placement().constraints);
-    let has_destination = store.nodes().any(|node| rules.violation(node).is_none());
-    if !has_destination {
-        return BTreeSet::new();
-    }
-    store.nodes().filter(|node| rules.violation(node).is_some()).map(|node| node.id).collect()
 }
 
 /// Returns whether the previous revision of `service`, or that of its stack, lacks `mount`.

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::v1::{Access, Mount, ServiceSpec};
 use shoal_proto::volume::dropped_paths;
 
-use super::data::{is_anonymous, is_persistent, may_be_written, mount_at, mount_containing};
+use super::anonymous::holders;
+use super::data::{is_persistent, may_be_written, mount_at, mount_containing};
 use super::{Kind, Review};
 use crate::access::Policy;
 use crate::store::{Service, Store};
-use crate::volume::{describe, mounts};
+use crate::volume::{anonymous, mounts};
 
 /// The paths that images declare with `VOLUME`, by image. An image that cannot be read is missing.
 pub type ImageVolumes = BTreeMap<String, Vec<String>>;
@@ -32,13 +33,11 @@ pub fn images_to_inspect<'a>(
 
     for new in requested.iter().copied() {
         let old = store.service_by_name(&new.name);
-        let has_data_mount = mounts::of_task(new.task()).any(is_data_mount);
         match old {
             Some(old) if !changes_storage(&old.spec, new) => {}
             Some(old) if has_data(store, old) => found.extend([&*old.spec, new]),
             // Any new service may turn out to be an omitted service under a new name.
             None if !omitted.is_empty() => found.push(new),
-            _ if has_data_mount => found.push(new),
             _ => {}
         }
         has_new_service |= old.is_none();
@@ -78,11 +77,7 @@ pub(super) fn detect(review: &mut Review<'_>) {
     for (old, new) in updated {
         if changes_storage(&old.spec, &new.spec) {
             review.check_image_volumes(old, new, images);
-            review.check_nested_volumes(new, images);
         }
-    }
-    for new in review.created_services() {
-        review.check_nested_volumes(new, images);
     }
 }
 
@@ -97,7 +92,8 @@ fn is_data_mount(mount: &Mount) -> bool {
 }
 
 fn has_data(store: &Store, service: &Service) -> bool {
-    store.service_tasks(service.id).any(|task| task.has_anonymous_volumes())
+    holders(store, service).next().is_some()
+        || anonymous::written(store, service).next().is_some()
         || mounts::of_service(service).any(is_data_mount)
 }
 
@@ -113,20 +109,24 @@ impl Review<'_> {
         };
 
         let name = &old.spec.name;
-        let has_anonymous_volumes = self.anonymous_volumes(old) > 0;
         for path in was.iter().filter(|path| mount_at(old, path).is_none()) {
-            let is_kept = mount_at(new, path).map_or(now.contains(path), is_anonymous);
-            if has_anonymous_volumes && !is_kept {
-                let description =
-                    format!("deletes the anonymous volume at {path} of service {name}");
-                self.add(Kind::AnonymousVolume, name, &description);
+            let is_left = match mount_at(new, path) {
+                Some(mount) => !mount.is_anonymous() && self.leaves_anonymous_data(old, path, new),
+                None => !now.contains(path) && self.has_anonymous_data(old, path),
+            };
+            if is_left {
+                self.add_left_behind(old, path);
             }
         }
 
-        let added = dropped_paths(now, was).find(|path| mount_at(new, path).is_none());
-        let Some(added) = added else { return };
+        // A mount that the update adds at the new path is reviewed as such.
+        let is_unprovided =
+            |path: &&String| mount_at(new, path).is_none() || mount_at(old, path).is_some();
+        let Some(added) = dropped_paths(now, was).find(is_unprovided) else { return };
         for path in dropped_paths(was, now) {
-            if mount_at(old, path).is_some_and(|mount| may_be_written(self.before, old, mount)) {
+            let outer = || mount_containing(old, path).filter(|mount| mount.keeps_nested_data());
+            let holder = mount_at(old, path).or_else(outer).filter(|mount| is_persistent(mount));
+            if holder.is_some_and(|mount| may_be_written(self.before, old, mount)) {
                 let description = format!(
                     "starts service {name} on empty data, because its new image has a volume at \
                      {added} instead of {path}"
@@ -137,9 +137,12 @@ impl Review<'_> {
     }
 
     fn check_unreadable_image(&mut self, old: &Service, new: &Service, images: &ImageVolumes) {
-        let listed = mounts::of_service(old).filter(|mount| is_anonymous(mount)).count();
+        let listed =
+            mounts::of_service(old).filter(|mount| mount.is_anonymous() && !mount.disposable);
+        let listed = listed.count();
         let is_unmounted = |path: &String| mount_at(new, path).is_none();
-        let has_volumes = self.anonymous_volumes(old) > listed
+        let has_volumes = holders(self.before, old)
+            .any(|task| task.status.anonymous_volumes.len() > listed)
             || images.get(old.image()).is_some_and(|paths| !paths.is_empty())
             || images.get(new.image()).is_some_and(|paths| paths.iter().any(is_unmounted));
 
@@ -149,28 +152,9 @@ impl Review<'_> {
         if has_volumes && has_changed {
             let name = &old.spec.name;
             let description = format!(
-                "may delete an anonymous volume of service {name} or start it on empty data, \
-                 because its old or new image cannot be read"
+                "may start service {name} on empty data, because its old or new image cannot be read"
             );
             self.add(Kind::UnreadableImage, name, &description);
-        }
-    }
-
-    /// Finds the paths of the image that get an anonymous volume inside a mount for data.
-    fn check_nested_volumes(&mut self, service: &Service, images: &ImageVolumes) {
-        let name = &service.spec.name;
-        let paths = images.get(service.image()).into_iter().flatten();
-        for path in paths.filter(|path| mount_at(service, path).is_none()) {
-            let outer = mount_containing(service, path).filter(|mount| is_data_mount(mount));
-            let Some(outer) = outer else { continue };
-
-            let data = describe(&outer.source);
-            let description = format!(
-                "keeps {path} of service {name} in an anonymous volume, which is not backed up, \
-                 and not in {data}, because the image declares that path with VOLUME; mount a \
-                 volume at {path}"
-            );
-            self.add(Kind::NestedVolume, name, &description);
         }
     }
 

@@ -3,15 +3,18 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use shoal_proto::NodeId;
+
+use super::anonymous::holders;
 use super::{Kind, Origin, Review};
 use crate::store::{Key, Service};
+use crate::volume::anonymous;
 
 pub(super) fn detect(review: &mut Review<'_>) {
     for (old, new) in review.services() {
-        // The volumes of a job belong to one run.
-        if new.is_none() && !old.is_job() {
+        if new.is_none() {
             anonymous_volumes(review, old);
         }
     }
@@ -22,7 +25,7 @@ pub(super) fn detect(review: &mut Review<'_>) {
     }
 }
 
-/// Reports the anonymous volumes of a removed service, which their nodes keep.
+/// Reports the written anonymous volumes of a removed service, which their nodes keep.
 fn anonymous_volumes(review: &mut Review<'_>, service: &Service) {
     let Review { before, request, .. } = *review;
     let name = &service.spec.name;
@@ -30,18 +33,29 @@ fn anonymous_volumes(review: &mut Review<'_>, service: &Service) {
     let will_be_deleted =
         request.origin == Origin::Edit && request.consent.covers(Kind::AnonymousVolume);
 
-    let holders = before
-        .service_tasks(service.id)
-        .filter(|task| task.has_anonymous_volumes() && !task.storage_superseded);
-    let nodes: BTreeSet<_> = holders.filter_map(|task| task.node).collect();
-    for node in nodes.into_iter().filter_map(|id| before.node(id)) {
-        let volumes = format!("the anonymous volumes of service {name} on node {}", node.spec.name);
-        if !will_be_deleted {
-            let description = format!(
-                "keeps {volumes} unless they are empty; delete them there with \"ctl volume prune\""
-            );
-            review.add(Kind::KeptVolume, name, &description);
+    if will_be_deleted {
+        return;
+    }
+
+    let mut by_node: BTreeMap<NodeId, BTreeSet<&str>> = BTreeMap::new();
+    for task in holders(before, service) {
+        let is_written = |name: &&String| {
+            anonymous::record(before, task, name).is_none_or(|record| record.holds_data())
+        };
+        let names = task.status.anonymous_volumes.iter().filter(is_written).map(String::as_str);
+        if let Some(node) = task.node {
+            by_node.entry(node).or_default().extend(names);
         }
+    }
+
+    for (node, volumes) in by_node {
+        let Some(node) = before.node(node).map(|node| node.shell_safe_name()) else { continue };
+        let volumes = Vec::from_iter(volumes).join(" ");
+        let description = format!(
+            "keeps the data in the anonymous volumes of service {name} for its next deploy; to \
+             delete it, run \"ctl volume rm --node {node} {volumes}\""
+        );
+        review.add(Kind::KeptVolume, name, &description);
     }
 }
 

@@ -12,6 +12,7 @@ use shoal_proto::v1::{ContainerSpec, Mount, MountType, PortSpec, ServiceSpec, Ta
 
 use super::validate;
 use crate::store::{Service, Store, container_name};
+use crate::volume::anonymous;
 
 /// Existing services, keyed by their new names.
 pub(super) type Renamed<'a> = BTreeMap<String, &'a Arc<Service>>;
@@ -20,6 +21,8 @@ pub(super) type Renamed<'a> = BTreeMap<String, &'a Arc<Service>>;
 /// repository must always match, because a different application could not use the old data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Similarity {
+    /// The old service has data that only its successor can find.
+    AnonymousData,
     /// Both write to the same volume or host directory.
     Files,
     /// Both use the same published port or container name.
@@ -37,7 +40,7 @@ pub(super) fn detect_renames<'a>(
     let mut candidates = Vec::new();
     for spec in specs.iter().filter(|spec| store.service_by_name(&spec.name).is_none()) {
         for old in gone.iter().filter_map(|id| store.service(*id)) {
-            let likeness = similarity(old, spec);
+            let likeness = similarity(store, old, spec);
             candidates.extend(likeness.map(|likeness| (likeness, &spec.name, old)));
         }
     }
@@ -53,7 +56,7 @@ pub(super) fn detect_renames<'a>(
     renamed
 }
 
-fn similarity(old: &Service, new: &ServiceSpec) -> Option<Similarity> {
+fn similarity(store: &Store, old: &Service, new: &ServiceSpec) -> Option<Similarity> {
     let old_task = old.spec.task.as_ref()?;
     let new_task = new.task.as_ref()?;
     let old_container = old_task.container.as_ref()?;
@@ -77,10 +80,10 @@ fn similarity(old: &Service, new: &ServiceSpec) -> Option<Similarity> {
         Some(Similarity::Task)
     } else if keeps_port || keeps_name {
         Some(Similarity::Claim)
+    } else if writable_sources(new_container).any(|source| writable.contains(source)) {
+        Some(Similarity::Files)
     } else {
-        writable_sources(new_container)
-            .any(|source| writable.contains(source))
-            .then_some(Similarity::Files)
+        anonymous::written(store, old).next().map(|_| Similarity::AnonymousData)
     }
 }
 

@@ -1,16 +1,13 @@
-//! Keeps a failover from discarding the anonymous volumes that an image creates.
+//! Keeps a failover from discarding written anonymous volumes.
 //!
-//! If a mirror is not mounted at exactly the path of the image's `VOLUME`, the database is outside
-//! the mirror, and would start empty on the standby. An anonymous volume that the spec lists is
-//! the operator's choice.
+//! If a mirror is not mounted at or above the path of the image's `VOLUME`, the database is outside the
+//! mirror, and would start empty on the standby.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_proto::v1::MountType;
-
-use crate::store::{Store, Task, Volume};
-use crate::volume::{group, mounts};
+use crate::store::{Store, Volume};
+use crate::volume::{anonymous, group};
 
 /// Returns why the users of `volumes` must not leave their node without a command.
 pub(super) fn refusal(store: &Store, volumes: &[Arc<Volume>]) -> Option<String> {
@@ -21,18 +18,15 @@ pub(super) fn refusal(store: &Store, volumes: &[Arc<Volume>]) -> Option<String> 
         started.retain(|task| task.status.lineage != 0);
         started.sort_by_key(|task| task.order());
         let newest: BTreeMap<_, _> = started.into_iter().map(|task| (task.slot, task)).collect();
-        newest.into_values().any(|task| has_unlisted_volume(task))
+        newest.into_values().any(|task| anonymous::task_has_data(store, task))
     })?;
-    Some(format!(
-        "the image of service {} has a VOLUME that is not mirrored, and would be empty after a \
-         failover; find its path with \"ctl image inspect\", save its data and mount a mirrored \
-         volume there, or list only the path under the service's volumes if its data may be lost",
-        service.spec.name
-    ))
-}
 
-fn has_unlisted_volume(task: &Task) -> bool {
-    let listed = mounts::of_task(&task.spec)
-        .filter(|mount| mount.r#type() == MountType::Volume && mount.source.is_empty());
-    task.status.anonymous_volumes.len() > listed.count()
+    let written = anonymous::written(store, service).next();
+    let hint = written.and_then(|(volume, _)| anonymous::disposable_advice(volume, '"'));
+    Some(format!(
+        "service {} has written to an anonymous volume, which is not mirrored and would be empty \
+         after a failover; save its data and mount a mirrored volume at its path{}",
+        service.spec.name,
+        hint.map(|hint| format!(", or {hint}")).unwrap_or_default()
+    ))
 }

@@ -7,7 +7,7 @@ use shoal_proto::v1::{NodeAvailability, NodeImpact, TaskState, VolumeState};
 
 use super::mirrors;
 use crate::store::{Node, Store, Task, Volume};
-use crate::volume::{describe, mounts, unrecorded};
+use crate::volume::{anonymous, describe, mounts, unrecorded};
 
 /// Error returned when an operation on a node needs the operator's consent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -26,6 +26,7 @@ fn volumes(store: &Store, node: &Node) -> Vec<Arc<Volume>> {
             && !volume.storage.backup_only
             && !volume.is_unwritten()
             && volume.state != VolumeState::Removed
+            && (!volume.is_anonymous() || anonymous::has_data(store, volume))
     });
     volumes.sort_by(|left, right| left.name.cmp(&right.name));
     volumes
@@ -55,7 +56,8 @@ fn pinned_services(store: &Store, node: &Node) -> BTreeMap<String, BTreeSet<Stri
             let is_active = || {
                 service.spec.schedule.is_some() || store.service_tasks(service.id).any(needs_volume)
             };
-            if !service.is_global() && is_active() {
+            let fails_over = volume.is_anonymous() && !anonymous::is_pinning(service);
+            if !service.is_global() && !fails_over && is_active() {
                 pin(&service.spec.name, &volume.name);
             }
         }
@@ -68,13 +70,18 @@ fn pinned_services(store: &Store, node: &Node) -> BTreeMap<String, BTreeSet<Stri
     pinned
 }
 
+/// Returns the tasks that would start elsewhere without the data in their anonymous volumes.
 fn anonymous_volume_tasks(store: &Store, node: &Node) -> BTreeSet<String> {
     // A stopped service would start elsewhere.
     let stopped = store.node_tasks(node.id).filter(|task| {
         let is_stopped = store.service(task.service).is_some_and(|service| service.is_stopped());
         is_stopped && task.pinned_node.is_none() && !task.storage_superseded
     });
-    let tasks = replicas(store, node).chain(stopped).filter(|task| task.has_anonymous_volumes());
+    let tasks = replicas(store, node).chain(stopped).filter(|task| {
+        let service = store.service(task.service);
+        anonymous::task_has_data(store, task)
+            && service.is_some_and(|service| !anonymous::is_pinned(store, service))
+    });
     tasks.map(|task| format!("{}.{}", task.service_name, task.slot)).collect()
 }
 

@@ -211,6 +211,7 @@ fn finish_service(
     new.untrusted_tag = true;
     new.image_limits.clone_from(&old.image_limits);
     new.imposed_constraints.clone_from(&old.imposed_constraints);
+    new.strict_mounts = old.strict_mounts;
     let found = original.backup.map_or(&old.image_platforms, |point| &point.image_platforms);
     new.image_platforms = crate::rules::placement::image_platforms::merged(store, new, found);
 

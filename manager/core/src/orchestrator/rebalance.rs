@@ -67,7 +67,7 @@ fn can_rebalance(store: &Store, service: &Service) -> bool {
             && task.spec_version == service.spec_version
             && !task.moving
             && !store.is_lost(task);
-        if !is_settled || task.has_anonymous_volumes() {
+        if !is_settled || crate::volume::anonymous::task_has_data(store, task) {
             return false;
         }
         running += 1;

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::NetworkId;
 use shoal_proto::v1::{
-    AlertCondition, Finding, FindingSeverity, HostCheck, HostFeature, NetworkSpec, TaskSpec,
+    AlertCondition, EncryptionMode, Finding, FindingSeverity, HostCheck, HostFeature, NetworkSpec,
+    TaskSpec,
 };
 
 use crate::store::text::truncate;
@@ -94,7 +95,9 @@ fn in_use(store: &Store) -> BTreeSet<HostFeature> {
     {
         used.insert(HostFeature::Restic);
     }
-    if crate::rules::encryption::is_on(store) {
+    let setting = store.cluster().and_then(|cluster| cluster.state.encryption.as_ref());
+    let is_encrypted = setting.is_some_and(|setting| setting.mode() == EncryptionMode::On);
+    if is_encrypted && store.nodes().nth(1).is_some() {
         used.insert(HostFeature::Wireguard);
     }
     used

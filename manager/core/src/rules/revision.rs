@@ -99,6 +99,8 @@ pub fn initial(
         image_platforms: Vec::new(),
         image_update: Box::default(),
         imposed_constraints: Vec::new(),
+        keeps_cloud_metadata: false,
+        strict_mounts: false,
     };
     if service.is_job() && !is_scheduled {
         begin_run(&mut service, context);
@@ -233,6 +235,7 @@ pub fn with_spec(
     context: &Context<'_>,
 ) -> RevisedService {
     let mut new = Service { removing: false, ..old.clone() };
+    new.keeps_cloud_metadata &= spec.cloud_metadata.is_none();
     if without_replicas(&spec) == without_replicas(&old.spec) && !old.removing {
         new.spec = Arc::new(spec);
         return RevisedService { service: new, revision: None };

@@ -16,6 +16,7 @@ use super::node_usage::{Amounts, Loads, NodeLoad};
 use super::spread::{Groups, Tree};
 use crate::rules::placement::{PlacementRules, Subject, flapping_until, is_movable, spread_levels};
 use crate::store::{Node, Slot, Store, Task};
+use crate::volume::anonymous::task_has_data;
 use crate::volume::device::incapability;
 use crate::volume::placement::Requirement;
 
@@ -255,7 +256,7 @@ impl TaskGroup {
 
     /// Returns the node that has a predecessor's writable layer and anonymous volumes, if the task
     /// can run there. Skips a node that the slot was moved or preempted from, and a node that keeps
-    /// rejecting the task unless it has anonymous volumes.
+    /// rejecting the task unless it has written anonymous volumes.
     fn storage_node(
         &mut self,
         store: &Store,
@@ -272,7 +273,7 @@ impl TaskGroup {
         earlier().filter(|old| old.had_container() || !any_had_container).find_map(|old| {
             // Never abandon anonymous volumes because of changed preferences or a rejection: any
             // local user can cause a rejection by binding a port.
-            let may_leave = !old.has_anonymous_volumes();
+            let may_leave = !task_has_data(store, old);
             let placement_changed = may_leave && old.spec.placement != task.spec.placement;
             if old.moving || old.preempted || placement_changed {
                 return None;
@@ -308,7 +309,7 @@ impl TaskGroup {
             task.predecessors.iter().filter_map(|predecessor| store.task(predecessor.task));
         let inherits = earlier.any(|last| {
             let inherits_layer = last.had_container() && last.spec_version == task.spec_version;
-            last.has_anonymous_volumes() || inherits_layer
+            task_has_data(store, last) || inherits_layer
         });
         let is_alone = crowding(self, current).iter().all(|count| *count == 0);
         if inherits || is_alone || !is_movable(&task.spec) || !self.colocated.is_empty() {
@@ -322,13 +323,13 @@ impl TaskGroup {
         (is_better && !is_flapping && !fails).then_some(index)
     }
 
-    /// Returns a waiting reason if the node with the slot's anonymous volumes is unschedulable. The
-    /// task waits rather than lose its data, because the condition is temporary and any container
-    /// can fill a disk.
+    /// Returns a waiting reason if the node with the slot's anonymous volumes is unschedulable. Even a
+    /// task that may fail over waits, because the condition is temporary and any container can fill a
+    /// disk.
     pub(super) fn waits_for_storage_node(&self, store: &Store, task: &Task) -> Option<String> {
         let last = store.task(task.predecessors.first()?.task)?;
         let node = store.node(last.node?)?;
-        let is_bound = last.has_anonymous_volumes() && !last.moving && !last.preempted;
+        let is_bound = task_has_data(store, last) && !last.moving && !last.preempted;
         if !is_bound || task.pinned_node.is_some() || self.rules.violation(node).is_some() {
             return None;
         }

@@ -3,7 +3,7 @@
 use shoal_proto::v1::MountType;
 
 use crate::store::{Node, Store, Task};
-use crate::volume::mounts;
+use crate::volume::{anonymous, mounts};
 
 /// Returns a warning if `task` starts with empty volumes on `target` because its data is on another
 /// node.
@@ -15,7 +15,8 @@ pub(super) fn for_placement(store: &Store, task: &Task, target: &Node) -> Option
         .filter_map(|mount| mounts::source(service, mount, task.slot))
         .filter(|name| node.copy(name).is_some() && target.copy(name).is_none())
         .collect();
-    let subject = match (empty.as_slice(), previous.has_anonymous_volumes()) {
+    let leaves_data = anonymous::task_has_data(store, previous);
+    let subject = match (empty.as_slice(), leaves_data) {
         ([], false) => return None,
         ([], true) => "empty anonymous volumes".to_owned(),
         ([name], false) => format!("an empty volume {name}"),

@@ -150,6 +150,8 @@ impl From<&Service> for v1::Service {
                 .filter(|status| *status != Default::default()),
             registry_auth_id: text_of(&service.registry_auth),
             imposed_constraints: service.imposed_constraints.clone(),
+            keeps_cloud_metadata: service.keeps_cloud_metadata,
+            strict_mounts: service.strict_mounts,
         }
     }
 }
@@ -183,6 +185,8 @@ impl TryFrom<v1::Service> for Service {
             image_limits: service.image_limits,
             image_platforms: service.image_platforms,
             imposed_constraints: service.imposed_constraints,
+            keeps_cloud_metadata: service.keeps_cloud_metadata,
+            strict_mounts: service.strict_mounts,
             image_update: Box::new(service.image_update.unwrap_or_default()),
             registry_auth: optional(&service.registry_auth_id, |text| Ok(text.parse()?))?,
         })
@@ -288,6 +292,8 @@ impl Task {
             image_limits: Vec::new(),
             dependencies: Vec::new(),
             port_gate: None,
+            departure: None,
+            strict_mounts: false,
             waiting_for: task.waiting_for.clone(),
             generic_resources: task.generic_resources.clone(),
             stop_reason: task.stop_reason.clone(),

@@ -183,6 +183,12 @@ pub struct Service {
     /// The placement constraints of the deployers who have changed the service, in sorted order.
     /// They apply to the tasks of all revisions.
     pub imposed_constraints: Vec<String>,
+    /// Whether the service could reach cloud metadata services when an upgrade blocked them, and no
+    /// spec has decided that since.
+    pub keeps_cloud_metadata: bool,
+    /// Whether nodes check the tasks' bind mounts as under `strict-mounts`, because a deployer has
+    /// configured them.
+    pub strict_mounts: bool,
 }
 
 /// Returns the custom container name, which applies in addition to `NAME.SLOT`.

@@ -1,4 +1,4 @@
-//! The record of a named local volume or a writable host path. See [`crate::volume`].
+//! The record of a local volume or a writable host path. See [`crate::volume`].
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,7 +8,7 @@ use shoal_proto::v1::{
     self, StaleCopy, VolumeOperation, VolumeOperationKind, VolumePhase, VolumeReplicas,
     VolumeState, VolumeUser,
 };
-use shoal_proto::volume::{copy_id, describe};
+use shoal_proto::volume::{anonymous_creator, copy_id, describe};
 use shoal_proto::{NodeId, VolumeId};
 
 use super::convert::ConvertError;
@@ -64,6 +64,10 @@ pub struct Volume {
     pub mirror_bytes: u64,
     /// Set if the current copy is on a replicated block device. See [`crate::mirror`].
     pub mirror: Option<v1::VolumeMirror>,
+    /// The slots that get the volume without naming it. See [`crate::volume::anonymous`].
+    pub anonymous_mounts: Vec<v1::AnonymousMount>,
+    /// Whether the node has reported that nothing was written to the current copy.
+    pub empty: bool,
 }
 
 impl Volume {
@@ -98,6 +102,8 @@ impl Volume {
             earlier_operations: Vec::new(),
             mirror_bytes: 0,
             mirror: None,
+            anonymous_mounts: Vec::new(),
+            empty: false,
         }
     }
 
@@ -105,6 +111,12 @@ impl Volume {
     #[must_use]
     pub fn is_path(&self) -> bool {
         self.name.starts_with('/')
+    }
+
+    /// Returns whether the volume's name was generated for a task.
+    #[must_use]
+    pub fn is_anonymous(&self) -> bool {
+        anonymous_creator(&self.name).is_some()
     }
 
     /// Returns the name under which the data is backed up. It has no slash.
@@ -132,6 +144,13 @@ impl Volume {
     #[must_use]
     pub fn is_unwritten(&self) -> bool {
         matches!(self.state, VolumeState::New | VolumeState::Reset)
+    }
+
+    /// Returns whether the current copy may have written data. It does until its node reports
+    /// otherwise.
+    #[must_use]
+    pub fn holds_data(&self) -> bool {
+        !self.is_unwritten() && !self.empty
     }
 
     /// Returns the names of the services that mount the volume, even if they have no tasks.
@@ -199,6 +218,8 @@ impl Volume {
     fn retire_copy(&mut self) {
         self.backup.history = String::new();
         self.backup.restored = false;
+        self.backup.unrestored = false;
+        self.empty = false;
         let node_name = std::mem::take(&mut self.node_name);
         let has_copy = self.state != VolumeState::Removed && !self.storage.backup_only;
         if let Some(node) = self.node.take().filter(|_| has_copy) {
@@ -388,6 +409,8 @@ impl From<&Volume> for v1::ClusterVolume {
             mirror_bytes: volume.mirror_bytes,
             mirror: volume.mirror.clone(),
             mirror_status: None,
+            anonymous_mounts: volume.anonymous_mounts.clone(),
+            empty: volume.empty,
         }
     }
 }
@@ -416,6 +439,8 @@ impl TryFrom<v1::ClusterVolume> for Volume {
             earlier_operations: volume.earlier_operations,
             mirror_bytes: volume.mirror_bytes,
             mirror: volume.mirror,
+            anonymous_mounts: volume.anonymous_mounts,
+            empty: volume.empty,
         })
     }
 }

@@ -3,6 +3,7 @@
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{ConsequenceKind, MirrorDisk, NodeState};
 
+use super::anonymous::disposable_advice;
 use super::{data_time, ready_node};
 use crate::store::{Node, Store, Volume};
 
@@ -77,6 +78,7 @@ pub(crate) fn choices_with_consent(
     }
     choices.extend(copies);
     choices.push(format!("start empty with {}", command("reset", "", Some(data_time::UNKNOWN))));
+    choices.extend(disposable_advice(volume, quote));
 
     // Offer the copies of a mirror first, because they are usually newer than any backup.
     [members, choices].concat().join(", or ")

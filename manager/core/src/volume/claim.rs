@@ -62,12 +62,22 @@ pub(crate) fn claim(
     // Jobs number their slots without bound.
     let slot = if task.job_iteration == 0 { Some(task.slot) } else { requirement.slot };
     volume.add_user(&task.service_name, slot, target);
+    if let Some(entry) = &requirement.takes_over {
+        let entries = &mut volume.anonymous_mounts;
+        entries.retain(|other| (&other.service, other.slot) != (&entry.service, entry.slot));
+        entries.push(entry.clone());
+    }
 
+    let mut entries = volume.anonymous_mounts.iter();
+    let entry =
+        entries.find(|entry| entry.service == *task.service_name && entry.slot == task.slot.0);
     let claim = VolumeClaim {
         target: target.clone(),
         name: name.clone(),
         volume_id: volume.id.to_string(),
         copy_id: volume.copy_id.clone(),
+        implicit: requirement.is_implicit,
+        takes_over: entry.map(|entry| entry.takes_over.clone()).unwrap_or_default(),
     };
     if old.is_none_or(|old| **old != volume) {
         changes.put(context, volume);

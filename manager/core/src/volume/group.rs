@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use shoal_proto::TaskId;
 
+use super::anonymous;
 use crate::store::{Service, Store, Task, Volume};
 
 /// Returns the services that use any of the volumes.
@@ -39,7 +40,10 @@ pub(crate) fn closure(store: &Store, volumes: &[Arc<Volume>]) -> Vec<Arc<Volume>
     others.retain(|other| {
         other.node == Some(node) && group.iter().all(|member| member.id != other.id)
     });
-    others.retain(|other| !other.storage.backup_only);
+    // A task on another node creates an empty anonymous volume again.
+    let is_replaceable =
+        |other: &Volume| other.is_anonymous() && !anonymous::has_data(store, other);
+    others.retain(|other| !other.storage.backup_only && !is_replaceable(other));
 
     let mut next = 0;
     while let Some(member) = group.get(next).cloned() {

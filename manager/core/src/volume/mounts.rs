@@ -31,6 +31,21 @@ pub(crate) fn source(service: &Service, mount: &Mount, slot: Slot) -> Option<Str
     }
 }
 
+/// Returns the name of the volume that `slot` mounts, which is its own if replicas have separate
+/// volumes.
+pub(crate) fn slot_source(
+    store: &Store,
+    service: &Service,
+    mount: &Mount,
+    slot: Slot,
+) -> Option<String> {
+    let name = source(service, mount, slot)?;
+    let has_suffix = slot != FIRST_SLOT
+        && replicas(store, service, mount) == VolumeReplicas::Separate
+        && !has_slot_template(service, mount);
+    Some(if has_suffix { format!("{name}.slot{slot}") } else { name })
+}
+
 /// Returns whether a template gives each slot its own source.
 pub(crate) fn has_slot_template(service: &Service, mount: &Mount) -> bool {
     source(service, mount, FIRST_SLOT) != source(service, mount, Slot(2))

@@ -1,5 +1,6 @@
 //! Determines the nodes on which a task finds its data.
 
+mod anonymous;
 mod host_path;
 mod migrated;
 mod named;
@@ -9,9 +10,12 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use shoal_proto::v1::{Mount, MountType, NodeState, TaskSpec, VolumeReplicas, VolumeState};
+use shoal_proto::v1::{
+    AnonymousMount, Mount, MountType, NodeState, TaskSpec, VolumeReplicas, VolumeState,
+};
 use shoal_proto::{NodeId, VolumeId};
 
+use super::anonymous::disposable_advice;
 use super::unavailable::Unavailable;
 use super::written_sources::{SlotSources, WrittenSources};
 use super::{advice, copy_id, describe, device, mounts, node_names};
@@ -41,6 +45,10 @@ pub(crate) struct Requirement {
     pub(super) source: String,
     /// Mount target. Empty if the task only reads a directory above or below the path.
     pub(super) target: String,
+    /// Whether the task gets the volume although its spec does not name it.
+    pub(super) is_implicit: bool,
+    /// The entry of the anonymous volume whose data this volume takes over.
+    pub(super) takes_over: Option<AnonymousMount>,
 }
 
 impl Requirement {
@@ -78,7 +86,9 @@ impl Requirement {
                 format!("to run elsewhere, copy it and run \"ctl volume adopt {name} --node NODE\"")
             }
             NodeState::Ready => {
-                format!("to run elsewhere, run \"ctl volume move {name} --to NODE\"")
+                let hint = disposable_advice(record, '"').map(|hint| format!(", or {hint}"));
+                let hint = hint.unwrap_or_default();
+                format!("to run elsewhere, run \"ctl volume move {name} --to NODE\"{hint}")
             }
             _ => format!("bring the node back, or {}", advice::choices(store, record, '"')),
         })
@@ -117,6 +127,7 @@ pub(crate) fn for_task_cached(
 
     let written = LazyCell::new(|| sources.get(store, service, task.slot));
     let mut all = request.requirements(&written)?;
+    anonymous::add(&request, task, &mut all)?;
     all.extend(migrated::requirements(store, service, task));
     Ok(all)
 }
@@ -259,6 +270,9 @@ fn require_record(
 
     if let Some(operation) = volume.held_by() {
         return Err(Unavailable::Held { name, kind: operation.kind() });
+    }
+    if volume.backup.unrestored {
+        return Err(Unavailable::unrestored(store, volume));
     }
     if let Some(reason) = device::wait_reason(store, volume) {
         return Err(Unavailable::Mirror { name, reason });

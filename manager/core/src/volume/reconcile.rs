@@ -9,9 +9,12 @@ use shoal_proto::v1::{Mount, NodeState, TaskState, VolumeState, VolumeUser};
 use shoal_proto::{Timestamp, VolumeId};
 
 use super::placement::{is_unclaimed, newer_copy};
-use super::{copy_id, describe, device, diverged_copy, mirror_copy, mounts};
+use super::{anonymous, copy_id, describe, device, diverged_copy, mirror_copy, mounts};
 use crate::clock_random::Context;
-use crate::store::{Changes, Event, Object, ServiceMode, Slot, Store, Task, Volume};
+use crate::store::{Changes, Event, Object, Service, ServiceMode, Slot, Store, Task, Volume};
+
+/// Maximum length of a mount target that a node reports.
+const MAX_TARGET_CHARS: usize = 4096;
 
 /// Returns every record that exists or that a task claims.
 pub(crate) fn all(store: &Store) -> impl Iterator<Item = VolumeId> {
@@ -99,10 +102,46 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
         own_copy.is_none() && volume.stale_copies.is_empty() && store.unreported_node().is_none();
     let is_obsolete = is_unused && volume.is_unwritten() && has_no_copies;
 
-    if is_displaced || is_obsolete {
+    if is_displaced || is_obsolete || is_forgotten(store, &volume) {
         changes.delete(&Object::Volume(Arc::clone(old)));
     } else if volume != **old {
         changes.update(context, volume);
+    }
+}
+
+/// Returns whether the record of an anonymous volume has no data to account for. No later service can
+/// ask for its name.
+fn is_forgotten(store: &Store, volume: &Volume) -> bool {
+    let is_named_by_a_spec = volume.services().any(|name| {
+        let service = store.service_by_name(name);
+        service.is_some_and(|service| {
+            mounts::of_service(service).any(|mount| mount.source == volume.name)
+        })
+    });
+    if !volume.is_anonymous() || is_named_by_a_spec || volume.running_operation().is_some() {
+        return false;
+    }
+
+    let node = volume.node.and_then(|id| store.node(id));
+    let is_awaited = volume.anonymous_mounts.iter().any(|entry| !entry.unmounted)
+        && !volume.per_node
+        && volume.holds_data();
+    match (volume.state, node) {
+        (VolumeState::Removed, _) => {
+            let is_missed = |service: &Arc<Service>| {
+                volume.backup.unrestored || (is_awaited && anonymous::is_pinning(service))
+            };
+            !volume.services().filter_map(|name| store.service_by_name(name)).any(is_missed)
+        }
+        (VolumeState::New | VolumeState::Reset, _) => false,
+        // A recovery removes the lost nodes before it restores their volumes.
+        (_, None) => !is_awaited && !store.is_paused() && !store.holds_tasks(),
+        (VolumeState::Adopting, Some(node)) => {
+            node.status.state() == NodeState::Ready
+                && node.copy(&volume.name).is_none()
+                && store.volume_tasks(volume.id).next().is_none()
+        }
+        (VolumeState::Ready, Some(_)) => false,
     }
 }
 
@@ -140,7 +179,8 @@ fn stop_stranded_providers(
     let providers = providers.into_iter().filter_map(|name| store.service_by_name(name));
     let single = providers.filter(|service| service.mode() == ServiceMode::Replicated(1));
     for task in single.flat_map(|service| store.service_tasks(service.id)) {
-        if task.node == Some(standby) && task.is_live() && task.volume_claims.is_empty() {
+        let has_listed_claims = task.volume_claims.iter().any(|claim| !claim.implicit);
+        if task.node == Some(standby) && task.is_live() && !has_listed_claims {
             let stop_reason = format!("{volume} has moved to {}", volume.node_name);
             let desired = TaskState::Shutdown;
             changes.update(context, Task { desired, stop_reason, ..(**task).clone() });
@@ -148,10 +188,15 @@ fn stop_stranded_providers(
     }
 }
 
-/// Returns whether the user's service exists and its spec mounts the volume.
+/// Returns whether the user's service exists and mounts the volume.
 fn is_mounted(store: &Store, volume: &Volume, user: &VolumeUser) -> bool {
     let service = store.service_by_name(&user.service).filter(|service| !service.removing);
     let Some(service) = service else { return false };
+    let mut entries = volume.anonymous_mounts.iter();
+    if entries.any(|entry| !entry.unmounted && anonymous::belongs_to(store, entry, service)) {
+        return true;
+    }
+
     let slot = user.slots.first().copied().map_or(mounts::FIRST_SLOT, Slot);
     let overlaps = |mount: &Mount| {
         let source = mounts::source(service, mount, slot);
@@ -171,6 +216,14 @@ fn observe_current_copy(store: &Store, volume: &mut Volume) {
     let Some(copy) = copy.filter(|copy| copy.copy_id == volume.copy_id && !copy.stale) else {
         return;
     };
+    // A tombstone does not say what was deleted.
+    if !copy.removed {
+        volume.empty = copy.empty;
+    }
+    if !copy.anonymous_target.is_empty() {
+        observe_target(volume, &copy.anonymous_target);
+    }
+
     // After a restore, the volume may since have been created and used on another node.
     let may_be_elsewhere = || {
         let is_unknown = store.unreported_node().is_some() && !volume.per_node;
@@ -185,6 +238,15 @@ fn observe_current_copy(store: &Store, volume: &mut Volume) {
             volume.mirror = None;
         }
         volume.state = VolumeState::Ready;
+    }
+}
+
+/// Fills in the mount target of an anonymous volume, which a task's status lacks.
+fn observe_target(volume: &mut Volume, reported: &str) {
+    let entries = volume.anonymous_mounts.iter_mut().map(|entry| &mut entry.target);
+    let users = volume.users.iter_mut().map(|user| &mut user.target);
+    for target in entries.chain(users).filter(|target| target.is_empty()) {
+        *target = reported.chars().filter(|c| !c.is_control()).take(MAX_TARGET_CHARS).collect();
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn is_affected_by(event: &Event) -> bool {
             let named = mounts::of_task(&new.spec).filter(|mount| !mount.source.is_empty());
             old.state() < TaskState::Running
                 && new.state() >= TaskState::Running
-                && named.count() > new.volume_claims.len()
+                && named.count() > new.volume_claims.iter().filter(|claim| !claim.implicit).count()
         }
         (_, new) => matches!(new, Object::Volume(_) | Object::Stack(_) | Object::Cluster(_)),
     }

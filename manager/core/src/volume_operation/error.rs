@@ -93,11 +93,6 @@ pub enum OperationError {
          not move with it; add a named volume to {provider}, so that both move"
     )]
     Colocated { service: String, provider: String },
-    #[error(
-        "service {0} has anonymous volumes, which do not move; give them names, or use --force \
-         to start with empty anonymous volumes"
-    )]
-    AnonymousVolumes(String),
     #[error("service {service} cannot run on node {node}, which {reason}")]
     Unsuitable { service: String, node: String, reason: String },
     #[error("mirrored volume {name} cannot go to node {node}, which {reason}")]

@@ -35,16 +35,6 @@ pub fn start_move(
 
     let mut volumes = group::closure(store, std::slice::from_ref(volume));
     volumes.retain(|volume| !volume.is_path());
-    if !request.force {
-        for service in group::services(store, &volumes) {
-            let mut tasks = group::tasks(store, service, &volumes).filter(|task| {
-                task.node == volume.node && !task.storage_superseded && !service.is_global()
-            });
-            if tasks.any(|task| !task.status.anonymous_volumes.is_empty()) {
-                return Err(OperationError::AnonymousVolumes(service.spec.name.clone()));
-            }
-        }
-    }
 
     let targets = match request.to.as_str() {
         "" => candidates(store, volume),

@@ -252,13 +252,6 @@ fn refuses_a_move_that_the_services_cannot_follow() {
         node.description.volumes = [("wal".into(), VolumeCopy::default())].into()
     });
     assert_refused(taken, "another volume named wal");
-
-    let mut anonymous = World::new(|_| {});
-    let task = crate::rules::lookup::task(&anonymous.0.store, "db.1").unwrap();
-    let (task, mut status) = (task.id, task.status.clone());
-    status.anonymous_volumes.push("cache".into());
-    anonymous.0.apply(vec![crate::store::Change::Report { task, status }]);
-    assert_refused(anonymous, "anonymous volumes");
 }
 
 #[test]

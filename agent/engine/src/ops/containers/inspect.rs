@@ -441,7 +441,8 @@ fn mounts(
     image: &ImageConfiguration,
 ) -> Vec<ContainerMountInfo> {
     // Invalid mounts were rejected before the container was created.
-    let mounts = container::effective_mounts(spec, image).unwrap_or_default().into_iter();
+    let mounts =
+        container::mounts_of(&node.volumes, id, spec, image).unwrap_or_default().into_iter();
     let shown = mounts.map(|mount| {
         let name = container::volume(&node.volumes, id, &mount);
         let kind = match mount.r#type() {

@@ -60,8 +60,11 @@ fn selector(request: PruneVolumesRequest) -> Result<impl Fn(&Volume) -> bool, Op
     let names = RegexSetBuilder::new(&request.name_patterns).unicode(false).build();
     let names = names.map_err(|error| OpError::Invalid(format!("invalid name filter: {error}")))?;
     Ok(move |volume: &Volume| {
-        volume.used_by.is_empty()
-            && (request.all || volume.anonymous)
+        // A service needs its volumes even while it has no task.
+        let is_unused = volume.used_by.is_empty() && volume.services.is_empty();
+        let is_expendable = !volume.service_data || request.stale == Some(true);
+        is_unused
+            && (request.all || (volume.anonymous && is_expendable))
             && request.stale.is_none_or(|stale| stale == volume.stale)
             && (request.names.is_empty() || request.names.contains(&volume.name))
             && (names.is_empty() || names.is_match(volume.name.as_bytes()))
@@ -83,13 +86,19 @@ mod tests {
             used_by: list(used_by),
             ..Volume::default()
         };
-        let volumes = [volume("a", true, ""), volume("b", false, ""), volume("c", true, "web")];
+        let volumes = [
+            volume("a", true, ""),
+            volume("b", false, ""),
+            volume("c", true, "web"),
+            Volume { service_data: true, ..volume("d", true, "") },
+            Volume { services: list("scaled_to_zero"), ..volume("e", false, "") },
+        ];
         for (all, names, with, without, expected) in [
             (false, "", "", "", "a"),
-            (true, "", "", "", "a b"),
+            (true, "", "", "", "a b d"),
             (true, "b x", "", "", "b"),
             (true, "", "other", "", ""),
-            (true, "", "", "other", "a b"),
+            (true, "", "", "other", "a b d"),
             (true, "", "", "team", ""),
         ] {
             let request = PruneVolumesRequest {

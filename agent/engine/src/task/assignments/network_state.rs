@@ -103,6 +103,7 @@ impl NetworkState {
             allocated: totals.allocated.snapshot(),
             http_backends: self.needs_proxy().then(|| totals.http_backends.snapshot()),
             block_cloud_metadata: assigned.blocks_cloud_metadata(),
+            outbound: assigned.outbound_exceptions(),
             overlay: address
                 .map(|address| assigned.overlay(totals.routes.clone(), own, address, nodes)),
             encryption: assigned.encryption(own, nodes),

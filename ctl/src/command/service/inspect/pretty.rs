@@ -36,6 +36,9 @@ pub(super) fn page(
     page.field("Service Mode", mode::name(spec));
     page.field("Semantics", task.semantics());
     page.field("On Unhealthy", task.on_unhealthy());
+    if spec.cloud_metadata.unwrap_or(service.keeps_cloud_metadata) {
+        page.field("Cloud Metadata", "allowed");
+    }
 
     page.section("Tasks", |page| task_counts(page, service, spec, counts));
     page.section("Schedule", |page| schedule(page, service, spec));

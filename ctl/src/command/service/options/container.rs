@@ -137,6 +137,7 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
     let are_set = [disposable, shared_storage, replicas.is_some()];
     match are_set.into_iter().filter(|set| *set).count() {
         2.. => Err(format!("specify only one of {options}")),
+        1 if disposable && mount.is_anonymous() => Ok(mount),
         1 if !holds_data => Err(format!("{options} need a named volume or a bind mount")),
         _ => Ok(mount),
     }

@@ -37,24 +37,11 @@ fn image_that_moves_its_volume_asks_once_there_is_data() {
 }
 
 #[test]
-fn volume_of_an_image_beneath_a_named_mount_is_reported() {
-    for (mounts, is_nested) in [
-        (&["app_data:/db"][..], true),
-        (&["app_data:/db/data"], false),
-        (&["app_data:/d"], false),
-        (&["app_data:/db", ":/db/data"], false),
-    ] {
-        let spec = database("17", mounts);
-        let verdicts = [
-            site().review_deploy(Origin::Deploy, &request(&spec)),
-            site().review_deploy(Origin::GitSync, &request(&spec)),
-            site().deployed(&request(&database("17", &[]))).review_update(&spec),
-        ];
-        for verdict in verdicts {
-            let warnings = verdict.accept().unwrap().concat();
-            assert_eq!(warnings.contains("/db/data of service app_db"), is_nested, "{mounts:?}");
-        }
-    }
+fn image_that_moves_its_volume_inside_a_named_volume_asks() {
+    let mounts = &["app_data:/db"];
+    let mut site = site().deployed(&request(&database("17", mounts))).started(0);
+    assert_eq!(site.review_update(&database("17.1", mounts)), Default::default());
+    assert_eq!(asked(site.review_update(&database("18", mounts))), "other-data");
 }
 
 #[test]
@@ -65,7 +52,7 @@ fn only_changed_services_with_data_are_inspected() {
     };
     let mounts = &["app_data:/db/data"];
     assert_eq!(inspected(&site(), database("17", &[])), 0);
-    assert_eq!(inspected(&site(), database("17", mounts)), 1);
+    assert_eq!(inspected(&site(), database("17", mounts)), 0);
 
     let site = site().deployed(&request(&database("17", mounts)));
     assert_eq!(inspected(&site, database("17", mounts)), 0);

@@ -84,7 +84,7 @@ fn removal_warns_that_anonymous_volumes_are_kept() {
     for (origin, edit) in removals {
         let new = verdict(&mut shop_with_volume(), origin, edit);
         assert!(!asks(&new, Kind::AnonymousVolume), "{origin:?}: {new:?}");
-        let warns = new.warnings.iter().any(|warning| warning.contains("ctl volume prune"));
+        let warns = new.warnings.iter().any(|warning| warning.contains("ctl volume rm --node"));
         assert!(warns, "{origin:?}: {new:?}");
     }
 }

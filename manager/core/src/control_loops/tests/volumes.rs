@@ -1,7 +1,9 @@
 //! Tests that services stay with their volumes and host paths.
 
+mod anonymous;
 mod mirror_users;
 mod storage;
+mod writers;
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
@@ -201,7 +203,7 @@ fn separate_replicas_keep_their_volumes() {
     let mut leader = Leader::new(2);
     let mut spec = project(&[("db", 1, "data")]);
     declared(&mut spec, "db").update.get_or_insert_default().set_order(UpdateOrder::StartFirst);
-    assert!(leader.submit(&spec).unwrap()[0].contains("start-first"));
+    assert_eq!(leader.submit(&spec).unwrap(), [""; 0]);
     let refused = leader.scale_db(3, VolumeReplicas::Unspecified).unwrap_err().to_string();
     assert!(refused.contains("x-shoal-replicas: shared") && refused.contains("replicas: separate"));
     leader.scale_db(3, VolumeReplicas::Separate).unwrap();

@@ -89,11 +89,10 @@ fn tie_to_node(store: &Store, service: &Service, mount: &Mount) -> Option<Mirror
 }
 
 fn anonymous_volume_warning(service: &Service, mount: &Mount) -> Option<String> {
-    let is_anonymous = mount.r#type() == MountType::Volume && mount.source.is_empty();
-    is_anonymous.then(|| {
+    (mount.is_anonymous() && !mount.disposable).then(|| {
         format!(
-            "service {}: the anonymous volume at {} is not mirrored, and starts empty after a \
-             failover",
+            "service {}: the anonymous volume at {} is not mirrored, and prevents a failover once it \
+             has data; if that data may be lost, give the mount \"x-shoal-disposable: true\"",
             service.spec.name, mount.target
         )
     })

@@ -5,6 +5,7 @@
 //! and must be done once it has been applied. Managers of the previous release may still run, so it may
 //! write only fields that they store.
 
+mod safe_defaults;
 #[cfg(test)]
 mod tests;
 
@@ -39,6 +40,7 @@ fn activate(store: &Store, context: &Context<'_>, changes: &mut Changes) {
     let oldest = managers(store).map(|node| node.description.protocol).min().unwrap_or(0);
     if let Some(cluster) = store.cluster().filter(|cluster| cluster.state.protocol < oldest) {
         let mut new = (**cluster).clone();
+        safe_defaults::convert(&mut new.state, oldest);
         new.state.protocol = oldest;
         changes.update(context, new);
     }

@@ -8,7 +8,7 @@ use shoal_proto::v1::{Mount, VolumeState};
 
 use super::{Request, Requirement, Unavailable, require_record};
 use crate::volume::claim::is_adoptable;
-use crate::volume::mounts::{FIRST_SLOT, has_slot_template};
+use crate::volume::mounts::slot_source;
 use crate::volume::{advice, copy_id, node_names};
 
 impl Request<'_> {
@@ -27,10 +27,8 @@ impl Request<'_> {
             return Ok(());
         }
 
-        if let Some(slot) = requirement.slot.filter(|slot| *slot != FIRST_SLOT)
-            && !has_slot_template(self.service, mount)
-        {
-            requirement.name = format!("{}.slot{slot}", requirement.name);
+        if let Some(name) = slot_source(self.store, self.service, mount, self.slot) {
+            requirement.name = name;
         }
 
         let record = self.store.volume_by_name(&requirement.name);

@@ -333,7 +333,7 @@ fn unmirrored_volume_of_an_image_prevents_a_failover() {
     (status.lineage, status.anonymous_volumes) = (1, vec!["database".to_owned()]);
     world.0.apply(vec![crate::store::Change::Report { task: user.id, status }]);
     let shown = crate::mirror::status(&world.0.store, &world.data()).unwrap().to_string();
-    assert!(shown.starts_with("unprotected: the image of service"), "{shown}");
+    assert!(shown.starts_with("unprotected: service db has written"), "{shown}");
     world.set_state(SOURCE, NodeState::Down);
     world.settle();
     assert_eq!(world.data().node, user.node);

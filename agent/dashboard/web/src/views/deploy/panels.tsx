@@ -36,7 +36,10 @@ export function DeploySettings({
         />
       ) : (
         <>
-          <Checkbox label="Also update images that have data in a volume" {...toggle("resolveImages")} />
+          <Checkbox
+            label="Also update images that have data in a volume"
+            {...toggle("resolveImages")}
+          />
           <Checkbox label="Remove services from other compose files" {...toggle("prune")} />
           <Checkbox
             label="Overwrite secrets that were rotated by hand"

@@ -39,13 +39,13 @@ function TaskImpact({ node, impact }: { node: Node; impact: NodeImpact }) {
       )}
       {impact.pinnedServices.length > 0 && (
         <Notice tone="bad" title="These services cannot leave the node and will stop">
-          {impact.pinnedServices.join(", ")}. If a named volume holds a service here, move the
-          volume first.
+          {impact.pinnedServices.join(", ")}. If a volume holds a service here, move the volume
+          first.
         </Notice>
       )}
       <Affected
         tone="bad"
-        title="These tasks lose the data in their anonymous volumes"
+        title="These tasks leave the data in their anonymous volumes behind"
         names={impact.anonymousVolumeTasks}
       />
     </>

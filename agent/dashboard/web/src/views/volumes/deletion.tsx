@@ -32,10 +32,10 @@ export function DeleteDialog({ copy, size }: { copy: Volume; size?: number }) {
     [name, nodeId],
     { intervalMs: POLL_INTERVAL_MS },
   );
-  const { stale, anonymous, usedBy } = query.data ?? copy;
+  const { stale, anonymous, serviceData, usedBy } = query.data ?? copy;
   const record = recordOf(copy);
   const isRedundant = stale && record && isAvailable(record);
-  const needsName = !anonymous && !isRedundant;
+  const needsName = (!anonymous || serviceData) && !isRedundant;
   const remove = async () => {
     await api.volumes.removeVolume({ name }, onNode(nodeId));
     if (!stale) navigate("/volumes");

@@ -56,7 +56,7 @@ fn deleting_an_anonymous_volume_needs_approval() {
     let (listed, mut of_image) = (start(with_volume("", "/data")), start(app("1")));
     let named = with_volume("app_data", "/data");
     assert_waits(&listed, &named, "anonymous volume");
-    assert_waits(&of_image, &named, "anonymous volume");
+    assert_waits(&of_image, &named, "on empty data");
     assert_eq!(of_image.push("second", &app("2")), Synced);
 }
 
@@ -130,7 +130,7 @@ fn image_that_moves_its_volume_needs_approval() {
     let images = [("db:17", "/db/data"), ("db:17.1", "/db/data"), ("db:18", "/db")];
     let images = images.map(|(image, path)| (image.to_owned(), vec![path.to_owned()]));
     for (base, anonymous_volumes, consequence) in [
-        (app("1"), 1, "deletes the anonymous volume at /db/data"),
+        (app("1"), 1, "its anonymous volume at /db/data"),
         (with_volume("app_data", "/db/data"), 0, "a volume at /db instead of /db/data"),
     ] {
         let version = |tag: &str| {

@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-NKZSGUZ6.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-LQXYMQM2.js";import"/assets/chunk-Q5TBNY3H.js";import"/assets/chunk-QHA2SVFZ.js";import"/assets/chunk-RGFQZ6SS.js";export{o as CommitDialog};
