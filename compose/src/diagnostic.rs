@@ -43,7 +43,12 @@ pub(crate) struct Log {
 impl Log {
     /// Keeps the values of the secrets among `variables` out of the messages.
     pub(crate) fn hide_secrets(&mut self, variables: &Variables) {
-        self.secrets = Secrets::of(variables);
+        self.secrets.set(variables);
+    }
+
+    /// Records that the value at `location` is interpolated from `template`.
+    pub(crate) fn record_template(&mut self, location: SourceLocation, template: &str) {
+        self.secrets.record_references(location, template);
     }
 
     /// Registers a source file and returns the index that source locations use to refer to it.
@@ -78,15 +83,19 @@ impl Log {
         None
     }
 
+    /// Returns the line of `location`, unless it is too long to be shown.
+    fn line(&self, location: SourceLocation) -> Option<&str> {
+        let file = self.files.get(location.file as usize)?;
+        let starts = self.lines.get(location.file as usize)?;
+        let index = location.line.saturating_sub(1) as usize;
+        let end = starts.get(index + 1).copied().unwrap_or(file.text.len());
+        let line = file.text.get(*starts.get(index)?..end)?;
+        (line.len() <= MAX_LINE_LEN).then(|| line.trim_end_matches(text::LINE_BREAKS))
+    }
+
     pub(crate) fn diagnostic(&self, location: SourceLocation, message: String) -> Diagnostic {
         let file = self.files.get(location.file as usize);
-        let line = file.zip(self.lines.get(location.file as usize)).and_then(|(file, starts)| {
-            let index = location.line.saturating_sub(1) as usize;
-            let end = starts.get(index + 1).copied().unwrap_or(file.text.len());
-            let line = file.text.get(*starts.get(index)?..end)?;
-            let is_shown = line.len() <= MAX_LINE_LEN && !redact::assigns_secret(line);
-            is_shown.then(|| line.trim_end_matches(text::LINE_BREAKS))
-        });
+        let line = self.line(location).filter(|line| !redact::has_secret(line));
         Diagnostic {
             file: file.map(|file| file.path.clone()).unwrap_or_default(),
             line: location.line as usize,
@@ -100,14 +109,14 @@ impl Log {
         if self.is_full() {
             return;
         }
-        let message = truncate(self.secrets.mask(message.into()));
+        let message = truncate(self.secrets.mask(location, message.into()));
         if self.reported.insert((location, message.clone())) {
             self.errors.push((location, message));
         }
     }
 
     pub(crate) fn warn(&mut self, location: SourceLocation, message: impl Into<String>) {
-        let message = truncate(self.secrets.mask(message.into()));
+        let message = truncate(self.secrets.mask(location, message.into()));
         if self.reported.insert((location, message.clone())) {
             self.warnings.push((location, message));
         }
@@ -115,7 +124,13 @@ impl Log {
 
     /// Records a reference to the unset variable `name` in a compose file.
     pub(crate) fn record_unset(&mut self, location: SourceLocation, name: String) {
-        self.unset.push((location, name));
+        if self.line(location).is_some_and(|line| redact::continues_secret(line, &name)) {
+            let problem = "a $ starts a variable that is not set; defaulting to an empty string";
+            self.warn(location, format!("{problem} (use $$ for a literal dollar sign)"));
+            self.record_missing(MissingInput::UnsetVariable(name));
+        } else {
+            self.unset.push((location, name));
+        }
     }
 
     /// Records an input that the user could supply. The caller reports the error.

@@ -68,6 +68,7 @@ pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
                 return;
             }
 
+            log.record_template(node.location, text);
             let mut unset = Vec::new();
             let mut template = Template::new(lookup, &mut unset);
             let replaced = template.evaluate(text);

@@ -144,7 +144,7 @@ fn warns_once_about_unset_variable_in_env_file() {
     ]);
     let output = project.config("", &[], &[]);
     let expected = format!(
-        "warning: {}:2:1: TAG: the variable word1 is not set",
+        "warning: {}:2:1: TAG: a $ starts a variable that is not set",
         project.path(".env").display()
     );
     assert!(output.warnings.starts_with(&expected), "{}", output.warnings);

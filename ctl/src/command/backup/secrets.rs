@@ -60,7 +60,9 @@ pub(crate) fn read_credentials(file: Option<&Path>) -> anyhow::Result<Vec<u8>> {
     let lines = CREDENTIAL_VARIABLES
         .iter()
         .filter_map(|name| Some(format!("{name}={}\n", variable(name)?)));
-    file.map_or_else(|| Ok(lines.collect()), read).map(String::into_bytes)
+    let text: String = file.map_or_else(|| Ok(lines.collect()), read)?;
+    // With CR line ends, the secret key would become part of the key's ID, which is not hidden.
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n").into_bytes())
 }
 
 /// Returns the recovery key from `file` or else from the environment, if either is given.
