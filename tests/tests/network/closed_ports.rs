@@ -1,4 +1,4 @@
-//! What a client outside a cluster reaches behind ufw and firewalld.
+//! The ports that a client outside a cluster reaches behind ufw and firewalld.
 
 use shoal_tests::{Output, System, SystemLab, until};
 

@@ -694,5 +694,7 @@ fn tasks_start_and_stop_without_running_nft() {
     run("service scale web=3");
     run("run --rm -p 40000-40005:80-85 busybox true");
     run("service rm web");
-    assert_eq!(calls(), before);
+    // The host's input rules must be known before the first port is published.
+    let added = calls().split_off(before.len());
+    assert!(["", "list chains\n"].contains(&added.as_str()), "{added}");
 }

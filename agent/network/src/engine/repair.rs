@@ -59,7 +59,7 @@ impl Engine {
         }
 
         // A flush also deletes the copy of the input rules, without which no port may be forwarded.
-        let restored = applied.firewall.restore(applied.input_rules.check_now()).await;
+        let restored = applied.firewall.restore(applied.input_rules.restore()).await;
         self.shared.are_rules_lost.store(restored.is_err(), Ordering::Relaxed);
         if restored? {
             tracing::warn!("restored firewall rules that were modified externally");

@@ -156,6 +156,12 @@ impl InputRules {
         }
     }
 
+    /// Brings back the copies that a flush has deleted. A reload that has removed only the engine's
+    /// rules leaves the copies as they are.
+    pub(crate) async fn restore(&mut self) {
+        self.follow(Reload::Await).await;
+    }
+
     /// Copies the rules that the host has now.
     pub(crate) async fn check_now(&mut self) {
         self.follow(Reload::Ignore).await;

@@ -50,6 +50,8 @@ fn rule(words: &[&str]) -> Option<Rule> {
             "--comment" => continue,
             // Only input chains are evaluated, whose packets have a local destination.
             "--dst-type" if value == "LOCAL" && !is_negated => continue,
+            // This is `--syn`, which the first packet of a connection always matches.
+            "--tcp-flags" if !is_negated && words.next_if_eq(&"SYN").is_some() => continue,
             "-i" => (Field::InputDevice, value.replace('+', "*")),
             "-o" => (Field::OutputDevice, value.replace('+', "*")),
             "-s" => (Field::Source, value.to_owned()),

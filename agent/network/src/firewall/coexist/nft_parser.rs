@@ -116,6 +116,14 @@ fn verdict(statement: &Value) -> Option<Verdict> {
 
 /// Converts a comparison, and adds the family or protocol that a header field implies.
 fn compare(left: &Value, operator: &str, right: &Value) -> Vec<Condition> {
+    // The first packet of a TCP connection always matches `tcp flags syn`, with or without a mask.
+    let unmasked = &left.get("&").map_or(left, |operands| &operands[0])["payload"];
+    let is_tcp_flags = unmasked["protocol"] == "tcp" && unmasked["field"] == "flags";
+    if is_tcp_flags && matches!(operator, "==" | "in") && right.as_str() == Some("syn") {
+        let values = vec!["tcp".to_owned()];
+        return vec![Condition { field: Field::Protocol, values, is_negated: false }];
+    }
+
     let header = left["payload"]["protocol"].as_str().unwrap_or_default();
     let keys = [&left["meta"]["key"], &left["ct"]["key"], &left["payload"]["field"]];
     let field = match (header, keys.into_iter().find_map(Value::as_str).unwrap_or_default()) {

@@ -1,8 +1,8 @@
 //! Tests the copies of the host's input rules. `tests/host/input_rules.rs` loads them.
 
 use super::*;
-use crate::firewall::coexist::iptables_parser;
 use crate::firewall::coexist::ruleset::Packet;
+use crate::firewall::coexist::{iptables_parser, nft_parser};
 use crate::model::desired::Protocol;
 
 const VARIANT: Variant = Variant { family: Family::V4, is_legacy: false };
@@ -106,6 +106,31 @@ fn default_of_a_firewalld_zone_with_sources_closes_no_kept_port() {
         let copy =
             iptables_copy::copy(&InstanceNames::new(""), VARIANT, &listing, &ports(Scope::Kept));
         assert_eq!(copy.text.contains("SHOAL.1-KEPT -s 10.0.0.0/8 -j DROP"), !is_default);
+    }
+}
+
+#[test]
+fn rule_against_all_syn_packets_is_a_default() {
+    let packet = Packet { port: Some(5432), ..Packet::ANY };
+    for (flags, is_default) in [
+        ("--tcp-flags FIN,SYN,RST,ACK SYN", true),
+        ("! --tcp-flags FIN,SYN,RST,ACK SYN", false),
+        ("--tcp-flags FIN,SYN FIN,SYN", false),
+    ] {
+        let rules = iptables_parser::parse(&format!("-A INPUT -p tcp -m tcp {flags} -j DROP\n"));
+        assert_eq!(rules.drops_by_default("INPUT", &packet), is_default, "{flags}");
+    }
+
+    let flags = serde_json::json!({"payload": {"protocol": "tcp", "field": "flags"}});
+    let masked = serde_json::json!({"&": [flags, ["fin", "syn", "rst", "ack"]]});
+    for (left, operator, is_default) in
+        [(&flags, "in", true), (&masked, "==", true), (&masked, "!=", false)]
+    {
+        let test = serde_json::json!({"match": {"op": operator, "left": left, "right": "syn"}});
+        let rule = serde_json::json!({"chain": "input", "expr": [test, {"drop": null}]});
+        let listing = serde_json::json!({"nftables": [{"rule": rule}]});
+        let rules = nft_parser::parse(&listing.to_string());
+        assert_eq!(rules.drops_by_default("input", &packet), is_default, "{left} {operator}");
     }
 }
 
