@@ -13,8 +13,8 @@ use prost::Message as _;
 use shoal_proto::TokenId;
 use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::{
-    OidcProvider, RecordOidcLoginRequest, SetOidcProviderRequest, SetOidcProviderResponse,
-    StoredOidcProvider,
+    Access, OidcIdentity, OidcProvider, RecordOidcLoginRequest, SetOidcProviderRequest,
+    SetOidcProviderResponse, StoredOidcProvider, UserRole,
 };
 
 use super::token::TokenError;
@@ -27,7 +27,7 @@ pub const CALLBACK_PATH: &str = "/login/callback";
 const MIN_SESSION_LIFETIME: Duration = Duration::from_secs(60);
 const MAX_SESSION_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 const MAX_SETTINGS_BYTES: usize = 64 << 10;
-/// Maximum number of records of the provider's users. Records without a session are evicted.
+/// Maximum number of records of the provider's users. Those without sessions and tokens are evicted.
 const MAX_USERS: usize = 2000;
 const MAX_NAME_CHARS: usize = 100;
 
@@ -189,7 +189,7 @@ fn reevaluate(provider: &OidcProvider, user: &Token) -> Option<Token> {
 }
 
 /// Starts a session for a verified identity, and returns the ID of its user. If no rule matches,
-/// returns `None` and removes the user, which also ends the sessions on other devices.
+/// returns `None` and ends the user's sessions on other devices too.
 ///
 /// # Errors
 /// Fails if the identity was verified for another provider, or there are too many users.
@@ -214,13 +214,16 @@ pub fn log_in(
     });
     let Some(access) = rules::evaluate(&provider.rules, &identity.claims) else {
         if let Some(old) = old {
-            changes.delete(&Object::Token(Arc::clone(old)));
+            lock_out(store, old, identity, context, changes);
         }
         return Ok(None);
     };
 
     if old.is_none() && users(store).count() >= MAX_USERS {
-        let idle = users(store).find(|user| session::live(user, now).next().is_none());
+        let idle = users(store).find(|record| {
+            session::live(record, now).next().is_none()
+                && user::created_tokens(store, record, now).is_empty()
+        });
         changes.delete(&Object::Token(Arc::clone(idle.ok_or(OidcError::TooManyUsers)?)));
     }
 
@@ -234,6 +237,26 @@ pub fn log_in(
     let id = user.id;
     changes.put(context, user);
     Ok(Some(id))
+}
+
+/// Removes a user whose new `identity` matches no rule. A user who has created tokens stays as a
+/// viewer without sessions, because an admin must decide about those tokens in the removal.
+fn lock_out(
+    store: &Store,
+    old: &Arc<Token>,
+    identity: OidcIdentity,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    if user::created_tokens(store, old, context.now).is_empty() {
+        changes.delete(&Object::Token(Arc::clone(old)));
+        return;
+    }
+
+    let access = Access { role: UserRole::Viewer.into(), ..Access::default() };
+    let mut locked = Token { access, sessions: Vec::new(), ..Token::clone(old) };
+    locked.user.get_or_insert_default().identity = Some(identity);
+    changes.update(context, locked);
 }
 
 /// Turns the provider's name for a user into a valid name. Users can often choose that name, so it

@@ -108,6 +108,25 @@ fn change_of_the_rules_or_the_issuer_applies_to_logged_in_users() {
 }
 
 #[test]
+fn refused_user_stays_without_access_until_an_admin_decides_about_their_tokens() {
+    let mut team = Team::new(vec![rule("groups=ops", "")]);
+    let ann = team.log_in("1", json!({ "groups": "ops" })).unwrap();
+    team.0.commit(|_, context, changes| {
+        let record = user::new_record(context, "ci", Access::default());
+        let (name, created_by) = ("ci".to_owned(), ann.author_name());
+        changes.create(context, Token { name, created_by, user: None, ..record });
+    });
+
+    assert!(team.log_in("1", json!({ "groups": "sales" })).is_none());
+    let locked = Token::clone(user::find(&team.0.store, "ann").unwrap());
+    assert_eq!((locked.access.role(), locked.sessions.len()), (UserRole::Viewer, 0));
+    assert!(user::check_no_tokens(&team.0.store, &locked, team.0.now).is_err());
+
+    // The claims of the earlier login must not restore the role.
+    assert_eq!(team.change(|_| {}).removed_users, ["ann"]);
+}
+
+#[test]
 fn session_cannot_be_extended_without_the_provider() {
     let mut team = Team::new(vec![rule("groups=a", "shop")]);
     let mut ann = team.log_in("1", json!({ "groups": "a" })).unwrap();
