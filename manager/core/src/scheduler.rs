@@ -30,7 +30,7 @@ use crate::clock_random::{Context, earliest};
 use crate::rules::full_disk;
 use crate::rules::placement::image_platforms;
 use crate::store::{Changes, ColocatedTask, Event, Node, Object, Store, Task};
-use crate::volume::{anonymous, claim, placement};
+use crate::volume::{claim, placement};
 pub use capacity::{NodeCapacity, node_capacity};
 use colocation::Colocations;
 use node_usage::Loads;
@@ -170,12 +170,7 @@ impl Pass<'_> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) {
-        let may_fail_over = || {
-            let service = self.store.service(task.service);
-            service.is_none_or(|service| !anonymous::is_pinned(self.store, service))
-        };
-        let storage_wait =
-            group.waits_for_storage_node(self.store, task).filter(|_| may_fail_over());
+        let storage_wait = group.waits_for_storage_node(self.store, task);
         let written = &mut self.colocations.written;
         group.volumes = match placement::for_task_cached(&self.with_claims, task, written) {
             Ok(requirements) => requirements,
@@ -184,6 +179,10 @@ impl Pass<'_> {
                 return Self::hold(task, reason, context, changes);
             }
         };
+        // A pinned task waits in any case, with advice about its data.
+        let is_pinned =
+            group.volumes.iter().any(|volume| volume.is_implicit && volume.only.is_some());
+        let storage_wait = storage_wait.filter(|_| !is_pinned);
 
         let state = (self.store, self.provisional.as_slice());
         let found = match &storage_wait {

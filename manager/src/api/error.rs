@@ -102,6 +102,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::ReplicasUndecided { .. }
         | DeployError::ReplicasDecided { .. }
         | DeployError::PathsUndecided { .. }
+        | DeployError::PathUnchecked { .. }
         | DeployError::OrphanedWriter { .. }
         | DeployError::DataOnOtherNode { .. }
         | DeployError::NetworkInUse { .. } => Status::failed_precondition(message),

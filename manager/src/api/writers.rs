@@ -69,7 +69,7 @@ impl Api {
             .and_then(|author| store.nodes().find(|node| node.spec.name == author.node));
         PathSurvey {
             paths: request.paths.into_iter().collect(),
-            // The deploy warns of the nodes that have not answered.
+            // The deploy decides what a missing answer means.
             answers: results.into_iter().flatten().flatten().collect(),
             deploying_node: deploying_node.map(|node| node.id),
         }
@@ -81,9 +81,12 @@ impl Api {
         request: FindHostPathsRequest,
     ) -> Result<(NodeId, BTreeMap<String, String>), Status> {
         let path = "/shoal.v1.Volumes/FindHostPaths";
-        let channel = node_client::connect(&self.shared.credentials, node, path).await?;
-        let response = VolumesClient::new(channel).find_host_paths(request).await?;
-        Ok((node.id, response.into_inner().found))
+        let request = &request;
+        let send = |channel| async move {
+            VolumesClient::new(channel).find_host_paths(request.clone()).await
+        };
+        let response = node_client::call(&self.shared.credentials, node, path, send).await?;
+        Ok((node.id, response.found))
     }
 
     /// Checks the exclusive mounts of the services that `changes` writes, and places their new host

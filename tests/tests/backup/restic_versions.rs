@@ -1,5 +1,7 @@
 //! Backups with each kind of restic: too old, Debian's 0.14 and a current release.
 
+#![allow(clippy::print_stderr)] // A failure's output names the version.
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -98,7 +98,7 @@ fn node_with_full_disk_is_reported_and_unschedulable() {
     let _ = manager.ctl(&["exec", "db", "kill", "1"]);
     let tasks = || manager.must(&["service", "ps", "--no-trunc", "db"]);
     until("the task with volumes on w1 is pending", tasks, |tasks| {
-        tasks.contains("its volumes are on w1")
+        tasks.contains("disk full") && tasks.contains("is on w1")
     });
     std::fs::remove_file(&filler).unwrap();
     until("the disk is no longer reported full", row, |row| {

@@ -36,6 +36,7 @@ fn refused_deploy_changes_nothing_and_consent_is_specific() {
     let with_variables = ["--env-file", variables.as_str()];
     let file = project("shop.yml", "mail", "data");
     deploy(&agent, 0, &file, &with_variables);
+    agent.must(&["exec", "shop_db", "touch", "/data/rows"]);
     let tasks = agent.running("shop");
 
     let refusal = deploy(&agent, 1, &file, &[]);

@@ -52,7 +52,7 @@ fn rsyslog_receives_every_line_across_outages_restarts_and_removals() {
     agent.restart();
     let rsyslog = Rsyslog::start(&agent.host);
     assert_eq!(numbers(&rsyslog, "removed", 100), Vec::from_iter(1..=100));
-    let dropped = format!("lines={} ", numbers(&rsyslog, "rotated", 5000)[0] - 1);
+    let dropped = format!("up_to={} ", numbers(&rsyslog, "rotated", 5000)[0] - 1);
     until("rotated lines are counted", || agent.log(), |log| log.contains(&dropped));
     let logs = || std::fs::read_dir(agent.dir().join("data/logs")).unwrap().count();
     until("the removed container's log is deleted", logs, |logs| *logs == 1);

@@ -570,6 +570,7 @@ fn replacement_prefers_node_with_its_image_volumes() {
     manager.must(&["kill", task]);
     wait_for_logs(&["own 1 volume 1", "own 2 volume 2"]);
 
+    manager.must(&["service", "rm", "crowd"]);
     manager.must(&["node", "drain", "--move-volumes", node]);
     let read = || manager.ctl(&["exec", "db", "cat", "/data/kept"]).stdout;
     until("the task has its volume on the other node", read, |text| text == "x\nx\nx\n");

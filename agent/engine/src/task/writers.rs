@@ -90,9 +90,15 @@ pub(super) fn blocker(node: &Node, task: &Task, status: &TaskStatus) -> Option<B
         other.departure = Some(Departure { all: true, targets: Vec::new() });
     }
 
+    let may_hand_over = |other: &Task| {
+        other.service_id != task.service_id
+            && (other.departure.is_some() || task.departure.is_some())
+    };
+    // The service's other slots only show whether it has shared the data with another service.
+    let needs_siblings = assigned.tasks().chain(&unassigned).any(may_hand_over);
     let is_relevant = |other: &&Task| {
-        let has_departure = other.departure.is_some() || task.departure.is_some();
-        other.id != task.id && (other.service_id == task.service_id || has_departure)
+        let is_sibling = other.service_id == task.service_id && other.id != task.id;
+        may_hand_over(other) || (is_sibling && (needs_siblings || other.slot == task.slot))
     };
     let others: Vec<Writer> = (assigned.tasks().chain(&unassigned).filter(is_relevant))
         .filter_map(|other| {

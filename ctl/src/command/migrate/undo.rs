@@ -71,7 +71,7 @@ fn print_lost_writes(journal: &Journal, writes: &[String]) -> anyhow::Result<()>
         "Writes that the services still hold in memory are also left behind.\n\
          Shoal keeps these volumes; read them with \"ctl volume export\".\n\
          Bind mounts on this host and network volumes keep their writes.\n\
-         Files outside volumes, and anonymous volumes added since then, are deleted with the stack.",
+         Files outside volumes are deleted with the stack.",
     )
 }
 

@@ -27,6 +27,9 @@ pub(super) fn detect(review: &mut Review<'_>) {
     if !created.is_empty() && review.wants(Kind::OtherData) {
         review.check_abandoned_data(&created);
     }
+    for new in created {
+        review.check_kept_data(new);
+    }
 }
 
 /// Returns the tasks of `service` whose anonymous volumes may have data that a slot continues with. A
@@ -152,6 +155,30 @@ impl Review<'_> {
             let name = &old.spec.name;
             let description = format!("moves service {name} away from its anonymous volumes");
             self.add(Kind::AnonymousVolume, name, &description);
+        }
+    }
+
+    /// Checks that a recreated service mounts the data that was kept at its removal.
+    fn check_kept_data(&mut self, new: &Service) {
+        if self.is_migrating(new) || new.is_job() || self.request.origin == Origin::Restore {
+            return;
+        }
+
+        let paths = self.request.images.and_then(|images| images.get(new.image()));
+        let copies = &new.spec.task().container().payloads;
+        for (volume, entry) in anonymous::written(self.after, new) {
+            let is_left = match mount_at(new, &entry.target) {
+                // A written copy of a project file is kept in an anonymous volume too.
+                _ if copies.iter().any(|copy| is_at(entry, &copy.target)) => false,
+                Some(mount) => {
+                    let is_same = mount.is_anonymous() || mount.source == volume.name;
+                    !is_same && !self.is_taken_over((volume, entry), new)
+                }
+                None => paths.is_some_and(|paths| !paths.iter().any(|path| is_at(entry, path))),
+            };
+            if is_left {
+                self.add_left_behind(new, &entry.target);
+            }
         }
     }
 

@@ -38,6 +38,9 @@ pub fn images_to_inspect<'a>(
             Some(old) if has_data(store, old) => found.extend([&*old.spec, new]),
             // Any new service may turn out to be an omitted service under a new name.
             None if !omitted.is_empty() => found.push(new),
+            None if store.service_volumes(&new.name).any(|kept| kept.is_anonymous()) => {
+                found.push(new);
+            }
             _ => {}
         }
         has_new_service |= old.is_none();

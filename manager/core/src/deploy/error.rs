@@ -91,6 +91,20 @@ pub enum DeployError {
         /// A description of where each path or volume has data.
         locations: Vec<String>,
     },
+    /// A host path that a service begins to write to may have data on a node that has not answered.
+    #[error(
+        "service {service}: cannot choose a node, because {node} has not answered whether {path} \
+         has data there; try again, or choose one with a placement constraint, such as \
+         node.hostname == NODE"
+    )]
+    PathUnchecked {
+        /// The service.
+        service: String,
+        /// The host path.
+        path: String,
+        /// The name of the node.
+        node: String,
+    },
     /// A route of the HTTP ingress cannot be served.
     #[error("service {service}: cannot route {route}: {problem}")]
     Route {

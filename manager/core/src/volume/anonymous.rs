@@ -65,7 +65,7 @@ pub(crate) fn of_slot<'a>(
         |slot: u64| of_service(store, service).filter(move |(_, entry)| entry.slot == slot);
     let mut found: Vec<SlotVolume<'a>> = with_slot(slot.0).collect();
 
-    // A service that is deployed again numbers its slots anew.
+    // A recreated service starts with slot 1.
     if found.is_empty() && is_pinning(service) {
         let is_vacant =
             |slot: &u64| store.service_tasks(service.id).all(|task| task.slot.0 != *slot);

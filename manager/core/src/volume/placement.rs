@@ -46,7 +46,7 @@ pub(crate) struct Requirement {
     /// Mount target. Empty if the task only reads a directory above or below the path.
     pub(super) target: String,
     /// Whether the task gets the volume although its spec does not name it.
-    pub(super) is_implicit: bool,
+    pub(crate) is_implicit: bool,
     /// The entry of the anonymous volume whose data this volume takes over.
     pub(super) takes_over: Option<AnonymousMount>,
 }

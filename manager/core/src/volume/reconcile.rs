@@ -85,6 +85,10 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     date_stale_copies(&mut volume);
     observe_stale_copies(store, &mut volume, context.now);
 
+    if is_forgotten(store, &volume) {
+        return changes.delete(&Object::Volume(Arc::clone(old)));
+    }
+
     let is_unused = volume.running_operation().is_none()
         && volume.result_kept_until(context.now).is_none()
         && volume.services().next().is_none()
@@ -102,7 +106,7 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
         own_copy.is_none() && volume.stale_copies.is_empty() && store.unreported_node().is_none();
     let is_obsolete = is_unused && volume.is_unwritten() && has_no_copies;
 
-    if is_displaced || is_obsolete || is_forgotten(store, &volume) {
+    if is_displaced || is_obsolete {
         changes.delete(&Object::Volume(Arc::clone(old)));
     } else if volume != **old {
         changes.update(context, volume);

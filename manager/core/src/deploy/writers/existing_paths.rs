@@ -10,15 +10,19 @@ use shoal_proto::NodeId;
 use shoal_proto::spec::template::has_placeholders;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    Mount, MountType, NodeAvailability, ServiceSpec, VolumeReplicas, VolumeState,
+    Mount, MountType, NodeAvailability, NodeState, ServiceSpec, VolumeReplicas, VolumeState,
 };
 
 use super::changed_services;
 use crate::clock_random::Context;
 use crate::deploy::DeployError;
 use crate::rules::placement::PlacementRules;
+use crate::rules::version;
 use crate::store::{Changes, Node, Service, Store, Volume};
 use crate::volume::{describe, mounts, node_names};
+
+/// The first protocol version whose nodes look for host paths.
+const FIRST_PROTOCOL: u32 = 12;
 
 /// The nodes' answers about new host paths.
 #[derive(Debug, Clone, Default)]
@@ -65,11 +69,12 @@ fn written_paths(spec: &ServiceSpec) -> impl Iterator<Item = (String, &Mount)> {
 }
 
 /// Adds a record to `changes` for each surveyed path of a changed service that has data on a node.
-/// Returns warnings about nodes that have not answered.
+/// Returns warnings about nodes that are down or too old to answer.
 ///
 /// # Errors
 ///
-/// Returns an error if several nodes have data and none is preferred, or no node has all of it.
+/// Returns an error if several nodes have data and none is preferred, if no node has all of it, or if
+/// the data may be on a ready node that has not answered.
 pub fn adopt_existing_paths(
     store: &Store,
     survey: &PathSurvey,
@@ -113,7 +118,7 @@ impl Adoption<'_> {
             if !is_new || self.is_known(service, &path, &eligible) {
                 continue;
             }
-            let holders = self.holders(service, &path, &eligible);
+            let holders = self.holders(service, &path, &eligible)?;
             if !holders.is_empty() {
                 locations.insert(path.clone(), holders);
                 found.push((path, mount));
@@ -169,13 +174,18 @@ impl Adoption<'_> {
     }
 
     /// Returns the nodes to which the data of `path` restricts the service, or none if it does not.
-    fn holders(&mut self, service: &Service, path: &str, eligible: &[&Node]) -> BTreeSet<NodeId> {
+    fn holders(
+        &mut self,
+        service: &Service,
+        path: &str,
+        eligible: &[&Node],
+    ) -> Result<BTreeSet<NodeId>, DeployError> {
         let mut holders = BTreeSet::new();
         let mut identities = BTreeSet::new();
         let mut silent = Vec::new();
         for node in eligible {
             let Some(answer) = self.survey.answers.get(&node.id) else {
-                silent.push(node.id);
+                silent.push(*node);
                 continue;
             };
             // An operator has given up a stale copy.
@@ -185,15 +195,26 @@ impl Adoption<'_> {
         }
 
         if holders.is_empty() && !silent.is_empty() && eligible.len() > 1 {
+            // Only a node that will answer soon is worth waiting for.
+            let late = silent.iter().find(|node| {
+                node.status.state() == NodeState::Ready && version::supports(node, FIRST_PROTOCOL)
+            });
+            if let Some(node) = late {
+                return Err(DeployError::PathUnchecked {
+                    service: service.spec.name.clone(),
+                    path: path.to_owned(),
+                    node: node.spec.name.clone(),
+                });
+            }
             self.warnings.push(format!(
                 "service {} starts with an empty {path}, which could not be looked for on {}; if the \
                  data is there, run \"ctl volume adopt {path} --node NODE\"",
                 service.spec.name,
-                node_names(self.store, silent)
+                node_names(self.store, silent.iter().map(|node| node.id))
             ));
         }
         let is_one_directory = holders.len() > 1 && identities.len() == 1;
-        if is_one_directory { BTreeSet::new() } else { holders }
+        Ok(if is_one_directory { BTreeSet::new() } else { holders })
     }
 
     /// Returns the only node that has all of the data, or else the deploying node if it has.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use shoal_proto::v1::{AnonymousMount, NodeAvailability, NodeState, VolumeState};
 
 use super::{Request, Requirement, Unavailable, require_record};
+use crate::rules::cutover;
 use crate::rules::placement::PlacementRules;
 use crate::store::{Task, Volume};
 use crate::volume::anonymous::{self, SlotVolume, has_data, is_pinning, is_wanted};
@@ -16,7 +17,13 @@ pub(super) fn add(
     all: &mut Vec<Requirement>,
 ) -> Result<(), Unavailable> {
     let Request { store, service, spec, .. } = *request;
+    let is_migrating = cutover::of(store, service).is_some();
     for (volume, entry) in request.slot_volumes() {
+        // A migration brings its own data. That of a removed service of the same name stays unused.
+        if is_migrating && entry.service_id != service.id.to_string() {
+            continue;
+        }
+
         let heir = anonymous::heir(store, service, spec, (volume, entry));
         let heir = heir.and_then(|mount| all.iter_mut().find(|own| own.target == mount.target));
         let is_needed = (heir.is_some() && has_data(store, volume))

@@ -1,7 +1,7 @@
 //! Tests that slots stay with the data in their anonymous volumes.
 
 use shoal_proto::PROTOCOL_VERSION;
-use shoal_proto::v1::{ClusterState, Placement};
+use shoal_proto::v1::{ClusterState, Placement, StackCutover};
 
 use super::*;
 use crate::consequence::{self, Origin};
@@ -20,6 +20,10 @@ impl Leader {
         let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
         let events = leader.cluster.put(store::Cluster { meta: Default::default(), state });
         leader.control.observe(&leader.cluster.store, &events);
+
+        for number in 1..=3 {
+            leader.edit_host(number, |node| node.description.protocol = PROTOCOL_VERSION);
+        }
 
         leader.submit(&unnamed("db", count)).unwrap();
         leader.mount_anonymous(is_written);
@@ -135,7 +139,7 @@ fn data_follows_a_rename_and_outlives_a_removal() {
     task_of(&mut renamed, "store").container.get_or_insert_default().env.push("A=1".to_owned());
     assert_eq!(leader.questions(&renamed), "");
     leader.submit(&renamed).unwrap();
-    assert_eq!(leader.claimed_by("t_store.1"), [name.clone()]);
+    assert_eq!(leader.claimed_by("t_store.1"), [name.as_str()]);
     leader.mount_anonymous(true);
 
     let remove = |store: &Store, context: &mut Context<'_>, changes: &mut Changes| {
@@ -145,10 +149,32 @@ fn data_follows_a_rename_and_outlives_a_removal() {
     leader.request(remove).unwrap();
     assert_eq!(leader.cluster.store.services().count(), 0);
     assert_eq!(leader.questions(&unnamed("db", 1)), "other-data");
+    assert_eq!(leader.questions(&project(&[("store", 1, "/srv/db")])), "anonymous-volume");
+    assert_eq!(leader.questions(&project(&[("store", 1, "data")])), "");
     assert_eq!(leader.questions(&renamed), "");
 
     leader.submit(&renamed).unwrap();
     assert_eq!(leader.claimed_by("t_store.1"), [name]);
+}
+
+#[test]
+fn migrated_service_does_not_get_the_data_of_a_removed_service() {
+    let mut leader = Leader::with_anonymous(1, true);
+    let remove = |store: &Store, context: &mut Context<'_>, changes: &mut Changes| {
+        remove_stack(store.stack_by_name("t").unwrap(), context, changes);
+        Ok::<_, ()>(())
+    };
+    leader.request(remove).unwrap();
+
+    let migrate = |store: &Store, context: &mut Context<'_>, changes: &mut Changes| {
+        deploy_stack(store, unnamed("db", 1), true, context, changes).unwrap();
+        let node_id = NodeId::from_bits(1).to_string();
+        changes.stack_mut().unwrap().cutover = Some(StackCutover { node_id });
+        Ok::<_, ()>(())
+    };
+    leader.request(migrate).unwrap();
+    assert_eq!(leader.hosts_of(["t_db.1"]), [1]);
+    assert_eq!(leader.claimed_by("t_db.1"), Vec::<String>::new());
 }
 
 #[test]

@@ -276,6 +276,7 @@ fn new_service_waits_for_the_removed_writer_of_its_shared_storage() {
 #[test]
 fn new_host_path_is_used_on_the_node_that_has_its_data() {
     // Each of three nodes has no data ("-"), does not answer ("?"), or has the directory of that name.
+    // A node that does not answer may also be down ("_") or of the previous release ("<").
     let cases = [
         ("-a-", Some(1), Ok(2)),
         ("?-a", None, Ok(3)),
@@ -284,17 +285,29 @@ fn new_host_path_is_used_on_the_node_that_has_its_data() {
         ("-ab", None, Err("/srv/db has data on node-2, node-3")),
         ("aaa", None, Ok(1)),
         ("---", Some(3), Ok(1)),
-        ("--?", None, Err("could not be looked for on node-3")),
+        ("--?", None, Err("node-3 has not answered whether /srv/db has data")),
+        ("--_", None, Err("could not be looked for on node-3")),
+        ("--<", None, Err("could not be looked for on node-3")),
     ];
     for (states, deploying, expected) in cases {
         let mut leader = Leader::new(3);
+        for (state, number) in states.chars().zip(1..).filter(|(state, _)| "?_".contains(*state)) {
+            leader.edit_host(number, |node| {
+                node.description.protocol = PROTOCOL_VERSION;
+                if state == '_' {
+                    node.status.set_state(NodeState::Down);
+                }
+            });
+        }
+
         let spec = project(&[("db", 1, "/srv/db/"), ("worker", 1, "/srv/db")]);
         let requested = Vec::from_iter(spec.services.iter().flat_map(|declared| &declared.spec));
-        let answers =
-            states.chars().zip(1..).filter(|(state, _)| *state != '?').map(|(state, number)| {
+        let answers = states.chars().zip(1..).filter(|(state, _)| !"?_<".contains(*state)).map(
+            |(state, number)| {
                 let found = (state != '-').then(|| ("/srv/db".to_owned(), state.to_string()));
                 (NodeId::from_bits(number), BTreeMap::from_iter(found))
-            });
+            },
+        );
         let survey = PathSurvey {
             paths: new_host_paths(&leader.cluster.store, &requested),
             answers: answers.collect(),

@@ -15,7 +15,7 @@ use crate::volume::mounts;
 
 pub(super) const UNUSED: &str = "no service mounts it";
 
-/// What the scheduled backups do for a piece of data.
+/// The effect of the scheduled backups on a piece of data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Protection {
     /// The data has a schedule and a snapshot.
