@@ -1167,6 +1167,7 @@ pub mod backup_policies_client {
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the recovery key, or the restic password that it derives for a volume.
+        /// Creates the key if there is none.
         pub fn get_backup_key(
             &mut self,
             request: impl tonic::IntoRequest<super::GetBackupKeyRequest>,
@@ -1221,6 +1222,7 @@ pub mod backup_policies_server {
             tonic::Status,
         >;
         /// Returns the recovery key, or the restic password that it derives for a volume.
+        /// Creates the key if there is none.
         async fn get_backup_key(
             &self,
             request: tonic::Request<super::GetBackupKeyRequest>,

@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-4LBUI3NT.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-UE2ZVD45.js";import"/assets/chunk-7RPQTS2X.js";import"/assets/chunk-VAH2FCQ2.js";import"/assets/chunk-NT6NULHV.js";export{o as CommitDialog};
