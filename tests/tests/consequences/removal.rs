@@ -3,6 +3,7 @@
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 use crate::access::deployer::TokenUser;
+use crate::volume::project::expect_written;
 
 const SHOP: &str = r#"
 services:
@@ -40,6 +41,7 @@ fn removal_keeps_an_anonymous_volume_with_data_until_it_is_deleted() {
     };
 
     deploy_shop(agent);
+    expect_written(agent, 1);
     let removed = agent.expect_exit(0, &["stack", "rm", "shop"]);
     assert!(removed.stderr.contains("ctl volume rm"), "{removed:#?}");
     until("the empty volume is deleted", || anonymous_volumes(agent), |names| names.len() == 1);

@@ -90,3 +90,13 @@ pub(crate) fn expect_node(agent: &Agent, node: &str, status: &str) {
     let list = || agent.ctl(&["node", "ls", "--format", "{{.Hostname}} {{.Status}}"]).stdout;
     until(&line, list, |listed| listed.lines().any(|row| row == line));
 }
+
+/// Waits until the leader knows that exactly `count` volumes have data.
+pub(crate) fn expect_written(agent: &Agent, count: usize) {
+    let written = || {
+        let listed = agent.must(&["volume", "ls", "--all-nodes", "--format", "api"]);
+        let records: Vec<Value> = serde_json::from_str(&listed).unwrap();
+        records.iter().filter(|record| record["empty"] != true).count()
+    };
+    until("the node has reported the writes", written, |found| *found == count);
+}

@@ -23,16 +23,6 @@ fn describe(agent: &Agent, services: &[(&str, &str)]) {
     write_file(agent, "compose.yml", &text);
 }
 
-/// Waits until the leader knows that exactly `count` volumes have data.
-fn expect_written(agent: &Agent, count: usize) {
-    let written = || {
-        let listed = agent.must(&["volume", "ls", "--all-nodes", "--format", "api"]);
-        let records: Vec<serde_json::Value> = serde_json::from_str(&listed).unwrap();
-        records.iter().filter(|record| record["empty"] != true).count()
-    };
-    until("the node has reported the writes", written, |found| *found == count);
-}
-
 #[test]
 fn only_a_task_with_written_data_waits_for_its_node() {
     let _permit = serial_guard();
