@@ -38,7 +38,7 @@ pub struct Limit {
     pub entry_overhead: usize,
 }
 
-/// What an [`Entry`] is.
+/// The kind of an [`Entry`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
     /// A directory.

@@ -66,7 +66,7 @@ impl Mount {
         }
     }
 
-    /// Returns whether this is a volume without a name.
+    /// Returns whether this is an anonymous volume.
     #[must_use]
     pub fn is_anonymous(&self) -> bool {
         self.r#type() == MountType::Volume && self.source.is_empty()

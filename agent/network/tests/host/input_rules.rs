@@ -95,7 +95,7 @@ fn with_ports(ports: &[u16]) -> Desired {
 }
 
 pub(crate) fn published_ports_obey_the_input_rules() {
-    let (friend, stranger) = (neighbour("up0", "192.0.2"), neighbour("up1", "198.51.100"));
+    let (friend, external) = (neighbour("up0", "192.0.2"), neighbour("up1", "198.51.100"));
     for (kind, firewall) in CASES {
         let (dir, what) = (tempfile::tempdir().unwrap(), format!("{kind}, {}", firewall.stop));
         sh(firewall.start);
@@ -105,25 +105,25 @@ pub(crate) fn published_ports_obey_the_input_rules() {
             attach(&engine, "one", &server(), ADDRESS).await;
 
             // The ports are closed from the start.
-            assert_eq!(open_ports(&stranger, "198.51.100.1"), [0; 0], "{what}");
+            assert_eq!(open_ports(&external, "198.51.100.1"), [0; 0], "{what}");
             until(&what, || open_ports(&friend, "192.0.2.1"), |open| *open == [8080]).await;
             assert!(PORTS.iter().all(|port| fetch("127.0.0.1", *port).is_some()), "{what}");
 
             sh(firewall.allow_6379);
-            until(&what, || open_ports(&stranger, "198.51.100.1"), |open| *open == [6379]).await;
+            until(&what, || open_ports(&external, "198.51.100.1"), |open| *open == [6379]).await;
 
             // No check may copy the empty ruleset in the middle of a reload.
             sh(firewall.stop);
             tokio::time::sleep(RELOAD_TIME).await;
             sh(firewall.start);
-            assert!(!open_ports(&stranger, "198.51.100.1").contains(&5432), "{what}");
-            until(&what, || open_ports(&stranger, "198.51.100.1"), Vec::is_empty).await;
+            assert!(!open_ports(&external, "198.51.100.1").contains(&5432), "{what}");
+            until(&what, || open_ports(&external, "198.51.100.1"), Vec::is_empty).await;
 
             // A flush also deletes the copy, which must be back before the ports are.
             if let Some(table) = firewall.start.strip_prefix("nft '") {
                 sh(&format!("nft 'flush ruleset; {table}"));
                 let probe = || {
-                    assert_eq!(open_ports(&stranger, "198.51.100.1"), [0; 0], "{what}");
+                    assert_eq!(open_ports(&external, "198.51.100.1"), [0; 0], "{what}");
                     open_ports(&friend, "192.0.2.1")
                 };
                 until(&what, probe, |open| *open == [8080]).await;
@@ -139,8 +139,8 @@ pub(crate) fn published_ports_obey_the_input_rules() {
 }
 
 pub(crate) fn upgrade_closes_only_ports_that_are_denied_by_number() {
-    let stranger = neighbour("up0", "198.51.100");
-    let reached = || open_ports(&stranger, "198.51.100.1");
+    let external = neighbour("up0", "198.51.100");
+    let reached = || open_ports(&external, "198.51.100.1");
     for (kind, firewall) in &CASES[..2] {
         let (dir, what) = (tempfile::tempdir().unwrap(), firewall.stop);
         let file = dir.path().join("kept-ports");

@@ -107,7 +107,7 @@ async fn compare(
     requests.join_all().await.into_iter().flatten().collect()
 }
 
-/// What decides about the moved tags of one deploy.
+/// The inputs that decide about the moved tags of one deploy.
 struct Rules<'a> {
     policy: ResolvePolicy,
     /// Whether the user's logins and local images apply. An upload or a sync has neither: the images

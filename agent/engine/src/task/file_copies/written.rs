@@ -149,7 +149,7 @@ fn share(from: &Path, to: &Path, staged: &Path) -> io::Result<()> {
         linked => linked?,
     }
 
-    // Whoever can write to the volume could have put a symlink to a file of the host there.
+    // A task that writes to the volume could have put a symlink to a file of the host there.
     if !staged.symlink_metadata()?.is_file() {
         return Err(not_regular());
     }

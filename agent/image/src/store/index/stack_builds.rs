@@ -19,7 +19,7 @@ pub(super) struct StackBuilds {
     digests: BTreeMap<String, Digest>,
 }
 
-/// Who has chosen the image that a tag names now.
+/// The origin of the image that a tag names now.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 enum Holder {
     /// The tag has been removed.

@@ -49,7 +49,7 @@ enum Scope {
     All,
 }
 
-/// What to do about rules that may be in the middle of a [`reload`].
+/// The handling of rules that may be in the middle of a [`reload`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reload {
     Await,
