@@ -7,6 +7,7 @@
 mod answer;
 mod cache;
 mod counters;
+mod egress;
 mod forward;
 mod rate_limit;
 mod recv_batch;
@@ -336,15 +337,27 @@ async fn forward(
         (configured.to_vec(), names.resolv_conf.clone())
     };
 
-    let servers = match configured.as_slice() {
+    let mut servers = match configured.as_slice() {
         [] => state.forwarder.host_servers(&resolv_conf),
         configured => configured.iter().map(|address| (*address, 53).into()).collect(),
     };
 
     let client = client.ip().to_canonical();
     let pool = locked(&state.pools).get(&client).cloned();
-    let namespace =
-        pool.map(|pool| ClientNamespace { client, pool, uses_host_servers: configured.is_empty() });
+    let uses_host_servers = configured.is_empty();
+
+    // A resolver on the host's loopback address would send the query past the client's tunnel.
+    if let Some(pool) = &pool
+        && uses_host_servers
+        && servers.iter().any(|server| server.ip().is_loopback())
+    {
+        let gateways = state.names.read().zones.gateways(client);
+        if !pool.has_direct_route(&gateways).await {
+            servers = forward::without_loopback(servers);
+        }
+    }
+
+    let namespace = pool.map(|pool| ClientNamespace { client, pool, uses_host_servers });
     let response = state.forwarder.resolve(query, is_udp, servers, namespace.as_ref()).await;
 
     let DnsCounters { forwarded, failed, .. } = &*state.counters;

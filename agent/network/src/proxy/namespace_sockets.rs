@@ -11,11 +11,13 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use super::sockets::Socket;
 
 /// Number of sockets of each kind, which limits a namespace's concurrent upstream queries.
-const POOL_SIZES: [(AddressFamily, SocketType, usize); 4] = [
+const POOL_SIZES: [(AddressFamily, SocketType, usize); 5] = [
     (AddressFamily::INET, SocketType::DGRAM, 16),
     (AddressFamily::INET, SocketType::STREAM, 4),
     (AddressFamily::INET6, SocketType::DGRAM, 8),
     (AddressFamily::INET6, SocketType::STREAM, 2),
+    // This socket looks up routes. The proxy lacks the capability to change them.
+    (AddressFamily::NETLINK, SocketType::RAW, 1),
 ];
 
 /// Unbound sockets in one network namespace. They keep the namespace alive.

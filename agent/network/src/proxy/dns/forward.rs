@@ -24,6 +24,13 @@ use crate::kernel::link;
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The address of systemd-resolved's stub resolver (systemd-resolved.service(8)).
 const RESOLVED_STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
+/// The files in which systemd-resolved, NetworkManager and Debian's dnsmasq list the servers behind
+/// their loopback addresses.
+const UPLINK_FILES: [&str; 3] = [
+    "/run/systemd/resolve/resolv.conf",
+    "/run/NetworkManager/no-stub-resolv.conf",
+    "/run/dnsmasq/resolv.conf",
+];
 /// Maximum number of resolvers to try, as in libc.
 const MAX_SERVERS: usize = 3;
 /// Interval after which resolv.conf is read again. The host can change networks even while the
@@ -168,6 +175,21 @@ impl Forwarder {
     }
 }
 
+/// Replaces the host's loopback resolvers with the servers that they forward to, if those are known.
+pub(super) fn without_loopback(servers: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    first_remote(servers, &UPLINK_FILES.map(Path::new))
+}
+
+/// Returns the servers of other hosts in `servers`, or else in the first of `files` that has any.
+fn first_remote(servers: Vec<SocketAddr>, files: &[&Path]) -> Vec<SocketAddr> {
+    let lists = [servers].into_iter().chain(files.iter().map(|file| read_nameservers(file)));
+    let mut remote = lists.map(|mut list| {
+        list.retain(|server| !server.ip().is_loopback());
+        list
+    });
+    remote.find(|list| !list.is_empty()).unwrap_or_default()
+}
+
 /// Returns NXDOMAIN in place of systemd-resolved's refusal of a name without a dot.
 ///
 /// It asks no DNS server for the address of such a name, and responds with SERVFAIL or REFUSED.
@@ -241,6 +263,25 @@ mod tests {
                 code,
                 is_missing.then_some(ResponseCode::NXDomain),
                 "{server} {name} {kind}"
+            );
+        }
+    }
+
+    #[test]
+    fn loopback_resolver_is_replaced_with_its_uplinks() {
+        let dir = tempfile::tempdir().unwrap();
+        let [missing, uplinks] = ["missing", "uplinks"].map(|name| dir.path().join(name));
+        fs::write(&uplinks, "nameserver ::1\nnameserver 192.0.2.53\n").unwrap();
+        let parse = |text: &str| Vec::from_iter(text.split(' ').filter_map(parse_nameserver));
+        for (servers, file, expected) in [
+            ("127.0.0.53", &uplinks, "192.0.2.53"),
+            ("127.0.0.1 198.51.100.1", &uplinks, "198.51.100.1"),
+            ("127.0.0.1", &missing, ""),
+        ] {
+            assert_eq!(
+                first_remote(parse(servers), &[&missing, file]),
+                parse(expected),
+                "{servers}"
             );
         }
     }

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use rustix::net::{AddressFamily, SocketType, connect_unspec};
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::locked;
 use super::resolvers::{matches_query, query_tcp, random_id};
+use super::{egress, locked};
 
 /// The pool of each client address that has one.
 pub(crate) type PoolsByClient = HashMap<IpAddr, Arc<SocketPool>>;
@@ -67,6 +67,25 @@ impl SocketPool {
         Ok(Self(kinds))
     }
 
+    async fn lease(&self, family: AddressFamily, kind: SocketType) -> Option<Lease<'_>> {
+        let idle = self.0.get(&(family, kind))?;
+        let permit = idle.available.acquire().await.ok()?;
+        Some(Lease { socket: locked(&idle.sockets).pop(), idle, _permit: permit })
+    }
+
+    /// Returns whether a query to the Internet would leave the namespace through one of `gateways`,
+    /// rather than through a tunnel or another container.
+    pub(super) async fn has_direct_route(&self, gateways: &[Ipv4Addr]) -> bool {
+        let netlink = self.lease(AddressFamily::NETLINK, SocketType::RAW).await;
+        let gateway = netlink.and_then(|lease| egress::gateway(lease.socket.as_ref()?));
+        if !gateway.is_some_and(|gateway| gateways.contains(&gateway)) {
+            return false;
+        }
+
+        let udp = self.lease(AddressFamily::INET, SocketType::DGRAM).await;
+        udp.is_some_and(|lease| lease.socket.as_ref().is_some_and(egress::may_send_query))
+    }
+
     /// Sends `question`, a query without its ID, and waits for the response without a timeout.
     /// Returns `None` if the resolver is unreachable or the pool has no suitable sockets.
     pub(super) async fn query(
@@ -78,9 +97,7 @@ impl SocketPool {
         let server = SocketAddr::new(server.ip().to_canonical(), server.port());
         let family = if server.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
         let kind = if datagram { SocketType::DGRAM } else { SocketType::STREAM };
-        let idle = self.0.get(&(family, kind))?;
-        let permit = idle.available.acquire().await.ok()?;
-        let lease = Lease { socket: locked(&idle.sockets).pop(), idle, _permit: permit };
+        let lease = self.lease(family, kind).await?;
         let socket = lease.socket.as_ref()?.try_clone().ok()?;
         // A proxy that crashed may have left the socket connected.
         reset(&socket).ok()?;

@@ -83,6 +83,14 @@ impl Zones {
         }
     }
 
+    /// Returns the gateways of the client's networks, or of all networks if the client is starting.
+    pub(super) fn gateways(&self, client: IpAddr) -> Vec<Ipv4Addr> {
+        let client = self.client(client);
+        let is_attached =
+            |network: &&Network| client.is_none_or(|client| client.networks.contains(&network.id));
+        self.networks.values().filter(is_attached).map(|network| network.gateway).collect()
+    }
+
     /// Returns the client's configured upstream resolvers. Empty means the host's resolvers.
     pub(super) fn resolvers(&self, client: IpAddr) -> &[IpAddr] {
         self.client(client).map(|client| client.resolvers.as_slice()).unwrap_or_default()
