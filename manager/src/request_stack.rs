@@ -74,7 +74,7 @@ fn finder(method: &Method) -> Option<Finder> {
         | (_, "PromoteStack" | "PlanShutdown" | "ListOperations") => {
             |_, message| target(message).ok()
         }
-        (_, "ListTasks" | "Logs" | "Watch") => |store, message| {
+        (_, "ListTasks" | "ListClosedPorts" | "Logs" | "Watch") => |store, message| {
             let Selection { stack, service } = Selection::decode(message).ok()?;
             if stack.is_empty() { of_service(store, &service) } else { Some(stack) }
         },

@@ -6,6 +6,7 @@ pub mod bridge;
 pub mod cloud_metadata;
 pub mod dual_stack;
 pub mod encryption;
+pub mod firewall;
 pub mod interface;
 pub mod ip_range;
 pub mod lan;

@@ -9,6 +9,7 @@ mod create;
 mod debug;
 mod events;
 mod exit;
+mod firewall;
 mod lookup;
 mod manager_sync;
 mod name;

@@ -150,6 +150,7 @@ struct Shared {
     encryption: watch::Sender<Option<NodeEncryption>>,
     flows: FlowCleaner,
     host_addresses: watch::Sender<Vec<IpAddr>>,
+    host_firewall: watch::Sender<shoal_proto::v1::HostFirewall>,
     port_conflicts: watch::Sender<Vec<PortConflict>>,
     /// Overlay peers. Empty while this node has no networks.
     peers: watch::Sender<BTreeMap<Ipv4Addr, Peer>>,
@@ -347,6 +348,7 @@ impl Engine {
             encryption: watch::Sender::default(),
             flows: FlowCleaner::open(config.state_dir.join("exited")),
             host_addresses: watch::Sender::default(),
+            host_firewall: watch::Sender::default(),
             port_conflicts: watch::Sender::default(),
             peers,
             config,

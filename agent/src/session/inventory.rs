@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use shoal_engine::Node;
 use shoal_proto::v1::{
-    AddressReport, Inventory, MirrorCapability, MirrorReport, NodeEncryption, NodeWarnings,
-    PortConflict, PortProtocol, UnschedulableReason, VolumeCopy,
+    AddressReport, HostFirewall, Inventory, MirrorCapability, MirrorReport, NodeEncryption,
+    NodeWarnings, PortConflict, PortProtocol, UnschedulableReason, VolumeCopy,
 };
 use tokio::sync::watch;
 
@@ -19,6 +19,7 @@ pub(super) struct InventoryWatcher {
     announcement: watch::Receiver<Option<UnschedulableReason>>,
     warnings: watch::Receiver<NodeWarnings>,
     port_conflicts: watch::Receiver<Vec<shoal_network::PortConflict>>,
+    firewall: watch::Receiver<HostFirewall>,
     encryption: watch::Receiver<Option<NodeEncryption>>,
     host_addresses: watch::Receiver<Vec<IpAddr>>,
     floating_addresses: watch::Receiver<Vec<AddressReport>>,
@@ -36,6 +37,7 @@ impl InventoryWatcher {
             announcement: managers.announcement(),
             warnings: node.warnings.subscribe(),
             port_conflicts: node.network.port_conflicts(),
+            firewall: node.network.host_firewall(),
             encryption: node.network.encryption(),
             host_addresses: node.network.host_addresses(),
             floating_addresses: node.addresses.reports(),
@@ -61,6 +63,7 @@ impl InventoryWatcher {
                 _ = self.unschedulable_reason.changed() => return,
                 _ = self.port_conflicts.changed() => return,
                 // The next iteration returns.
+                Ok(()) = self.firewall.changed() => self.mark_changed(),
                 Ok(()) = self.encryption.changed() => self.mark_changed(),
                 Ok(()) = self.log_services.changed() => self.mark_changed(),
                 Ok(()) = self.host_addresses.changed() => self.mark_changed(),
@@ -95,6 +98,7 @@ impl InventoryWatcher {
 
         let port_conflicts =
             self.port_conflicts.borrow_and_update().iter().map(port_conflict).collect();
+        let firewall = self.firewall.borrow().clone();
         let encryption = self.encryption.borrow().clone();
         let host_addresses = self.host_addresses.borrow().iter().map(ToString::to_string).collect();
         let floating_addresses = self.floating_addresses.borrow().clone();
@@ -108,6 +112,7 @@ impl InventoryWatcher {
             warnings: Some(warnings).filter(|warnings| *warnings != NodeWarnings::default()),
             log_service_ids,
             port_conflicts,
+            firewall: Some(firewall).filter(|firewall| *firewall != HostFirewall::default()),
             encryption,
             host_addresses,
             floating_addresses,
@@ -118,14 +123,9 @@ impl InventoryWatcher {
 }
 
 fn port_conflict(conflict: &shoal_network::PortConflict) -> PortConflict {
-    let protocol = match conflict.protocol {
-        shoal_network::Protocol::Tcp => PortProtocol::Tcp,
-        shoal_network::Protocol::Udp => PortProtocol::Udp,
-        shoal_network::Protocol::Sctp => PortProtocol::Sctp,
-    };
     PortConflict {
         port: conflict.port.into(),
-        protocol: protocol.into(),
+        protocol: PortProtocol::from(conflict.protocol).into(),
         holder: conflict.holder.clone().unwrap_or_default(),
         loopback: conflict.loopback,
         service_id: conflict.service_id.clone(),

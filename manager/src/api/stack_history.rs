@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use shoal_core::deploy;
 use shoal_core::rules::version::Feature;
-use shoal_core::rules::{cutover, lookup};
+use shoal_core::rules::{cutover, host_firewall, lookup};
 use shoal_core::stack::history;
 use shoal_core::store::{Stack, StackRevision, Store};
 use shoal_proto::NodeId;
@@ -17,13 +17,13 @@ use shoal_proto::v1::{
     CloneStackRequest, CloneStackResponse, ClusterVolume, GetDeployStateRequest,
     GetDeployStateResponse, GetStackRequest, GetStackResponse, GetStackRestoreRequest,
     GetStackRestoreResponse, GetStackRevisionRequest, GetStackRevisionResponse,
-    ListImageUpdatesRequest, ListImageUpdatesResponse, ListOperationsRequest,
-    ListOperationsResponse, ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState,
-    OpenStackRequest, OpenStackResponse, PlanShutdownRequest, PlanShutdownResponse,
-    PlanStackRequest, PlanStackResponse, PromoteStackRequest, PromoteStackResponse,
-    ReleaseReservationsRequest, ReleaseReservationsResponse, RestoreStackRequest,
-    RestoreStackResponse, RollbackStackRequest, RollbackStackResponse, StackNode,
-    StackRevisionSummary, StackSource,
+    ListClosedPortsRequest, ListClosedPortsResponse, ListImageUpdatesRequest,
+    ListImageUpdatesResponse, ListOperationsRequest, ListOperationsResponse,
+    ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState, OpenStackRequest,
+    OpenStackResponse, PlanShutdownRequest, PlanShutdownResponse, PlanStackRequest,
+    PlanStackResponse, PromoteStackRequest, PromoteStackResponse, ReleaseReservationsRequest,
+    ReleaseReservationsResponse, RestoreStackRequest, RestoreStackResponse, RollbackStackRequest,
+    RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
 };
 use shoal_rpc::newer_client::client_protocol;
 use tonic::{Request, Response, Status};
@@ -149,6 +149,26 @@ impl Stacks for Api {
         request: Request<PromoteStackRequest>,
     ) -> Reply<PromoteStackResponse> {
         self.handle_promote_stack(&request.get_ref().stack).await.map(Response::new)
+    }
+
+    async fn list_closed_ports(
+        &self,
+        request: Request<ListClosedPortsRequest>,
+    ) -> Reply<ListClosedPortsResponse> {
+        let store = self.store_for(&request).await?;
+        let mut services: Vec<_> = match request.get_ref().service.as_str() {
+            "" => store.services().collect(),
+            name => vec![lookup::service(&store, name).map_err(not_found)?],
+        };
+        if !request.get_ref().stack.is_empty() {
+            let stack = lookup::stack(&store, &request.get_ref().stack).map_err(not_found)?;
+            services.retain(|service| service.stack == Some(stack.id));
+        }
+
+        services.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+        let ports =
+            services.iter().flat_map(|service| host_firewall::closed_ports(&store, service));
+        Ok(Response::new(ListClosedPortsResponse { ports: ports.collect() }))
     }
 
     async fn list_image_updates(

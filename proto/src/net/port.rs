@@ -13,6 +13,9 @@ pub use range::{coalesce, format_range};
 /// Default range from which the managers allocate published ports.
 const DYNAMIC_PORT_RANGE: RangeInclusive<u32> = 30_000..=32_767;
 
+/// Default range from which a node picks host-mode ports, as in Docker.
+pub const NODE_PORT_RANGE: RangeInclusive<u32> = 32_768..=60_999;
+
 /// Returns whether two host addresses compete for a port: they are equal, or one is a wildcard.
 /// `None` means all addresses. A wildcard also covers the other address family, because clients
 /// that connect by name may use either.

@@ -21,7 +21,7 @@ const VIEWER: &str = "
     GetNetwork GetNode GetNodeImpact GetNodeNetwork GetRouteTraffic GetSecret GetService GetStack
     GetUsage GetUsageHistory GetVolumeOperation GetVolumeProgress InspectContainer InspectImage
     InspectVolume ListBuildCache ListClusterVolumes ListConfigs ListContainers ListImages
-    ListImageUpdates ListOperations ListStackBuilds
+    ListClosedPorts ListImageUpdates ListOperations ListStackBuilds
     ListMountChanges ListNetworks ListNodeNetworks ListNodes ListRoutes ListSecrets ListServices ListStackRevisions
     ListStacks ListTasks ListVolumes Logs WaitContainer Watch WatchHistory WatchNode WatchRollout
     AuthorizeCli CreateLoginLink EndLoginSessions ListLoginSessions WhoAmI";

@@ -32,6 +32,8 @@ pub(crate) struct LocalNetwork {
     pub(crate) services: Vec<shoal_network::Service>,
     /// The rule for each standalone container's outbound connections, by ID.
     pub(crate) outbound: Vec<(String, OutboundRule)>,
+    /// See [`Desired::container_ports`].
+    pub(crate) configured_ports: Vec<shoal_proto::v1::OwnedPorts>,
 }
 
 /// The destinations that a standalone container can connect to.
@@ -225,6 +227,7 @@ impl NodeNetwork {
             }
         }
         local.services.iter().for_each(|service| desired.insert_service(service.clone()));
+        desired.container_ports.clone_from(&local.configured_ports);
         if parts.limits.is_isolated {
             // Containers still get their default routes, so published ports keep working.
             desired.networks.iter_mut().for_each(|network| network.internal = true);

@@ -16,6 +16,7 @@ use shoal_network::{
     Engine, NetworkError, OVERLAY_PORT, PortHolder, PortMode, PortSpan, Protocol, PublishedPort,
 };
 use shoal_proto::net::WIREGUARD_PORT;
+use shoal_proto::net::port::NODE_PORT_RANGE;
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 use tokio::time::{Instant, sleep};
 
@@ -24,9 +25,6 @@ use super::{Assigned, Node, StatusStore};
 /// How long to wait for the node to learn that a conflicting service was removed.
 const SERVICE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Default range for automatic ports, as in Docker.
-const DYNAMIC_RANGE: RangeInclusive<u32> = 32_768..=60_999;
 
 /// An error from allocating a host port.
 #[derive(Debug, thiserror::Error)]
@@ -261,7 +259,7 @@ fn is_udp(port: &PortSpec) -> bool {
 
 fn range(wanted: &PortSpec) -> RangeInclusive<u32> {
     match wanted.published_from {
-        0 => DYNAMIC_RANGE,
+        0 => NODE_PORT_RANGE,
         from => from..=wanted.published_to,
     }
 }

@@ -148,6 +148,7 @@ impl ContainerOps {
         // A refused mount is reported when the container starts.
         let mut warnings = self.check_mounts(&container).unwrap_or_default();
         warnings.extend(port_warning(&config));
+        warnings.extend(self.standalone.closed_fixed_ports(&container));
         let mounts = config.spec().mounts.iter();
         warnings.extend(
             mounts.filter_map(|mount| crate::container::docker_data_hint(self.node(), mount)),
@@ -171,7 +172,7 @@ impl ContainerOps {
         };
         // Ignore a refused mount here. The start fails on it too, and records the error in the
         // container's state.
-        let warnings = self.check_mounts(&container).unwrap_or_default();
+        let mut warnings = self.check_mounts(&container).unwrap_or_default();
         let unchanged = container.is_up();
         if container.state().status() == v1::ContainerStatus::Paused {
             let message = "cannot start a paused container, try unpause instead";
@@ -180,6 +181,7 @@ impl ContainerOps {
 
         match self.standalone.start(&container, None).await {
             Ok(_) => {
+                warnings.extend(self.standalone.closed_picked_ports(&container));
                 let response = self.persist_and_reply(&container).await?;
                 Ok(ContainerResponse { unchanged, ..with_warnings(response, warnings) })
             }

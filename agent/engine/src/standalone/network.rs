@@ -209,7 +209,11 @@ impl StandaloneContainers {
     }
 
     /// Applies the default host address of a container's networks to its ports.
-    fn set_default_host_ip(&self, ports: &mut [PortSpec], networks: &[NetworkAttachment]) {
+    pub(super) fn set_default_host_ip(
+        &self,
+        ports: &mut [PortSpec],
+        networks: &[NetworkAttachment],
+    ) {
         let cluster = self.node().cluster.borrow();
         let specs = networks.iter().filter_map(|attached| {
             Some(
@@ -266,6 +270,9 @@ impl StandaloneContainers {
         let mut local = LocalNetwork::default();
         for container in self.all() {
             let record = container.record();
+            local
+                .configured_ports
+                .extend(super::firewall::configured_ports(&container.id, &record));
             if record.attached {
                 self.add_attached(&mut local, &container, record);
             } else {

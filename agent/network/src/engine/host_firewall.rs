@@ -1,13 +1,17 @@
 //! Tracks the traffic that the node needs, and passes it to the host's other firewalls.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
 use shoal_proto::net::WIREGUARD_PORT;
+use shoal_proto::v1::HostFirewall;
+use shoal_spawn::sync::Modify as _;
+use tokio::sync::watch;
 
 use super::persisted_state::Persisted;
 use super::{Applied, Engine};
+use crate::firewall::coexist::Coexist;
 use crate::model::collections::{OrdSet, only_in};
 use crate::model::desired::{Desired, Protocol};
 use crate::model::firewall::{Family, FirewallModel, ServiceSnapshot};
@@ -16,13 +20,15 @@ use crate::overlay;
 
 /// Minimum time between two checks that new published ports cause.
 const NEW_PORT_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of host addresses for which the closed ports are reported.
+const MAX_ADDRESSES: usize = 16;
 
 /// The parts of the node's [`Traffic`], which change independently.
 pub(super) struct TrafficSources {
     /// The traffic of the applied state. `None` before the first apply and after a removal.
     applied: Option<Traffic>,
     pub(super) published: PublishedListeners,
-    pub(super) kept_ports: Vec<Listener>,
+    kept_ports: Vec<Listener>,
     agent: Vec<Listener>,
     /// Saved because the ingress keeps serving while a restarted agent waits for a manager.
     http_ports: Persisted<Vec<u16>>,
@@ -65,7 +71,7 @@ impl Engine {
         let mut applied = self.shared.applied.lock().await;
         if applied.desired.is_some() {
             applied.input_rules.check_now().await;
-            self.shared.traffic.lock().kept_ports = applied.input_rules.kept_ports();
+            self.report_kept_ports(&applied);
         }
         drop(applied);
 
@@ -76,6 +82,38 @@ impl Engine {
         {
             coexist.reconcile(&traffic).await;
         }
+        self.report_blocks(&coexist);
+    }
+
+    /// Returns the ports that the host's other firewalls close.
+    #[must_use]
+    pub fn host_firewall(&self) -> watch::Receiver<HostFirewall> {
+        self.shared.host_firewall.subscribe()
+    }
+
+    fn report_blocks(&self, coexist: &Coexist) {
+        self.shared.host_firewall.modify_if(|report| {
+            let has_changed = report.blocks != coexist.blocks();
+            if has_changed {
+                report.blocks = coexist.blocks().to_vec();
+            }
+            has_changed
+        });
+    }
+
+    /// Passes on the ports that an upgrade has kept open.
+    pub(super) fn report_kept_ports(&self, applied: &Applied) {
+        let kept = applied.input_rules.kept();
+        self.shared.traffic.lock().kept_ports = kept.published().to_vec();
+
+        let (ports, awaits_host_ports) = (kept.recorded(), kept.awaits_host_ports());
+        self.shared.host_firewall.modify_if(|report| {
+            let has_changed =
+                report.kept_ports != ports || report.awaits_host_ports != awaits_host_ports;
+            report.kept_ports = ports;
+            report.awaits_host_ports = awaits_host_ports;
+            has_changed
+        });
     }
 
     /// Reacts to changes of the host's other firewalls and of the node's traffic.
@@ -84,6 +122,7 @@ impl Engine {
         let mut coexist = self.shared.coexist.lock().await;
         if let Some(traffic) = self.traffic() {
             coexist.check(&traffic).await;
+            self.report_blocks(&coexist);
         }
     }
 
@@ -96,9 +135,9 @@ impl Engine {
         views: &[FirewallModel],
     ) {
         applied.input_rules.cover(desired, views).await;
+        self.report_kept_ports(applied);
 
         let mut sources = self.shared.traffic.lock();
-        sources.kept_ports = applied.input_rules.kept_ports();
         let before = sources.published.listeners(true);
         sources.published.update(ServiceSnapshot::new(desired, &applied.host));
         if only_in(&sources.published.listeners(true), &before).next().is_some() {
@@ -106,8 +145,8 @@ impl Engine {
         }
     }
 
-    /// Reports at once if another firewall blocks a new published port, so that its deploy can say
-    /// so. Never returns.
+    /// Reports at once if another firewall blocks a new published port, as a finding of
+    /// the node. Never returns.
     pub(super) async fn check_new_ports(&self) {
         loop {
             self.shared.new_port.notified().await;
@@ -125,6 +164,7 @@ impl Engine {
         if before.is_none_or(|before| before.families != families) {
             let mut coexist = self.shared.coexist.lock().await;
             coexist.reconcile(&self.traffic().unwrap_or_default()).await;
+            self.report_blocks(&coexist);
         }
     }
 
@@ -142,7 +182,14 @@ impl Engine {
     /// Combines all sources, without the listeners that no other host needs to reach. Returns
     /// `None` if no state is applied.
     fn traffic(&self) -> Option<Traffic> {
-        let has_ipv6 = self.shared.host_addresses.borrow().iter().any(|address| address.is_ipv6());
+        let on_host = self.shared.host_addresses.borrow().clone();
+        let has_ipv6 = on_host.iter().any(IpAddr::is_ipv6);
+        let addresses = on_host.into_iter().filter_map(|address| match address {
+            IpAddr::V4(address) if !address.is_loopback() => Some(address),
+            _ => None,
+        });
+        let addresses = addresses.take(MAX_ADDRESSES).collect();
+
         let sources = self.shared.traffic.lock();
         let traffic = sources.applied.as_ref()?;
         let http = sources.http_ports.get().iter();
@@ -153,7 +200,8 @@ impl Engine {
         listeners.extend(own.filter(|listener| {
             (has_peers || !listener.is_for_peers()) && listener.is_external(has_ipv6)
         }));
-        Some(Traffic { listeners, kept_ports: sources.kept_ports.clone(), ..traffic.clone() })
+        let kept_ports = sources.kept_ports.clone();
+        Some(Traffic { listeners, kept_ports, addresses, ..traffic.clone() })
     }
 }
 
@@ -172,6 +220,6 @@ pub(super) fn traffic_of(desired: &Desired, views: &[FirewallModel]) -> Traffic 
         peers: desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied()).collect(),
         mirror_ports: views.iter().flat_map(|view| view.mirrors()).map(|(port, _)| *port).collect(),
         listeners: OrdSet::unit(overlay),
-        kept_ports: Vec::new(),
+        ..Traffic::default()
     }
 }

@@ -55,7 +55,7 @@ impl Engine {
         // Before the first apply, the copies belong to the rules of the previous run.
         if applied.desired.is_some() {
             applied.input_rules.check().await;
-            self.shared.traffic.lock().kept_ports = applied.input_rules.kept_ports();
+            self.report_kept_ports(applied);
         }
 
         // A flush also deletes the copy of the input rules, without which no port may be forwarded.

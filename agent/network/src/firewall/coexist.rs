@@ -13,6 +13,7 @@
 //! own ports, are never modified. Traffic that they block is reported as a finding. Published
 //! ports obey the host's input rules through [`InputRules`].
 
+mod blocks;
 mod diagnosis;
 mod firewalld;
 mod host_iptables;
@@ -27,6 +28,7 @@ mod tests;
 use std::time::Duration;
 
 use shoal_findings::{Finding, FindingSeverity, HostCheck};
+use shoal_proto::v1::FirewallBlock;
 use tokio::time::Instant;
 
 use crate::error::NetworkError;
@@ -36,6 +38,7 @@ use crate::model::firewall::Family;
 use crate::model::name::InstanceNames;
 use crate::model::traffic::Traffic;
 
+use blocks::Blocks;
 use diagnosis::Diagnosis;
 use firewalld::Zones;
 pub(crate) use input_rules::InputRules;
@@ -61,6 +64,7 @@ pub(crate) struct Coexist {
     /// firewalld's rules and the traffic when its zones last needed no change.
     registered: Option<(Ruleset, Traffic)>,
     zones: Zones,
+    blocks: Blocks,
     next_check: Instant,
     /// The findings of the last check, which may not be reported yet.
     findings: Vec<Finding>,
@@ -78,6 +82,7 @@ impl Coexist {
             verified: None,
             registered: None,
             zones: Zones::default(),
+            blocks: Blocks::default(),
             next_check: Instant::now(),
             findings: Vec::new(),
             confirmed: Vec::new(),
@@ -98,6 +103,11 @@ impl Coexist {
         if !is_verified && self.next_check <= Instant::now() {
             self.reconcile_cached(traffic).await;
         }
+    }
+
+    /// Returns the ports that were closed to all clients at the last check.
+    pub(crate) fn blocks(&self) -> &[FirewallBlock] {
+        self.blocks.get()
     }
 
     /// Makes the next check run without a pause.
@@ -126,11 +136,6 @@ impl Coexist {
         };
         let pause = (begin.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
 
-        // The deploy of a blocked port may end before the slow calls of `firewall-cmd` do.
-        if survey.firewalld().is_some() {
-            self.report(&diagnose(&self.names, traffic, &self.zones, &survey));
-        }
-
         let results = [
             (self.sync_iptables(&survey, traffic).await, "iptables", "iptables-save"),
             (self.sync_firewalld(&survey, traffic).await, "firewalld", "firewall-cmd --state"),
@@ -140,7 +145,10 @@ impl Coexist {
             survey = Survey::take().await;
         }
 
-        let mut findings = diagnose(&self.names, traffic, &self.zones, &survey);
+        let diagnosis =
+            Diagnosis { names: &self.names, traffic, zones: &self.zones, route_to: link::route_to };
+        self.blocks.update(&diagnosis, &survey);
+        let mut findings = diagnosis.findings(&survey);
         let has_failed = results.iter().any(|(result, ..)| result.is_err());
         findings.extend(results.into_iter().filter_map(|(result, name, command)| {
             let problem = format!("cannot update Shoal's rules in {name}: {}", result.err()?);
@@ -165,7 +173,7 @@ impl Coexist {
     }
 
     /// Reports the confirmed problems, and the notes among `findings`. Notes need no confirmation,
-    /// because they raise no alert, and a deploy looks for those about its ports.
+    /// because they raise no alert.
     fn report(&self, findings: &[Finding]) {
         let notes = findings.iter().filter(|finding| is_note(finding));
         shoal_findings::set("host-firewall", self.confirmed.iter().chain(notes).cloned());
@@ -240,18 +248,9 @@ pub(crate) async fn preview(names: &InstanceNames, traffic: &Traffic) -> Vec<Fin
         // The engine would register its interfaces with firewalld, so only the input chains matter.
         table.chains.retain(|chain| chain.table != "firewalld" || chain.hook == "input");
     }
-    diagnose(names, traffic, &zones, &survey)
+    Diagnosis { names, traffic, zones: &zones, route_to: link::route_to }.findings(&survey)
 }
 
 fn is_note(finding: &Finding) -> bool {
     finding.severity() == FindingSeverity::Note
-}
-
-fn diagnose(
-    names: &InstanceNames,
-    traffic: &Traffic,
-    zones: &Zones,
-    survey: &Survey,
-) -> Vec<Finding> {
-    Diagnosis { names, traffic, zones, route_to: link::route_to }.findings(survey)
 }

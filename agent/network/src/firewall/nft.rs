@@ -45,9 +45,14 @@ pub(crate) async fn list_table(family: &str, table: &str) -> Option<String> {
     run(&["-j", "-t", "list", "table", family, table], "").await.ok()
 }
 
-/// Lists a set in JSON. Returns `None` if it no longer exists.
-pub(crate) async fn list_set(family: &str, table: &str, set: &str) -> Option<String> {
-    run(&["-j", "list", "set", family, table, set], "").await.ok()
+/// Lists an object of the `kind` `set` or `map` in JSON. Returns `None` if it no longer exists.
+pub(crate) async fn list_elements(
+    kind: &str,
+    family: &str,
+    table: &str,
+    name: &str,
+) -> Option<String> {
+    run(&["-j", "list", kind, family, table, name], "").await.ok()
 }
 
 /// How much of a table a listing has. Each level includes the previous ones.

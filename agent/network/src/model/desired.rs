@@ -9,6 +9,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::net::lan::Lan;
+use shoal_proto::v1::{HostPorts as ServicePorts, OwnedPorts, PortProtocol};
 
 use crate::model::collections::{OrdMap, OrdSet};
 use crate::model::port_holders::PortHolder;
@@ -43,6 +44,11 @@ pub struct Desired {
     pub block_cloud_metadata: bool,
     /// The exceptions for containers on this node, by [`Container::id`].
     pub outbound: BTreeMap<String, Outbound>,
+    /// The ports of the node's standalone containers, including those that do not run. An upgrade
+    /// keeps them open.
+    pub container_ports: Vec<OwnedPorts>,
+    /// The host-mode ports of all services, for an upgrade. `None` unless the node has asked for them.
+    pub host_ports: Option<ServicePorts>,
 }
 
 /// An exception to the destinations that containers can connect to.
@@ -273,6 +279,26 @@ pub enum Protocol {
     Udp,
     /// SCTP (RFC 9260).
     Sctp,
+}
+
+impl From<Protocol> for PortProtocol {
+    fn from(protocol: Protocol) -> Self {
+        match protocol {
+            Protocol::Tcp => Self::Tcp,
+            Protocol::Udp => Self::Udp,
+            Protocol::Sctp => Self::Sctp,
+        }
+    }
+}
+
+impl From<PortProtocol> for Protocol {
+    fn from(protocol: PortProtocol) -> Self {
+        match protocol {
+            PortProtocol::Tcp => Self::Tcp,
+            PortProtocol::Udp => Self::Udp,
+            PortProtocol::Sctp => Self::Sctp,
+        }
+    }
 }
 
 impl fmt::Display for Protocol {

@@ -23,6 +23,8 @@ pub(crate) struct Traffic {
     pub(crate) listeners: OrdSet<Listener>,
     /// Published ports that stay open after an upgrade, although the host's policy is to drop.
     pub(crate) kept_ports: Vec<Listener>,
+    /// The host's IPv4 addresses on which ports can be published.
+    pub(crate) addresses: Vec<Ipv4Addr>,
 }
 
 /// Ports on which the node receives connections. Displayed as `443/tcp`.

@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use shoal_network::{Desired, Encryption, FirewallKind, keep_published_ports_open};
+use shoal_network::{Desired, Encryption, FirewallKind, PortHolder, keep_published_ports_open};
+use shoal_proto::v1::{HostPorts, OwnedPorts, PortSpec};
 
 use crate::fixture::{self, FIREWALLS, attach, in_namespace, neighbour, run, run_in, until};
 use crate::published_ports::{ADDRESS, desired, published};
@@ -155,7 +156,9 @@ pub(crate) fn upgrade_closes_only_ports_that_are_denied_by_number() {
             assert!(fs::read_to_string(&file).unwrap().contains("6379"), "{what}");
 
             sh(firewall.allow_6379);
-            until(what, || fs::read_to_string(&file).unwrap(), |kept| !kept.contains("6379")).await;
+            let kept = || engine.host_firewall().borrow().kept_ports.clone();
+            let is_6379 = |kept: &OwnedPorts| kept.ports.is_some_and(|ports| ports.first == 6379);
+            until(what, kept, |kept| !kept.iter().any(is_6379)).await;
             sh(firewall.stop);
             sh(firewall.start);
             until(what, reached, Vec::is_empty).await;
@@ -166,6 +169,97 @@ pub(crate) fn upgrade_closes_only_ports_that_are_denied_by_number() {
             engine.remove_all().await.unwrap();
         });
     }
+}
+
+/// Returns a shell command that loads an input chain with `rules`, which may use the sets and maps.
+fn unreadable_firewall(rules: &str) -> String {
+    format!(
+        "nft 'table inet site {{
+            set friends {{ type ipv4_addr; elements = {{ 192.0.2.2 }}; }}
+            chain outside {{ tcp dport 5432 drop; reject; }}
+            map zones {{ type ifname : verdict; elements = {{ up0 : jump outside }}; }}
+            map ports {{ type inet_service : verdict; elements = {{ 22 : accept, 5432 : drop }}; }}
+            chain input {{
+                type filter hook input priority 0
+                ct state established,related accept; iif lo accept
+                {rules}
+            }}; }}'"
+    )
+}
+
+pub(crate) fn upgrade_keeps_ports_open_behind_rules_that_cannot_be_read() {
+    let external = neighbour("up0", "198.51.100");
+    let reached = || open_ports(&external, "198.51.100.1");
+    let by_mark = "iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -p tcp --dport 5432 -j DROP
+        iptables -A INPUT -m conntrack --ctstate NEW -m mark ! --mark 7 -j DROP";
+    let nftables = [
+        "tcp dport 5432 drop; ip saddr != @friends drop",
+        "iifname vmap @zones",
+        "tcp dport vmap @ports; meta mark != 7 drop",
+        "tcp dport vmap { 22 : accept, 5432 : drop, * : drop }",
+    ];
+    let nftables = nftables.map(|rules| (unreadable_firewall(rules), NFTABLES.stop));
+
+    for (start, stop) in nftables.into_iter().chain([(by_mark.to_owned(), "iptables -F INPUT")]) {
+        let dir = tempfile::tempdir().unwrap();
+        keep_published_ports_open(&dir.path().join("kept-ports")).unwrap();
+        sh(&start);
+        fixture::block_on(async {
+            let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
+            engine.apply(&with_ports(&[5432, 6379])).await.unwrap();
+            engine.apply(&with_ports(&PORTS)).await.unwrap();
+            attach(&engine, "one", &server(), ADDRESS).await;
+            until(&start, reached, |open| *open == [6379]).await;
+
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+        sh(stop);
+    }
+}
+
+pub(crate) fn upgrade_keeps_the_ports_of_stopped_owners_open() {
+    let external = neighbour("up0", "198.51.100");
+    let owned = |owner: &str, published_port| {
+        OwnedPorts::of(owner, &PortSpec { published_port, ..PortSpec::default() })
+    };
+    let published_by = |holder: PortHolder| {
+        let mut desired = with_ports(&PORTS);
+        let id = desired.services.keys().next().unwrap().clone();
+        desired.service_mut(&id).unwrap().port_holder = Some(holder);
+        desired
+    };
+    let container = |id: &str| PortHolder::Container { id: id.to_owned(), name: id.to_owned() };
+    let service = |id: &str| PortHolder::Service { id: id.to_owned(), name: id.to_owned() };
+
+    let dir = tempfile::tempdir().unwrap();
+    keep_published_ports_open(&dir.path().join("kept-ports")).unwrap();
+    sh(NFTABLES.start);
+    fixture::block_on(async {
+        let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
+        let container_ports = vec![owned("stopped", 5432), owned("stopped", 6379)];
+        engine.apply(&Desired { container_ports, ..with_ports(&[]) }).await.unwrap();
+        assert!(engine.host_firewall().borrow().awaits_host_ports);
+        let host_ports = Some(HostPorts { ports: vec![owned("job", 8080)] });
+        engine.apply(&Desired { host_ports, ..with_ports(&[]) }).await.unwrap();
+        assert!(!engine.host_firewall().borrow().awaits_host_ports);
+        attach(&engine, "one", &server(), ADDRESS).await;
+
+        for (holder, expected) in [
+            (container("stopped"), &[6379][..]),
+            (service("new"), &[]),
+            (service("job"), &[8080]),
+            (container("new"), &[]),
+        ] {
+            let what = holder.to_string();
+            engine.apply(&with_ports(&[])).await.unwrap();
+            engine.apply(&published_by(holder)).await.unwrap();
+            until(&what, || open_ports(&external, "198.51.100.1"), |open| open == expected).await;
+        }
+
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
 }
 
 pub(crate) fn ipv6_client_arrives_from_the_dummy_address() {

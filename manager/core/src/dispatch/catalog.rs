@@ -700,6 +700,7 @@ fn peer(store: &Store, node: &Node) -> Peer {
         serves_dashboard: crate::rules::ingress::dashboard::is_served_by(store, node),
         block_cloud_metadata: Settings::from_store(store).block_cloud_metadata,
         metadata_blocked_at: crate::rules::cloud_metadata::blocked_at(store),
+        host_ports: crate::rules::host_firewall::host_ports_for(store, node),
     }
 }
 

@@ -12,9 +12,9 @@ use shoal_proto::{NodeId, Timestamp};
 
 use super::{ObservedError, check_description};
 use crate::clock_random::Context;
-use crate::rules::floating_address;
 use crate::rules::network_path::MAX_PROBED_PEERS;
 use crate::rules::settings::Settings;
+use crate::rules::{floating_address, host_firewall};
 use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Node, Observation, Store};
 
@@ -119,6 +119,7 @@ pub fn with_inventory(
 
     let conflicts = inventory.port_conflicts.iter().take(MAX_PORT_CONFLICTS);
     new.status.port_conflicts = conflicts.map(sanitize_port_conflict).collect();
+    new.status.firewall = inventory.firewall.as_ref().map(host_firewall::sanitize);
     new.status.warnings = inventory.warnings.as_ref().map(sanitize_warnings);
     new.status.host_addresses = host_addresses(store, &inventory.host_addresses);
     new.status.floating_addresses =

@@ -141,6 +141,7 @@ impl Agent {
                     block_cloud_metadata: crate::rules::settings::Settings::from_store(store)
                         .block_cloud_metadata,
                     metadata_blocked_at: crate::rules::cloud_metadata::blocked_at(store),
+                    host_ports: crate::rules::host_firewall::host_ports_for(store, node),
                     overlay_address: v1::Node::from(&**node).overlay_address,
                 })
                 .map(|peer| (peer.node_id.clone(), peer))

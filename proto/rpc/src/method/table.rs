@@ -290,6 +290,7 @@ const STACKS: &[Method] = &[
     rpc("RestoreStack", Operator, Leader).deployer(),
     rpc("GetStackRestore", Operator, Manager).deployer(),
     rpc("GetDeployState", Operator, Manager).idempotent().deployer(),
+    rpc("ListClosedPorts", Operator, Manager).viewer(),
     rpc("ListImageUpdates", Operator, Manager).viewer(),
     rpc("CheckImageUpdates", Operator, Leader).idempotent().deployer(),
     rpc("ApplyImageUpdate", Operator, Leader).deployer(),

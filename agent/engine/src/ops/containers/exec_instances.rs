@@ -75,8 +75,11 @@ impl ContainerOps {
         let (output, events) = mpsc::channel(OUTPUT_CAPACITY);
         let session = Session { standalone: self.standalone.clone(), target, instance, output };
         shoal_spawn::task(session.run(exec, requests));
-        let response =
-            |part| Ok(v1::StartExecResponse { event: Some(v1::AttachResponse { part }) });
+        let response = |part| {
+            Ok(v1::StartExecResponse {
+                event: Some(v1::AttachResponse { part, warnings: Vec::new() }),
+            })
+        };
         Ok(Box::pin(ReceiverStream::new(events).map(response)))
     }
 

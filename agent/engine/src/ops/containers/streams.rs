@@ -35,10 +35,10 @@ const NOT_FOUND: i32 = 127;
 const SHELLS: [&str; 5] = ["sh", "bash", "ash", "dash", "zsh"];
 
 /// A response without a part. It only confirms that the attach or the detached exec has succeeded.
-const ACKNOWLEDGMENT: AttachResponse = AttachResponse { part: None };
+const ACKNOWLEDGMENT: AttachResponse = AttachResponse { part: None, warnings: Vec::new() };
 
 fn response(part: Part) -> Result<AttachResponse, OpError> {
-    Ok(AttachResponse { part: Some(part) })
+    Ok(AttachResponse { part: Some(part), ..ACKNOWLEDGMENT })
 }
 
 /// Returns a stream that only reports that the process did not start.
@@ -242,6 +242,13 @@ pub(super) async fn attach(
         }
     };
 
+    let warnings = match &target {
+        Target::Standalone(container) if header.start => {
+            api.standalone.closed_picked_ports(container)
+        }
+        _ => Vec::new(),
+    };
+
     // Only an actual start yields a console. Otherwise the container was already running.
     let (reader, writer) = match console {
         Some(console) => console,
@@ -254,7 +261,7 @@ pub(super) async fn attach(
             standalone.wait_finalized(&container).await;
         }
     };
-    Ok(relay(ACKNOWLEDGMENT, reader, writer, input, on_exit))
+    Ok(relay(AttachResponse { part: None, warnings }, reader, writer, input, on_exit))
 }
 
 /// Rejects an attach that expects a stopped container of a service to start.
@@ -382,7 +389,7 @@ pub(super) async fn exec(
 
     let input = parts.filter_map(|part| exec_input(part.ok()?));
     let entry = api.execs.add(target.id(), process);
-    let first = AttachResponse { part: Some(Part::Exec(entry.number)) };
+    let first = AttachResponse { part: Some(Part::Exec(entry.number)), ..ACKNOWLEDGMENT };
     let standalone = api.standalone.clone();
     let on_exit = move |code: i32| async move {
         // The process stays registered, and can be signaled, until it exits.
@@ -416,7 +423,7 @@ async fn exec_in_image(
     }
 
     let input = parts.filter_map(|part| exec_input(part.ok()?));
-    let first = AttachResponse { part: Some(Part::Exec(session.pid())) };
+    let first = AttachResponse { part: Some(Part::Exec(session.pid())), ..ACKNOWLEDGMENT };
     let standalone = api.standalone.clone();
     let on_exit = move |code: i32| async move {
         session.finish().await;

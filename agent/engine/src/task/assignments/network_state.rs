@@ -104,6 +104,8 @@ impl NetworkState {
             http_backends: self.needs_proxy().then(|| totals.http_backends.snapshot()),
             block_cloud_metadata: assigned.blocks_cloud_metadata(),
             outbound: assigned.outbound_exceptions(),
+            container_ports: Vec::new(),
+            host_ports: assigned.peers.get(own).and_then(|peer| peer.host_ports.clone()),
             overlay: address
                 .map(|address| assigned.overlay(totals.routes.clone(), own, address, nodes)),
             encryption: assigned.encryption(own, nodes),

@@ -5,18 +5,18 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use shoal_findings::{Finding, HostCheck};
 use shoal_proto::net::NODE_SUBNET;
+use shoal_proto::net::firewall::{IPTABLES_PORT_PLACEHOLDER, PORT_PLACEHOLDER};
+use shoal_proto::v1::{FirewallBlock, PortInterval, PortProtocol};
 
 use super::firewalld::{self, Zones};
 use super::nft_parser::BaseChain;
-use super::ruleset::{Field, Packet, Ruleset, subnet};
-use super::survey::Survey;
+use super::ruleset::{Closure, EXTERNAL_CLIENT, Field, Packet, Ruleset, subnet};
+use super::survey::{FilterTable, Survey};
 use crate::model::desired::Protocol;
 use crate::model::firewall::Family;
 use crate::model::name::InstanceNames;
 use crate::model::traffic::{Listener, Purpose, Traffic};
 
-/// An address from RFC 5737 that stands for a client on the Internet.
-const EXTERNAL_CLIENT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 213);
 /// Maximum number of peers or clients whose access is checked.
 const MAX_SOURCES: usize = 256;
 /// Prefixes of the interfaces on which only the host itself and its guests connect.
@@ -50,14 +50,44 @@ struct Block {
 
 /// The program with which the operator changes a chain.
 #[derive(Clone, Copy)]
-enum Tool<'a> {
+pub(super) enum Tool<'a> {
     Firewalld,
     Ufw,
     Iptables(&'static str),
     Nft(&'a BaseChain),
 }
 
-impl Tool<'_> {
+/// The ports in a command, which may be placeholders.
+struct PortText {
+    protocol: Protocol,
+    /// As in `8000-8010`.
+    range: String,
+    /// As in `8000:8010`.
+    iptables: String,
+}
+
+impl From<&Listener> for PortText {
+    fn from(Listener { protocol, ports, .. }: &Listener) -> Self {
+        Self { protocol: *protocol, range: ports.to_string(), iptables: ports.iptables() }
+    }
+}
+
+impl<'a> Tool<'a> {
+    pub(super) fn of_iptables(table: &FilterTable) -> Self {
+        let ufw_chain = table.rules.0.get("ufw-before-input");
+        if table.is_firewalld() {
+            Self::Firewalld
+        } else if ufw_chain.is_some_and(|chain| !chain.rules.is_empty()) {
+            Self::Ufw
+        } else {
+            Self::Iptables(table.variant.program())
+        }
+    }
+
+    pub(super) fn of_nftables(chain: &'a BaseChain) -> Self {
+        if chain.table == "firewalld" { Self::Firewalld } else { Self::Nft(chain) }
+    }
+
     fn name(self) -> String {
         match self {
             Self::Firewalld => "firewalld".to_owned(),
@@ -75,22 +105,14 @@ impl Diagnosis<'_> {
         let mut findings = Vec::new();
         // Container traffic passes iptables through the engine's own chains.
         for table in survey.iptables.iter().filter(|table| table.variant.family == Family::V4) {
-            let ufw_chain = table.rules.0.get("ufw-before-input");
-            let tool = if table.is_firewalld() {
-                Tool::Firewalld
-            } else if ufw_chain.is_some_and(|chain| !chain.rules.is_empty()) {
-                Tool::Ufw
-            } else {
-                Tool::Iptables(table.variant.program())
-            };
+            let tool = Tool::of_iptables(table);
             findings.extend(self.closed_ports(tool, &table.rules, "INPUT"));
             findings.extend(self.closed_published_ports(tool, &table.rules, "INPUT"));
         }
 
         for table in &survey.nftables {
             for chain in &table.chains {
-                let tool =
-                    if chain.table == "firewalld" { Tool::Firewalld } else { Tool::Nft(chain) };
+                let tool = Tool::of_nftables(chain);
                 let passes_chain = |family: &&Family| {
                     chain.family == "inet" || chain.family == family.expand("FAMILY")
                 };
@@ -235,7 +257,8 @@ impl Diagnosis<'_> {
             let blocked_ports: Vec<String> = listeners.iter().map(ToString::to_string).collect();
             let problem =
                 format!("{} blocks {}, which {purpose}", tool.name(), blocked_ports.join(", "));
-            let fix = self.open_command(tool, &device, &listeners);
+            let ports = Vec::from_iter(listeners.iter().copied().map(PortText::from));
+            let fix = self.open_command(tool, &device, &ports);
             if has_exceptions {
                 let problem = format!("{problem}, except for the clients that it trusts");
                 findings.push(
@@ -270,7 +293,7 @@ impl Diagnosis<'_> {
                 port: Some(listener.ports.first),
                 ..Packet::ANY
             };
-            let (name, open) = (tool.name(), self.open_command(tool, &device, &[listener]));
+            let (name, open) = (tool.name(), self.open_command(tool, &device, &[listener.into()]));
 
             let from_anywhere = Packet { input_device: None, source: None, ..packet };
             if listener.is_among(&self.traffic.kept_ports)
@@ -282,21 +305,16 @@ impl Diagnosis<'_> {
                 ));
             }
 
-            // The operator may restrict a port to certain clients.
-            let is_blocked = rules.drops(chain, &packet) && !rules.opens_port(chain, &packet);
-            if !is_blocked {
-                return None;
-            }
-
-            // ufw appends a new rule, and firewalld puts its reject rules first.
-            let fix = if rules.drops_by_default(chain, &packet) {
-                format!("to open it, {open}")
-            } else {
-                format!("to open it, delete the rule that denies it, and {open}")
+            let closure = rules.closure(chain, &packet)?;
+            let (first, last) = (listener.ports.first.into(), listener.ports.last.into());
+            let ports = vec![PortInterval { first, last }];
+            let block = FirewallBlock {
+                ports,
+                ..self.empty_block(tool, &device, listener.protocol, closure)
             };
-            let problem = format!("{name} blocks the published port {listener}");
-            let blocked_ports = vec![listener.to_string()];
-            Some(Finding { blocked_ports, ..HostCheck::Firewall.note(problem, fix) })
+            let blocked = block.closed_parts(first..=last).pop()?;
+            let note = HostCheck::Firewall.note(blocked.problem(), blocked.fix);
+            Some(Finding { blocked_ports: vec![blocked.port], ..note })
         };
 
         let listeners = self.traffic.listeners.iter();
@@ -304,8 +322,32 @@ impl Diagnosis<'_> {
         published.filter_map(finding).take(MAX_PUBLISHED_PORTS).collect()
     }
 
+    /// Returns a block without addresses and ports, with the instruction that opens a published port.
+    pub(super) fn empty_block(
+        &self,
+        tool: Tool<'_>,
+        device: &str,
+        protocol: Protocol,
+        closure: Closure,
+    ) -> FirewallBlock {
+        let (range, iptables) = (PORT_PLACEHOLDER.to_owned(), IPTABLES_PORT_PLACEHOLDER.to_owned());
+        let open = self.open_command(tool, device, &[PortText { protocol, range, iptables }]);
+        // ufw appends a new rule, and firewalld puts its reject rules first.
+        let fix = match closure {
+            Closure::Default => format!("to open it, {open}"),
+            Closure::Denied => format!("to open it, delete the rule that denies it, and {open}"),
+        };
+        FirewallBlock {
+            firewall: tool.name(),
+            protocol: PortProtocol::from(protocol).into(),
+            denied: closure == Closure::Denied,
+            fix,
+            ..FirewallBlock::default()
+        }
+    }
+
     /// Returns the interface and the address at which the listener's IPv4 clients arrive.
-    fn arrival(&self, listener: &Listener) -> Option<Route> {
+    pub(super) fn arrival(&self, listener: &Listener) -> Option<Route> {
         let toward = if listener.is_for_peers() {
             *self.traffic.peers.first()?
         } else {
@@ -365,25 +407,23 @@ impl Diagnosis<'_> {
         devices.chain(sources).take(MAX_SOURCES).any(|probe| !rules.drops(chain, &probe))
     }
 
-    /// Returns the instruction that opens the listeners' ports with `tool`.
-    fn open_command(&self, tool: Tool<'_>, device: &str, listeners: &[&Listener]) -> String {
-        let per_listener = |format: &dyn Fn(&Listener) -> String| -> Vec<String> {
-            listeners.iter().map(|listener| format(listener)).collect()
+    /// Returns the instruction that opens `ports` with `tool`.
+    fn open_command(&self, tool: Tool<'_>, device: &str, ports: &[PortText]) -> String {
+        let per_port = |format: &dyn Fn(&PortText) -> String| -> Vec<String> {
+            ports.iter().map(format).collect()
         };
 
         match tool {
             Tool::Firewalld => {
                 let zone = self.zones.of_interface(device).map(|zone| format!("--zone={zone} "));
-                let ports = per_listener(&|listener| format!("--add-port={listener}")).join(" ");
-                firewall_cmd(&(zone.unwrap_or_default() + &ports))
+                let options =
+                    per_port(&|port| format!("--add-port={}/{}", port.range, port.protocol));
+                firewall_cmd(&(zone.unwrap_or_default() + &options.join(" ")))
             }
             // ufw has no notation for SCTP.
-            Tool::Ufw if listeners.iter().any(|listener| listener.protocol == Protocol::Sctp) => {
-                let rules = per_listener(&|Listener { protocol, ports, .. }| {
-                    format!(
-                        "-A ufw-before-input -p {protocol} --dport {} -j ACCEPT",
-                        ports.iptables()
-                    )
+            Tool::Ufw if ports.iter().any(|port| port.protocol == Protocol::Sctp) => {
+                let rules = per_port(&|PortText { protocol, iptables, .. }| {
+                    format!("-A ufw-before-input -p {protocol} --dport {iptables} -j ACCEPT")
                 });
                 format!(
                     "add \"{}\" to /etc/ufw/before.rules, and run `ufw reload`",
@@ -391,24 +431,19 @@ impl Diagnosis<'_> {
                 )
             }
             Tool::Ufw => {
-                let commands = per_listener(&|listener| {
-                    format!("ufw allow {}/{}", listener.ports.iptables(), listener.protocol)
-                });
+                let commands =
+                    per_port(&|port| format!("ufw allow {}/{}", port.iptables, port.protocol));
                 format!("run `{}`", commands.join(" && "))
             }
             Tool::Iptables(program) => {
-                let commands = per_listener(&|Listener { protocol, ports, .. }| {
-                    format!(
-                        "{program} -I INPUT -p {protocol} --dport {} -j ACCEPT",
-                        ports.iptables()
-                    )
+                let commands = per_port(&|PortText { protocol, iptables, .. }| {
+                    format!("{program} -I INPUT -p {protocol} --dport {iptables} -j ACCEPT")
                 });
                 format!("run `{}`, and add the same to the saved rules", commands.join(" && "))
             }
-            Tool::Nft(chain) => nft_fix(
-                chain,
-                per_listener(&|listener| format!("{} dport {}", listener.protocol, listener.ports)),
-            ),
+            Tool::Nft(chain) => {
+                nft_fix(chain, per_port(&|port| format!("{} dport {}", port.protocol, port.range)))
+            }
         }
     }
 }

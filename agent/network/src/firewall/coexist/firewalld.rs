@@ -155,7 +155,12 @@ fn is_opened(traffic: &Traffic, listener: &Listener) -> bool {
 /// Returns `traffic` without the ports that are left to the operator.
 pub(super) fn relevant(traffic: &Traffic) -> Traffic {
     let opened = traffic.listeners.iter().filter(|listener| is_opened(traffic, listener));
-    Traffic { listeners: opened.copied().collect(), published: Vec::new(), ..traffic.clone() }
+    Traffic {
+        listeners: opened.copied().collect(),
+        published: Vec::new(),
+        addresses: Vec::new(),
+        ..traffic.clone()
+    }
 }
 
 /// Reconciles the permanent configuration, so that a reload interrupts no traffic.

@@ -10,6 +10,7 @@
 mod iptables_copy;
 mod kept_ports;
 mod nft_copy;
+mod nft_kept;
 mod reload;
 #[cfg(test)]
 mod tests;
@@ -119,9 +120,9 @@ impl InputRules {
         }
     }
 
-    /// Returns the published ports to which the host's default policy does not apply.
-    pub(crate) fn kept_ports(&self) -> Vec<Listener> {
-        self.kept.published().to_vec()
+    /// Returns the ports to which the host's default policy does not apply.
+    pub(crate) fn kept(&self) -> &KeptPorts {
+        &self.kept
     }
 
     /// Applies the host's rules to the ports that `views` are about to forward. Ports that they no
@@ -133,7 +134,7 @@ impl InputRules {
         let may_lack_copy =
             !self.loaded.is_empty() && self.connection.foreign_generation() != self.generation;
         let mut has_new_rules = false;
-        if has_new_port || may_lack_copy || self.kept.is_adopting() {
+        if has_new_port || may_lack_copy || self.kept.is_adopting(desired) {
             has_new_rules = self.refresh_survey(Reload::Await).await == Refresh::Changed;
         }
 

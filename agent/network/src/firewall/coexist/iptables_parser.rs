@@ -3,8 +3,18 @@
 use super::ruleset::{Condition, Field, Rule, Ruleset, Verdict};
 
 /// Match modules that have no effect other than that of their options.
-const KNOWN_MODULES: [&str; 8] =
-    ["addrtype", "comment", "conntrack", "multiport", "sctp", "state", "tcp", "udp"];
+const KNOWN_MODULES: [&str; 10] = [
+    "addrtype",
+    "comment",
+    "conntrack",
+    "iprange",
+    "multiport",
+    "sctp",
+    "set",
+    "state",
+    "tcp",
+    "udp",
+];
 
 pub(super) fn parse(listing: &str) -> Ruleset {
     let mut ruleset = Ruleset::default();
@@ -52,6 +62,14 @@ fn rule(words: &[&str]) -> Option<Rule> {
             "--dst-type" if value == "LOCAL" && !is_negated => continue,
             // This is `--syn`, which the first packet of a connection always matches.
             "--tcp-flags" if !is_negated && words.next_if_eq(&"SYN").is_some() => continue,
+            "--tcp-flags" | "--rt-type" => (Field::Anomaly, String::new()),
+            "-f" if !is_negated => (Field::Anomaly, String::new()),
+            "--dst-type" if is_negated == (value == "LOCAL") => (Field::Anomaly, String::new()),
+            // The members of a set or a range are unknown, but the rule names sources.
+            "--match-set" if words.next_if(|flags| flags.starts_with("src")).is_some() => {
+                (Field::Source, format!("@{value}"))
+            }
+            "--src-range" => (Field::Source, value.to_owned()),
             "-i" => (Field::InputDevice, value.replace('+', "*")),
             "-o" => (Field::OutputDevice, value.replace('+', "*")),
             "-s" => (Field::Source, value.to_owned()),

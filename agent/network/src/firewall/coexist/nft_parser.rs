@@ -4,6 +4,9 @@ use serde_json::Value;
 
 use super::ruleset::{Condition, Field, Rule, Ruleset, Verdict};
 
+/// Maximum size of a verdict map that is evaluated. Each element becomes a rule.
+const MAX_MAP_ELEMENTS: usize = 1024;
+
 /// A chain that is attached to a netfilter hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct BaseChain {
@@ -54,20 +57,34 @@ pub(super) fn parse(listing: &str) -> Ruleset {
     ruleset
 }
 
-/// Returns the names of the sets of ports in a table's listing.
-pub(super) fn port_sets(listing: &str) -> Vec<String> {
+/// Returns the kind and the name of each set of ports and each verdict map in a table's listing.
+pub(super) fn inlined_objects(listing: &str) -> Vec<(&'static str, String)> {
     let listing: Value = serde_json::from_str(listing).unwrap_or_default();
-    let sets = items(&listing["nftables"]).iter().map(|item| &item["set"]);
-    let sets = sets.filter(|set| set["type"] == "inet_service");
-    sets.filter_map(|set| Some(set["name"].as_str()?.to_owned())).collect()
+    let object = |item: &Value| {
+        let kind = if item["set"]["type"] == "inet_service" {
+            "set"
+        } else if item["map"]["map"] == "verdict" {
+            "map"
+        } else {
+            return None;
+        };
+        Some((kind, item[kind]["name"].as_str()?.to_owned()))
+    };
+    items(&listing["nftables"]).iter().filter_map(object).collect()
 }
 
-/// Replaces the references to a named set in a table's listing with the set's elements.
-pub(super) fn inline_set(listing: &str, set_listing: &str) -> Option<String> {
-    let set_listing: Value = serde_json::from_str(set_listing).ok()?;
-    let set = items(&set_listing["nftables"]).iter().find_map(|item| item.get("set"))?;
-    let elements = set.get("elem").map_or_else(|| "[]".to_owned(), Value::to_string);
-    let reference = format!("\"@{}\"", set["name"].as_str()?);
+/// Replaces the references to a named set or map in a table's listing with its elements. Returns
+/// `None` if they are unknown or too many.
+pub(super) fn inline(listing: &str, object_listing: &str) -> Option<String> {
+    let object_listing: Value = serde_json::from_str(object_listing).ok()?;
+    let mut objects = items(&object_listing["nftables"]).iter();
+    let object = objects.find_map(|item| item.get("set").or(item.get("map")))?;
+    if object.get("map").is_some() && items(&object["elem"]).len() > MAX_MAP_ELEMENTS {
+        return None;
+    }
+
+    let elements = object.get("elem").map_or_else(|| "[]".to_owned(), Value::to_string);
+    let reference = format!("\"@{}\"", object["name"].as_str()?);
     Some(listing.replace(&reference, &format!("{{\"set\": {elements}}}")))
 }
 
@@ -86,10 +103,11 @@ fn rules(statements: &[Value]) -> Vec<Rule> {
         } else if let Some(map) = statement.get("vmap") {
             let rule = |element: &Value| Rule {
                 conditions: [conditions.clone(), compare(&map["key"], "==", &element[0])].concat(),
-                // The elements of a named map are not listed.
-                verdict: verdict(&element[1]).unwrap_or(Verdict::Accept),
+                verdict: verdict(&element[1]).unwrap_or(Verdict::Unknown),
             };
-            return items(&map["data"]).iter().map(rule).collect();
+            let mut elements = Vec::from_iter(items(&map["data"]));
+            elements.sort_by_key(|element| element[0] == "*");
+            return elements.into_iter().map(rule).collect();
         } else if let Some(test) = statement.get("match") {
             let operator = test["op"].as_str().unwrap_or_default();
             conditions.extend(compare(&test["left"], operator, &test["right"]));
@@ -108,6 +126,8 @@ fn verdict(statement: &Value) -> Option<Verdict> {
         "accept" | "queue" | "synproxy" => Some(Verdict::Accept),
         "drop" | "reject" => Some(Verdict::Drop),
         "return" => Some(Verdict::Return),
+        // This acts like a jump to an empty chain.
+        "continue" => Some(Verdict::Jump(String::new())),
         "jump" => target().map(Verdict::Jump),
         "goto" => target().map(Verdict::Goto),
         _ => None,
@@ -119,9 +139,18 @@ fn compare(left: &Value, operator: &str, right: &Value) -> Vec<Condition> {
     // The first packet of a TCP connection always matches `tcp flags syn`, with or without a mask.
     let unmasked = &left.get("&").map_or(left, |operands| &operands[0])["payload"];
     let is_tcp_flags = unmasked["protocol"] == "tcp" && unmasked["field"] == "flags";
+    let tcp =
+        Condition { field: Field::Protocol, values: vec!["tcp".to_owned()], is_negated: false };
     if is_tcp_flags && matches!(operator, "==" | "in") && right.as_str() == Some("syn") {
-        let values = vec!["tcp".to_owned()];
-        return vec![Condition { field: Field::Protocol, values, is_negated: false }];
+        return vec![tcp];
+    }
+
+    let is_fragment = unmasked["field"] == "frag-off" || left.get("exthdr").is_some();
+    let anomaly = Condition { field: Field::Anomaly, ..Condition::default() };
+    if is_tcp_flags {
+        return vec![tcp, anomaly];
+    } else if is_fragment {
+        return vec![anomaly];
     }
 
     let header = left["payload"]["protocol"].as_str().unwrap_or_default();
@@ -140,6 +169,9 @@ fn compare(left: &Value, operator: &str, right: &Value) -> Vec<Condition> {
     };
 
     let values: Option<Vec<String>> = items(right).iter().map(text).collect();
+    // The members of a named set are unknown, but the rule names sources.
+    let source_set = right.as_str().filter(|_| field == Field::Source);
+    let values = values.or_else(|| Some(vec![source_set?.to_owned()]));
     let values = values.filter(|_| matches!(operator, "==" | "in" | "!="));
     let stated = values.map(|values| Condition { field, values, is_negated: operator == "!=" });
 

@@ -1,18 +1,22 @@
 //! Evaluates another firewall's rules for the first packet of a connection.
 //!
-//! Only common matches are understood. Any other match counts in the packet's favor, so a packet is
-//! reported as dropped only if that is certain.
+//! Only common matches are understood. A packet is reported as dropped only if that is certain, so
+//! any other match counts in its favor. The opposite holds for [`Ruleset::drops_by_default`], which
+//! decides whether an upgrade must keep a port open.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 
 use crate::model::desired::Protocol;
 use crate::model::firewall::Family;
+use crate::model::port_range::PortRange;
 
 /// Prefix of the iptables chains of every instance of the engine.
 pub(super) const ENGINE_PREFIX: &str = "SHOAL";
+/// An address from RFC 5737 that stands for a client on the Internet. No set of addresses has it.
+pub(super) const EXTERNAL_CLIENT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 213);
 
 /// The chains of one table, by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,6 +41,24 @@ pub(super) enum Verdict {
     Return,
     Jump(String),
     Goto(String),
+    /// The verdict of a map whose elements are not listed.
+    Unknown,
+}
+
+/// The reason why a port is closed to all clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Closure {
+    /// No rule allows it.
+    Default,
+    /// A rule denies it by number.
+    Denied,
+}
+
+/// The possible results of a chain, other than an accept or an explicit denial.
+#[derive(Debug, Clone, Copy, Default)]
+struct Risk {
+    may_drop: bool,
+    may_return: bool,
 }
 
 /// A comparison of a field with alternative values, in the notation of nftables.
@@ -60,6 +82,8 @@ pub(super) enum Field {
     State,
     /// Whether the route to the source uses the input device.
     ReversePath,
+    /// A property that the first packet of an ordinary connection lacks, such as unusual TCP flags.
+    Anomaly,
     #[default]
     Unknown,
 }
@@ -116,50 +140,97 @@ impl Ruleset {
         self.traverse(chain, &packet, needs_port) == Outcome::Accepted
     }
 
-    /// Returns whether the base chain may drop the packet through its policy, or through a rule that
-    /// names neither the port nor the source. Rules with unknown matches are skipped.
-    pub(super) fn drops_by_default(&self, chain: &str, packet: &Packet<'_>) -> bool {
-        let has_drop_policy = || self.0.get(chain).is_some_and(|chain| chain.has_drop_policy);
-        let is_explicit = false;
-        self.find_default_drop(chain, packet, is_explicit).unwrap_or_else(has_drop_policy)
+    /// Returns why the base chain closes the packet's port to all clients, if it does. A port that
+    /// the operator has restricted to certain clients is not closed.
+    pub(super) fn closure(&self, chain: &str, packet: &Packet<'_>) -> Option<Closure> {
+        if !self.drops(chain, packet) || self.opens_port(chain, packet) {
+            return None;
+        }
+        Some(if self.drops_by_default(chain, packet) { Closure::Default } else { Closure::Denied })
     }
 
-    /// Traverses a chain for [`Self::drops_by_default`]. Returns `None` if the packet may return.
-    fn find_default_drop(
-        &self,
-        chain: &str,
-        packet: &Packet<'_>,
-        is_explicit: bool,
-    ) -> Option<bool> {
+    /// Returns whether the base chain may drop the packet through its policy, or through a rule that
+    /// names neither the port nor the source. A rule with unknown matches may or may not apply.
+    pub(super) fn drops_by_default(&self, chain: &str, packet: &Packet<'_>) -> bool {
+        let has_drop_policy = self.0.get(chain).is_some_and(|chain| chain.has_drop_policy);
+        let is_explicit = false;
+        let risk = self.default_risk(chain, packet, is_explicit);
+        risk.may_drop || (risk.may_return && has_drop_policy)
+    }
+
+    /// Traverses a chain for [`Self::drops_by_default`].
+    fn default_risk(&self, chain: &str, packet: &Packet<'_>, is_explicit: bool) -> Risk {
+        let mut risk = Risk::default();
         let rules = self.operator_rules(chain);
         for (index, rule) in rules.iter().enumerate() {
-            let is_skipped = |condition: &Condition| {
-                condition.field == Field::Unknown || condition.matches(packet) == Some(false)
+            let cannot_match = |condition: &Condition| {
+                matches!(condition.field, Field::Anomaly | Field::ReversePath)
+                    || condition.matches(packet) == Some(false)
             };
-            if rule.conditions.iter().any(is_skipped) {
+            if rule.conditions.iter().any(cannot_match) {
                 continue;
             }
-            let is_certain = rule.conditions.iter().all(|test| test.matches(packet).is_some());
             let is_zone_default = is_zone_dispatch(chain)
                 && !rules[..index].last().is_some_and(Rule::enters_blocklist);
             let is_explicit = is_explicit || rule.names(Field::Port) || rule.enters_blocklist();
+            let is_for_any_source = is_zone_default || !rule.names(Field::Source);
 
-            let result = match &rule.verdict {
-                Verdict::Accept => Some(false),
-                Verdict::Drop => {
-                    Some(!is_explicit && (is_zone_default || !rule.names(Field::Source)))
-                }
-                Verdict::Return => None,
+            let mut continues = false;
+            match &rule.verdict {
+                Verdict::Accept => {}
+                Verdict::Drop => risk.may_drop |= !is_explicit && is_for_any_source,
+                Verdict::Unknown => risk.may_drop |= !is_explicit,
+                Verdict::Return => risk.may_return |= is_for_any_source,
                 Verdict::Jump(target) | Verdict::Goto(target) => {
-                    self.find_default_drop(target, packet, is_explicit && !is_policy_chain(target))
+                    let is_explicit = is_explicit && !is_policy_chain(target);
+                    let inner = self.default_risk(target, packet, is_explicit);
+                    let is_jump = matches!(rule.verdict, Verdict::Jump(_));
+                    risk.may_drop |= inner.may_drop;
+                    risk.may_return |= inner.may_return && !is_jump && is_for_any_source;
+                    continues = inner.may_return && is_jump;
                 }
-            };
-            let continues = result.is_none() && matches!(rule.verdict, Verdict::Jump(_));
-            if result == Some(true) || (is_certain && !continues) {
-                return result;
+            }
+
+            if !continues && rule.conditions.iter().all(|test| test.matches(packet).is_some()) {
+                // A certain return counts even if the rule names the packet's source.
+                risk.may_return |= rule.verdict == Verdict::Return;
+                return risk;
             }
         }
-        None
+        Risk { may_return: true, ..risk }
+    }
+
+    /// Returns the rules without those that deny other clients, of which a blocklist has thousands.
+    pub(super) fn for_client(&self, source: IpAddr) -> Self {
+        let packet = Packet { source: Some(source), ..Packet::ANY };
+        let is_for_others = |condition: &Condition| {
+            condition.field == Field::Source && condition.matches(&packet) == Some(false)
+        };
+        let is_relevant = |rule: &&Rule| {
+            rule.verdict != Verdict::Drop || !rule.conditions.iter().any(is_for_others)
+        };
+        let narrow = |chain: &Chain| Chain {
+            has_drop_policy: chain.has_drop_policy,
+            rules: chain.rules.iter().filter(is_relevant).cloned().collect(),
+        };
+        Self(self.0.iter().map(|(name, chain)| (name.clone(), narrow(chain))).collect())
+    }
+
+    /// Divides all ports into ascending intervals, in none of which a rule tells two ports apart.
+    pub(super) fn port_intervals(&self) -> Vec<PortRange> {
+        let rules = self.0.values().flat_map(|chain| &chain.rules);
+        let conditions = rules.flat_map(|rule| &rule.conditions);
+        let on_ports = conditions.filter(|condition| condition.field == Field::Port);
+        let named =
+            on_ports.flat_map(|condition| &condition.values).filter_map(|value| port_range(value));
+
+        let mut starts = BTreeSet::from([1]);
+        for range in named {
+            starts.insert(range.first.max(1));
+            starts.extend(range.last.checked_add(1));
+        }
+        let ends = starts.iter().skip(1).map(|next| next - 1).chain([u16::MAX]);
+        starts.iter().zip(ends).map(|(&first, last)| PortRange { first, last }).collect()
     }
 
     /// Counts the rules in `chain` and its targets that name the packet's port and accept it.
@@ -170,7 +241,7 @@ impl Ruleset {
         let count = |rule: &Rule| match &rule.verdict {
             Verdict::Accept => usize::from(rule.names(Field::Port)),
             Verdict::Jump(target) | Verdict::Goto(target) => self.count_port_rules(target, packet),
-            Verdict::Drop | Verdict::Return => 0,
+            Verdict::Drop | Verdict::Return | Verdict::Unknown => 0,
         };
         self.operator_rules(chain).iter().filter(may_match).map(count).sum()
     }
@@ -232,8 +303,8 @@ impl Ruleset {
                 needs_port && conditions.iter().all(|condition| condition.field != Field::Port);
 
             best = best.max(match verdict {
-                Verdict::Accept if needs_port => continue,
-                Verdict::Accept => Outcome::Accepted,
+                Verdict::Accept | Verdict::Unknown if needs_port => continue,
+                Verdict::Accept | Verdict::Unknown => Outcome::Accepted,
                 Verdict::Drop => Outcome::Dropped,
                 Verdict::Return => Outcome::Returned,
                 Verdict::Goto(target) => self.traverse(target, packet, needs_port),
@@ -262,8 +333,16 @@ impl Rule {
 
     /// Returns whether the rule applies only to the values of `field` that it lists.
     fn names(&self, field: Field) -> bool {
-        self.conditions.iter().any(|condition| condition.field == field && !condition.is_negated)
+        self.conditions.iter().any(|condition| {
+            let is_bounded = !condition.values.iter().any(|value| is_wildcard(value));
+            condition.field == field && !condition.is_negated && is_bounded
+        })
     }
+}
+
+/// Returns whether a value in a match or in a map stands for every address or port.
+pub(super) fn is_wildcard(value: &str) -> bool {
+    matches!(value, "*" | "0.0.0.0/0" | "::/0" | "0-65535" | "1-65535" | "0:65535" | "1:65535")
 }
 
 /// Returns whether the chain stands for ufw's default policy. ufw sends the ports of SMB and DHCP
@@ -290,7 +369,8 @@ impl Condition {
         for value in &self.values {
             is_found |= self.field.matches(value, packet)?;
         }
-        (self.field != Field::Unknown).then_some(is_found != self.is_negated)
+        (!matches!(self.field, Field::Anomaly | Field::Unknown))
+            .then_some(is_found != self.is_negated)
     }
 }
 
@@ -301,12 +381,15 @@ impl Field {
         };
 
         Some(match self {
+            // The catch-all element of a map. It follows the others.
+            _ if value == "*" => true,
             Self::Family => match packet.family {
                 Family::V4 => value == "ipv4",
                 Family::V6 => value != "ipv4",
             },
             Self::InputDevice => is_device(packet.input_device?),
             Self::OutputDevice => is_device(packet.output_device?),
+            Self::Source if value.starts_with('@') && packet.source? == EXTERNAL_CLIENT => false,
             Self::Source => subnet(value)?.contains(&packet.source?),
             Self::Destination => subnet(value)?.contains(&packet.destination?),
             // Protocols are listed by number on a host without /etc/protocols.
@@ -315,12 +398,9 @@ impl Field {
                 Protocol::Udp => matches!(value, "udp" | "17"),
                 Protocol::Sctp => matches!(value, "sctp" | "132"),
             },
-            Self::Port => {
-                let (first, last) = value.split_once('-').unwrap_or((value, value));
-                (first.parse::<u16>().ok()?..=last.parse().ok()?).contains(&packet.port?)
-            }
+            Self::Port => port_range(value)?.overlaps(packet.port?.into()),
             Self::State => packet.states.contains(&value),
-            Self::ReversePath | Self::Unknown => return None,
+            Self::ReversePath | Self::Anomaly | Self::Unknown => return None,
         })
     }
 }
@@ -328,4 +408,10 @@ impl Field {
 /// Parses a subnet or a single address.
 pub(super) fn subnet(value: &str) -> Option<IpNet> {
     value.parse::<IpNet>().or_else(|_| value.parse::<IpAddr>().map(IpNet::from)).ok()
+}
+
+/// Parses a port, or a range such as `8000-8010`.
+fn port_range(value: &str) -> Option<PortRange> {
+    let (first, last) = value.split_once('-').unwrap_or((value, value));
+    Some(PortRange { first: first.parse().ok()?, last: last.parse().ok()? })
 }

@@ -75,9 +75,10 @@ impl Survey {
         }
         for ((family, table), chains) in tables {
             let mut listing = nft::list_table(&family, &table).await.unwrap_or_default();
-            for set in nft_parser::port_sets(&listing) {
-                let elements = nft::list_set(&family, &table, &set).await.unwrap_or_default();
-                listing = nft_parser::inline_set(&listing, &elements).unwrap_or(listing);
+            for (kind, name) in nft_parser::inlined_objects(&listing) {
+                let elements = nft::list_elements(kind, &family, &table, &name).await;
+                listing =
+                    nft_parser::inline(&listing, &elements.unwrap_or_default()).unwrap_or(listing);
             }
             survey.nftables.push(NftTable { chains, rules: nft_parser::parse(&listing) });
         }

@@ -1,6 +1,7 @@
 //! Tests the diagnosis of other firewalls and the changes to firewalld.
 
 use serde_json::{Value, json};
+use shoal_proto::v1::{HostFirewall, PortSpec};
 
 use super::survey::{FilterTable, NftTable, Variant, translates_addresses};
 use super::*;
@@ -84,6 +85,7 @@ fn closed_published_port_is_reported_with_a_fix_that_opens_it() {
     for (traffic, rule, expected) in [
         (&new, "", Some("to open it, run `ufw allow 5432/tcp`")),
         (&new, "-s 192.0.2.2 -j ACCEPT", Some("to open it, run `ufw allow 5432/tcp`")),
+        (&new, "-m set --match-set nodes src -j ACCEPT", Some("to open it, run")),
         (&new, deny, Some("to open it, delete the rule that denies it, and run")),
         (&new, allow, None),
         (&kept, "", Some("to keep it open, run `ufw allow 5432/tcp`")),
@@ -98,6 +100,38 @@ fn closed_published_port_is_reported_with_a_fix_that_opens_it() {
             }
             (found, _) => panic!("{rule}: expected {expected:?}, found {found:?}"),
         }
+    }
+}
+
+#[test]
+fn ports_are_judged_before_they_are_published() {
+    let survey = ufw("-p tcp --dport 8000:8010 -j ACCEPT
+-A user -p tcp --dport 5432 -j DROP
+-A user -s 10.0.0.7 -p tcp --dport 6379 -j ACCEPT
+-A user -s 198.51.100.7 -j DROP
+-A user -d 100.64.0.1 -j ACCEPT");
+    let traffic = Traffic { addresses: vec![[100, 64, 0, 1].into()], ..Traffic::default() };
+    let route_to = |address| Some(("eth0".to_owned(), address));
+    let (names, zones) = (&InstanceNames::new(""), &Zones::default());
+    let mut blocks = Blocks::default();
+    blocks.update(&Diagnosis { names, traffic: &traffic, zones, route_to }, &survey);
+    let firewall = HostFirewall { blocks: blocks.get().to_vec(), ..HostFirewall::default() };
+
+    let denied = "to open it, delete the rule that denies it, and run `ufw allow 5432/tcp`";
+    for (published_port, extra_ports, host_ip, expected) in [
+        (65535, 0, "", "to open it, run `ufw allow 65535/tcp`"),
+        (8005, 7, "", "to open it, run `ufw allow 8011:8012/tcp`"),
+        (8000, 10, "", ""),
+        (5432, 0, "", denied),
+        (6379, 0, "", ""),
+        (9000, 0, "100.64.0.1", ""),
+        (5432, 0, "100.64.0.1", denied),
+    ] {
+        let host_ip = host_ip.to_owned();
+        let port = PortSpec { published_port, extra_ports, host_ip, ..PortSpec::default() };
+        let fixes: String =
+            firewall.blocked("", &port).into_iter().map(|found| found.fix).collect();
+        assert_eq!(fixes, expected, "{port:?}");
     }
 }
 

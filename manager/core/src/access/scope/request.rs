@@ -44,6 +44,10 @@ impl StackScope<'_> {
                 let request = v1::ListTasksRequest::decode(encoded)?;
                 self.check_selection(&request.stack, &request.service)?;
             }
+            "ListClosedPorts" => {
+                let request = v1::ListClosedPortsRequest::decode(encoded)?;
+                self.check_selection(&request.stack, &request.service)?;
+            }
             "Watch" => {
                 let request = v1::WatchRequest::decode(encoded)?;
                 self.check_selection(&request.stack, &request.service)?;

@@ -42,6 +42,9 @@ impl StackScope<'_> {
             "ListGitSources" => edit(message, |list: &mut v1::ListGitSourcesResponse| {
                 list.sources.retain(|source| self.has_stack(&source.stack));
             }),
+            "ListClosedPorts" => edit(message, |list: &mut v1::ListClosedPortsResponse| {
+                list.ports.retain(|port| self.has_stack(&port.stack));
+            }),
             "ListImageUpdates" => edit(message, |list: &mut v1::ListImageUpdatesResponse| {
                 list.updates.retain(|update| self.has_stack(&update.stack));
             }),

@@ -8,7 +8,7 @@ use shoal_findings::{Finding, HostCheck};
 use super::{Ports, Scope, TableCopy, destination, ignored_rule};
 use crate::firewall::coexist::iptables_parser::words;
 use crate::firewall::coexist::ruleset::{
-    ENGINE_PREFIX, is_blocklist_zone, is_policy_chain, is_zone_dispatch,
+    ENGINE_PREFIX, is_blocklist_zone, is_policy_chain, is_wildcard, is_zone_dispatch,
 };
 use crate::firewall::coexist::survey::Variant;
 use crate::firewall::iptables::Chains;
@@ -46,11 +46,24 @@ impl<'a> Rule<'a> {
         Some(Self { line, chain, matches, action, target, target_options })
     }
 
-    /// Returns whether the rule has one of `options` without negation.
-    fn has_match(&self, options: &[&str]) -> bool {
+    /// Returns the words after each of `options` that the rule has without negation.
+    fn arguments(&self, options: &[&str]) -> impl Iterator<Item = &[&'a str]> {
         let is_negated = |index: usize| index > 0 && self.matches[index - 1] == "!";
-        let mut words = self.matches.iter().enumerate();
-        words.any(|(index, word)| options.contains(word) && !is_negated(index))
+        let indexes = 0..self.matches.len();
+        let found = indexes
+            .filter(move |&index| options.contains(&self.matches[index]) && !is_negated(index));
+        found.map(|index| &self.matches[index + 1..])
+    }
+
+    /// Returns whether the rule applies only to the values that it lists for one of `options`.
+    fn names(&self, options: &[&str]) -> bool {
+        self.arguments(options).any(|words| words.first().is_some_and(|value| !is_wildcard(value)))
+    }
+
+    fn names_source(&self) -> bool {
+        let has_sources =
+            |words: &[&str]| words.get(1).is_some_and(|flags| flags.starts_with("src"));
+        self.names(&["-s", "--src-range"]) || self.arguments(&["--match-set"]).any(has_sources)
     }
 
     fn needs_socket(&self) -> bool {
@@ -108,10 +121,9 @@ impl<'a> InputChains<'a> {
 
     /// Returns the line that copies a supported rule, or `None` if it is outside of `scope`.
     fn copy_rule(&self, rule: &Rule<'_>, scope: Scope) -> Option<String> {
-        let names_port = rule.has_match(&["--dport", "--dports"]) && !is_policy_chain(rule.target);
+        let names_port = rule.names(&["--dport", "--dports"]) && !is_policy_chain(rule.target);
         let is_zone_default = is_zone_dispatch(rule.chain) && rule.target == "REJECT";
-        let names_source =
-            rule.has_match(&["-s", "--src-range", "--match-set"]) && !is_zone_default;
+        let names_source = rule.names_source() && !is_zone_default;
         let is_explicit = names_port || (names_source && is_blocklist_zone(rule.target));
         let target_scope = if is_explicit { Scope::All } else { scope };
 

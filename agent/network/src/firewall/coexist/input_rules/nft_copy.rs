@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_findings::HostCheck;
 
+use super::nft_kept::{self, KEPT, Naming};
 use super::{Ports, Scope, TableCopy, destination, ignored_rule};
 use crate::firewall::coexist::iptables_parser::words;
-use crate::firewall::coexist::ruleset::{is_blocklist_zone, is_zone_dispatch};
 use crate::model::name::InstanceNames;
 
 /// Keywords that need a local socket or another hook. `xt` stands for an iptables extension, which
@@ -16,8 +16,6 @@ const UNSUPPORTED: [&str; 7] = ["cgroup", "flow", "skgid", "skuid", "socket", "s
 /// between the hooks of mangle (-150) and DNAT (-100).
 const BASE_PRIORITY: i32 = -125;
 const MAX_PRIORITY_OFFSET: i32 = 24;
-/// Suffix of the chains for [`Scope::Kept`].
-const KEPT: &str = ".kept";
 
 /// A chain, set, map or stateful object.
 struct Object<'a> {
@@ -56,11 +54,16 @@ pub(super) fn copy(names: &InstanceNames, listing: &str, ports: &Ports) -> Table
     let source = format!("the nftables table {family} {table}");
     let filled_sets = sets_filled_by_packets(&objects);
     let has_kept = selectors.iter().any(|(scope, _)| *scope == Scope::Kept);
+    let kept_maps = if has_kept { verdict_maps(&used) } else { BTreeMap::new() };
     let mut copy = TableCopy::default();
     let mut body = String::new();
     for object in used {
         if !object.is_chain() {
             body += &block(object.header, &object.lines);
+            for naming in kept_maps.get(object.name).into_iter().flatten() {
+                let header = format!("map {}{} {{", object.name, naming.map_suffix());
+                body += &block(&header, &nft_kept::map(&object.lines, *naming));
+            }
             continue;
         }
 
@@ -77,7 +80,7 @@ pub(super) fn copy(names: &InstanceNames, listing: &str, ports: &Ports) -> Table
         body += &block(object.header, &rules);
         if has_kept {
             let rules =
-                Vec::from_iter(rules.iter().filter_map(|rule| for_kept_ports(object.name, rule)));
+                Vec::from_iter(rules.iter().filter_map(|rule| nft_kept::rule(object.name, rule)));
             body += &block(&format!("chain {}{KEPT} {{", object.name), &rules);
         }
         if let Some(hook) = &object.hook {
@@ -192,35 +195,18 @@ fn looks_up(rule: &str, sets: &BTreeSet<&str>) -> bool {
     words(rule).windows(2).any(|pair| !is_set_update(pair[0]) && sets.contains(pair[1]))
 }
 
-/// Returns a rule of `chain` for [`Scope::Kept`], or `None` if it has no equivalent.
-fn for_kept_ports(chain: &str, rule: &str) -> Option<String> {
-    let words = words(rule);
-    if words.windows(2).any(|pair| pair[0] == "dport" && pair[1] != "!=") {
-        return Some(rule.to_owned());
-    }
-    let is_unbounded = |word: &&str| matches!(*word, "!=" | "0.0.0.0/0" | "::/0");
-    let names_source = words.contains(&"saddr") && !words.iter().any(is_unbounded);
-    if names_source && words.last().is_some_and(|target| is_blocklist_zone(target)) {
-        return Some(rule.to_owned());
-    }
-
-    let mut result = Vec::new();
-    let mut previous = "";
-    for word in words {
-        let (bare, comma) = word.strip_suffix(',').map_or((word, ""), |bare| (bare, ","));
-        match (previous, bare) {
-            ("jump" | "goto", target) if target != "{" => {
-                result.push(format!("{target}{KEPT}{comma}"))
+/// Returns the named verdict maps that rules look up, each with what those rules name.
+fn verdict_maps<'a>(objects: &[&Object<'a>]) -> BTreeMap<&'a str, BTreeSet<Naming>> {
+    let mut maps: BTreeMap<&str, BTreeSet<Naming>> = BTreeMap::new();
+    for rule in objects.iter().filter(|object| object.is_chain()).flat_map(|chain| &chain.lines) {
+        let words = words(rule);
+        for pair in words.windows(2).filter(|pair| pair[0] == "vmap") {
+            if let Some(name) = pair[1].strip_prefix('@') {
+                maps.entry(name).or_default().insert(Naming::of(&words));
             }
-            (_, "drop") if !names_source => result.push(format!("continue{comma}")),
-            (_, "reject") if !names_source || is_zone_dispatch(chain) => return None,
-            // The verdicts of a named map lead to the chains with all rules.
-            ("vmap", map) if map.starts_with('@') && !names_source => return None,
-            _ => result.push(word.to_owned()),
         }
-        previous = word;
     }
-    Some(result.join(" "))
+    maps
 }
 
 /// Returns the matches for the ports that a table of `family` can see.

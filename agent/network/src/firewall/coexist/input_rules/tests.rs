@@ -55,7 +55,16 @@ fn kept_ports_obey_only_nftables_rules_that_name_a_port_or_a_source() {
         ("ip saddr @banned goto filter_IN_drop", "ip saddr @banned goto filter_IN_drop"),
         ("tcp dport != 22 drop", "tcp dport != 22 continue"),
         ("iif vmap { 2 : goto zone, 3 : drop }", "iif vmap { 2 : goto zone.kept, 3 : continue }"),
-        ("iifname vmap @zones", "}"),
+        ("iifname vmap @zones", "iifname vmap @zones.kept"),
+        ("tcp dport vmap @ports", "tcp dport vmap @ports.kept.port"),
+        ("tcp dport vmap { 1 : drop, * : drop }", "tcp dport vmap { 1 : drop, * : continue }"),
+        (
+            "ip saddr vmap { 0.0.0.0/0 : drop, 192.0.2.7 : drop }",
+            "ip saddr vmap { 0.0.0.0/0 : continue, 192.0.2.7 : drop }",
+        ),
+        ("tcp dport . ip saddr != @open drop", "tcp dport . ip saddr != @open continue"),
+        ("tcp dport . ip saddr @closed drop", "tcp dport . ip saddr @closed drop"),
+        ("tcp dport 1-65535 drop", "tcp dport 1-65535 continue"),
         ("reject with icmpx admin-prohibited", "}"),
     ] {
         let text = nft("drop", rule, Scope::Kept).text;
@@ -81,6 +90,10 @@ fn kept_ports_obey_only_iptables_rules_that_name_a_port_or_a_source() {
         (r#"-j LOG --log-prefix "a -j  b""#, Some(r#"-j LOG --log-prefix "a -j  b""#)),
         ("-p tcp --dport 22 -m recent --set", Some("-p tcp --dport 22 -m recent --set")),
         ("! -s 10.0.0.0/8 -j DROP", None),
+        ("-m set --match-set banned src -j DROP", Some("-m set --match-set banned src -j DROP")),
+        ("-m set ! --match-set friends src -j DROP", None),
+        ("-m set --match-set addresses dst -j DROP", None),
+        ("-m geoip ! --source-country DE -j DROP", None),
         ("-p tcp ! --dport 22 -j DROP", None),
     ] {
         let text = iptables("DROP", rule, Scope::Kept).text;
@@ -131,6 +144,29 @@ fn rule_against_all_syn_packets_is_a_default() {
         let listing = serde_json::json!({"nftables": [{"rule": rule}]});
         let rules = nft_parser::parse(&listing.to_string());
         assert_eq!(rules.drops_by_default("input", &packet), is_default, "{left} {operator}");
+    }
+}
+
+#[test]
+fn unreadable_rule_that_may_drop_any_client_is_a_default() {
+    let packet = Packet { port: Some(5432), ..Packet::ANY };
+    let allow = "-A INPUT -p tcp --dport 5432 -j ACCEPT";
+    let geoip = "-m geoip ! --source-country DE";
+    for (listing, is_default) in [
+        (format!("-A INPUT {geoip} -j DROP\n{allow}"), true),
+        (format!("{allow}\n-A INPUT {geoip} -j DROP"), false),
+        (format!("-A INPUT -p tcp --dport 5432 {geoip} -j DROP"), false),
+        (format!(":INPUT DROP [0:0]\n-A INPUT {geoip} -j RETURN\n{allow}"), true),
+        (format!("-A INPUT {geoip} -j foreign\n-A foreign -j REJECT"), true),
+        (format!("-A INPUT {geoip} -j LOG"), false),
+        ("-A INPUT -m set ! --match-set friends src -j DROP".to_owned(), true),
+        ("-A INPUT -m set --match-set addresses dst -j DROP".to_owned(), true),
+        ("-A INPUT -m set --match-set banned src -j DROP".to_owned(), false),
+        ("-A INPUT -m rt --rt-type 0 -j DROP".to_owned(), false),
+        ("-A INPUT -m addrtype --dst-type BROADCAST -j DROP".to_owned(), false),
+    ] {
+        let rules = iptables_parser::parse(&listing);
+        assert_eq!(rules.drops_by_default("INPUT", &packet), is_default, "{listing}");
     }
 }
 

@@ -118,6 +118,7 @@ fn publishing(ports: Vec<PublishedPort>) -> Desired {
         block_cloud_metadata: false,
         outbound: Default::default(),
         allocated: Default::default(),
+        ..Desired::default()
     }
 }
 
@@ -191,6 +192,7 @@ fn generates_rules_for_one_network() {
         block_cloud_metadata: false,
         outbound: Default::default(),
         allocated: Default::default(),
+        ..Desired::default()
     };
     assert_rules(&desired, "one_network.nft");
 }
@@ -221,6 +223,7 @@ fn dual_stack_network_adds_ipv6_table() {
         block_cloud_metadata: false,
         outbound: Default::default(),
         allocated: Default::default(),
+        ..Desired::default()
     };
     assert_script(&rules_of("", &desired, &marks).script(), "dual_stack.nft");
     let alone = rules_of("", &desired.without_ipv6(), &marks).script();
@@ -240,6 +243,7 @@ fn isolates_networks() {
         block_cloud_metadata: false,
         outbound: Default::default(),
         allocated: Default::default(),
+        ..Desired::default()
     };
     assert_rules(&desired, "two_networks.nft");
 }
@@ -361,6 +365,7 @@ fn published_ports_prefer_local_endpoints() {
         block_cloud_metadata: false,
         outbound: Default::default(),
         allocated: Default::default(),
+        ..Desired::default()
     };
     assert_rules(&desired, "published_ports.nft");
 }
@@ -381,6 +386,7 @@ fn routes_replies_through_forwarding_node() {
         block_cloud_metadata: false,
         outbound: Default::default(),
         allocated: Default::default(),
+        ..Desired::default()
     };
     assert_script(&rules_of("", &desired, &marks).script(), "other_nodes.nft");
 }
@@ -407,6 +413,7 @@ fn vip_targets_endpoints_on_same_network() {
         block_cloud_metadata: false,
         outbound: Default::default(),
         allocated: Default::default(),
+        ..Desired::default()
     };
     assert_rules(&desired, "service_vip.nft");
 }
@@ -429,6 +436,7 @@ fn omits_rules_without_endpoints() {
         block_cloud_metadata: false,
         outbound: Default::default(),
         allocated: Default::default(),
+        ..Desired::default()
     };
     let script = rules(&desired);
     assert_eq!(elements(&script, "vip_slots"), None);
@@ -559,6 +567,7 @@ fn script_is_independent_of_input_order() {
         block_cloud_metadata: false,
         outbound: Default::default(),
         allocated: Default::default(),
+        ..Desired::default()
     };
     let mut second = first.clone();
     second.networks.reverse();

@@ -123,6 +123,7 @@ fn desired() -> Desired {
                 )
             },
         ],
+        ..Desired::default()
     }
 }
 
@@ -391,6 +392,7 @@ fn query_many_endpoints(count: u8, payload: Option<u16>, datagram: bool) -> (Mes
         block_cloud_metadata: false,
         outbound: Default::default(),
         allocated: Default::default(),
+        ..Desired::default()
     };
     let mut request = query("many", RecordType::A);
     if let Some(payload) = payload {
