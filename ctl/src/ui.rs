@@ -3,6 +3,7 @@
 //! May depend on the API client and on the shared flags and defaults in `cli`.
 
 pub(crate) mod batch_errors;
+pub(crate) mod closed_ports;
 pub(crate) mod confirm;
 pub(crate) mod consent;
 pub(crate) mod detail_view;

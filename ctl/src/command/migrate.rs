@@ -114,7 +114,7 @@ pub(super) async fn run(client: &mut Client, args: Migrate) -> anyhow::Result<Ex
     } else {
         match machine::migrate(&mut migration, &mut journal).await? {
             Outcome::AlreadyMigrated => output::line(format!("{project} is already migrated."))?,
-            Outcome::Migrated => migration.print_result()?,
+            Outcome::Migrated => migration.print_result().await?,
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -2,7 +2,7 @@
 
 mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use clap::Args;
@@ -21,7 +21,7 @@ use crate::cli::known_names;
 use crate::client::Client;
 use crate::ui::listing::{Format, Row, Table};
 use crate::ui::output::{self, capitalized, short};
-use crate::ui::{port_conflicts, time};
+use crate::ui::{closed_ports, port_conflicts, time};
 
 pub(super) const SERVICE_PS_EXAMPLES: &str = "Examples:\n  ctl service ps web\n  ctl service ps -f desired-state=running -f node=w1 web api\n  ctl service ps -w web";
 pub(super) const STACK_PS_EXAMPLES: &str = "Examples:\n  ctl stack ps shop\n  ctl stack ps -f name=shop_web -f state=failed --no-trunc shop\n  ctl stack ps -w shop";
@@ -100,6 +100,7 @@ async fn find(
     }
     let nodes = client.list(ListNodesRequest::default()).await?;
     let mut notes = port_conflicts::messages(&tasks, &nodes);
+    notes.extend(closed_ports::messages(client, &publishing_services(&tasks)).await);
     let listed = |node: Node| {
         let state = node.status.map(|status| status.state());
         (node.id, ListedNode { name: node.spec.unwrap_or_default().name, state })
@@ -119,6 +120,13 @@ async fn find(
     });
     notes.extend(failing_health_checks(&tasks));
     Ok(TaskList { tasks, nodes, notes })
+}
+
+/// Returns the names of the services whose tasks have published ports.
+fn publishing_services(tasks: &[Task]) -> Vec<&str> {
+    let publishing = tasks.iter().filter(|task| !task.ports.is_empty());
+    let names: BTreeSet<&str> = publishing.map(|task| task.service_name.as_str()).collect();
+    names.into_iter().collect()
 }
 
 /// Describes one failing health check per service. The newest task of each slot must come first.

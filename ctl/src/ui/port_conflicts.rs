@@ -1,12 +1,9 @@
 //! Reports published ports that do not reach their service on a node because they were already in
-//! use there, or because the host's firewall blocks them.
+//! use there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::net::port::format_range;
-use shoal_proto::v1::{
-    Finding, ListNodesRequest, ListTasksRequest, Node, PortConflict, PortSpec, Task, TaskState,
-};
+use shoal_proto::v1::{ListNodesRequest, ListTasksRequest, Node, PortConflict, Task, TaskState};
 
 use crate::client::Client;
 use crate::ui::output;
@@ -26,7 +23,7 @@ pub(crate) async fn report_stack(client: &mut Client, stack: &str) {
 
 async fn report_tasks(client: &mut Client, requests: Vec<ListTasksRequest>) {
     let Ok(nodes) = client.list(ListNodesRequest::default()).await else { return };
-    if nodes.iter().all(|node| conflicts_on(node).is_empty() && blocks_on(node).next().is_none()) {
+    if nodes.iter().all(|node| conflicts_on(node).is_empty()) {
         return;
     }
     for request in requests {
@@ -40,46 +37,11 @@ fn conflicts_on(node: &Node) -> &[PortConflict] {
     node.status.as_ref().map_or(&[], |status| &status.port_conflicts)
 }
 
-/// Returns the findings about ports that a firewall on the node blocks.
-fn blocks_on(node: &Node) -> impl Iterator<Item = &Finding> {
-    let findings = node.status.iter().flat_map(|status| status.findings());
-    findings.filter(|finding| !finding.blocked_ports.is_empty())
-}
-
-/// Returns one message per firewall finding about the ports of `tasks`, for all nodes that have it.
-fn firewall_messages(tasks: &[&Task], nodes: &[Node]) -> Vec<String> {
-    let label =
-        |port: &PortSpec| format!("{}/{}", format_range(port.published_ports()), port.protocol());
-    let ports = tasks.iter().flat_map(|task| {
-        let on_host = task.status.iter().flat_map(|status| status.host_ports(&task.ports));
-        task.ports.iter().chain(on_host)
-    });
-    let ports: BTreeSet<String> = ports.map(label).collect();
-
-    let mut nodes_by_text: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for node in nodes {
-        for finding in blocks_on(node) {
-            if finding.blocked_ports.iter().any(|port| ports.contains(port)) {
-                nodes_by_text.entry(finding.summary()).or_default().push(&node.spec().name);
-            }
-        }
-    }
-
-    let message = |(text, mut names): (String, Vec<&str>)| {
-        names.sort_unstable();
-        let noun = if names.len() == 1 { "node" } else { "nodes" };
-        format!("on {noun} {}, {text}", names.join(", "))
-    };
-    nodes_by_text.into_iter().map(message).collect()
-}
-
-/// Returns one message per conflicting port and node, and one per blocked port.
+/// Returns one message per conflicting port and node.
 pub(crate) fn messages(tasks: &[Task], nodes: &[Node]) -> Vec<String> {
     let live = tasks.iter().filter(|task| task.desired_state() <= TaskState::Running);
-    let live: Vec<&Task> = live.collect();
-    let services: BTreeMap<&str, &Task> =
-        live.iter().map(|task| (&*task.service_name, *task)).collect();
-    let mut lines = BTreeSet::from_iter(firewall_messages(&live, nodes));
+    let services: BTreeMap<&str, &Task> = live.map(|task| (&*task.service_name, task)).collect();
+    let mut lines = BTreeSet::new();
     for (service, task) in services {
         for node in nodes {
             let name = node.spec.as_ref().map_or("", |spec| &spec.name);
@@ -93,25 +55,9 @@ pub(crate) fn messages(tasks: &[Task], nodes: &[Node]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::{HostCheck, NodeSpec, NodeStatus};
+    use shoal_proto::v1::{NodeSpec, NodeStatus, PortSpec};
 
     use super::*;
-
-    #[test]
-    fn nodes_that_block_a_port_of_the_service_share_a_message() {
-        let node = |name: &str, port: &str| {
-            let note = HostCheck::Firewall.note(format!("ufw blocks {port}"), "allow it");
-            let mut status = NodeStatus::default();
-            status.warnings.get_or_insert_default().findings =
-                vec![Finding { blocked_ports: vec![port.to_owned()], ..note }];
-            let spec = NodeSpec { name: name.to_owned(), ..NodeSpec::default() };
-            Node { spec: Some(spec), status: Some(status), ..Node::default() }
-        };
-        let port = PortSpec { published_port: 5432, ..PortSpec::default() };
-        let task = Task { ports: vec![port], ..Task::default() };
-        let nodes = [node("b", "5432/tcp"), node("a", "5432/tcp"), node("c", "5432/udp")];
-        assert_eq!(messages(&[task], &nodes), ["on nodes a, b, ufw blocks 5432/tcp; allow it"]);
-    }
 
     #[test]
     fn conflict_names_node_and_process() {

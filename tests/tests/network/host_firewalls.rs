@@ -208,6 +208,46 @@ fn works_with_ufw_policies() {
 }
 
 #[test]
+fn every_way_of_publishing_a_closed_port_prints_the_command_that_opens_it() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let Site { agent, .. } = &Site::start("iptables-restore", UFW);
+    let node = || agent.must(&["node", "ls", "--format", "api"]);
+    until("the node reports its firewall", node, |node| {
+        node.contains("ufw allow {FIRST:LAST}/tcp")
+    });
+    let file = agent.file(
+        "compose.yml",
+        "services: {app: {image: busybox, command: sleep 1000, init: true, ports: ['9001:80']}}",
+    );
+
+    for (line, expected) in [
+        (&*format!("stack deploy -d -f {file} shop"), "9001/tcp"),
+        (&format!("stack deploy -q --monitor 1ms -f {file} shop"), "9001/tcp"),
+        ("stack ps shop", "9001/tcp"),
+        (
+            "service create -d --name db -p mode=host,published=9002,target=80 busybox sleep 9",
+            "9002/tcp",
+        ),
+        ("service update -d --publish-add 9010-9019:10-19/udp web", "9010:9019/udp"),
+        ("run --rm -p 9003:80 busybox true", "9003/tcp"),
+        ("run --rm -p 9020-9021:80 busybox true", "9020/tcp"),
+        ("run --rm -d -p 9030-9031:80 busybox sleep 9", "9030/tcp"),
+        ("run --rm -p 22:80 -p 127.0.0.1:9004:80 busybox true", ""),
+    ] {
+        let output = agent.ctl(&Vec::from_iter(line.split(' ')));
+        let commands = output.stderr.split('`').filter_map(|text| text.strip_prefix("ufw allow "));
+        assert_eq!(
+            (output.code, commands.collect()),
+            (0, expected.to_owned()),
+            "{line}: {output:#?}"
+        );
+    }
+}
+
+#[test]
 fn commands_in_findings_open_a_foreign_nftables_table() {
     let _turn = serial_guard();
     if skip() {

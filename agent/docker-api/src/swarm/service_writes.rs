@@ -13,8 +13,8 @@ use shoal_docker::api_json::null_if_empty;
 use shoal_docker::mapping::service::{self, merge};
 use shoal_proto::spec::image_name::with_default_tag;
 use shoal_proto::v1::{
-    CreateServiceRequest, GetNetworkRequest, ImageOrigin, RegistryAuth, RemoveServiceRequest,
-    RollbackServiceRequest, ServiceSpec, UpdateServiceRequest,
+    CreateServiceRequest, GetNetworkRequest, ImageOrigin, ListClosedPortsRequest, RegistryAuth,
+    RemoveServiceRequest, RollbackServiceRequest, Service, ServiceSpec, UpdateServiceRequest,
 };
 
 use super::services::{find, find_any};
@@ -47,8 +47,21 @@ pub(super) async fn create(
     let request = CreateServiceRequest { spec: Some(spec), registry_auth };
     let created = api.client.control.create_service(request).await?.into_inner();
     warnings.extend(created.warnings);
+    warnings.extend(closed_ports(&mut api, created.service.as_ref()).await);
     let id = created.service.unwrap_or_default().id;
     Ok((StatusCode::CREATED, Json(json!({ "ID": id, "Warnings": null_if_empty(warnings) }))))
+}
+
+/// Describes the service's ports that a firewall closes. Errors are ignored, because the change has
+/// been made.
+async fn closed_ports(api: &mut Api, service: Option<&Service>) -> Vec<String> {
+    let Some(service) = service.filter(|service| !service.spec().ports.is_empty()) else {
+        return Vec::new();
+    };
+    let request = ListClosedPortsRequest { service: service.id.clone(), ..Default::default() };
+    let listed = api.client.stacks.list_closed_ports(request).await;
+    let ports = listed.map(|response| response.into_inner().ports).unwrap_or_default();
+    ports.into_iter().map(|port| port.description).collect()
 }
 
 async fn await_removal(api: &mut Api, name: &str) {
@@ -73,7 +86,9 @@ pub(super) async fn update(
     if is_rollback {
         current_version(&query, service.meta)?;
         let request = RollbackServiceRequest { service: service.id, ..Default::default() };
-        let warnings = api.client.control.rollback_service(request).await?.into_inner().warnings;
+        let restored = api.client.control.rollback_service(request).await?.into_inner();
+        let closed = closed_ports(&mut api, restored.service.as_ref()).await;
+        let warnings = [restored.warnings, closed].concat();
         return Ok(Json(json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })));
     }
 
@@ -85,7 +100,9 @@ pub(super) async fn update(
     let request =
         UpdateServiceRequest { service: service.id, version, spec: Some(spec), registry_auth };
     let updated = api.client.control.update_service(request).await.map_err(update_error)?;
-    warnings.extend(updated.into_inner().warnings);
+    let updated = updated.into_inner();
+    warnings.extend(updated.warnings);
+    warnings.extend(closed_ports(&mut api, updated.service.as_ref()).await);
     Ok(Json(json!({ "Warnings": null_if_empty(warnings) })))
 }
 

@@ -139,7 +139,7 @@ impl Session<'_> {
         mut output_tracker: Option<OutputTracker<'_>>,
     ) -> anyhow::Result<SessionEnd> {
         let input = InputSender(Mutex::new(input));
-        let raw_mode = match self.tty && self.stdin && terminal::is_terminal() {
+        let mut raw_mode = match self.tty && self.stdin && terminal::is_terminal() {
             true => Some(RawMode::enter()?),
             false => None,
         };
@@ -159,6 +159,12 @@ impl Session<'_> {
 
             match event {
                 Ok(Some(event)) => match event.part {
+                    None if !event.warnings.is_empty() => {
+                        // Raw mode does not return the cursor after a line.
+                        let was_raw = raw_mode.take().is_some();
+                        output::warnings(&event.warnings);
+                        raw_mode = was_raw.then(RawMode::enter).transpose()?;
+                    }
                     Some(Part::Stdout(bytes)) => {
                         self.show(LogStream::Stdout, &bytes, &mut output_tracker)?
                     }

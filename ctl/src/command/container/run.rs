@@ -134,7 +134,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     let (created, _) = create::create(client, options, configure_stdio).await?;
     let id = created.id;
     if detach {
-        return start_detached(client, &id, remove).await;
+        return start_detached(client, &id, remove, &created.warnings).await;
     }
 
     // With only stdin attached, print the ID so that the user can fetch the logs.
@@ -169,12 +169,24 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Starts the container and prints its ID. With `remove`, removes a container that cannot start.
-async fn start_detached(client: &mut Client, id: &str, remove: bool) -> anyhow::Result<ExitCode> {
+/// Starts the container, and prints its ID and the warnings that are not yet `printed`. With
+/// `remove`, removes a container that cannot start.
+async fn start_detached(
+    client: &mut Client,
+    id: &str,
+    remove: bool,
+    printed: &[String],
+) -> anyhow::Result<ExitCode> {
     let request = ContainerRequest { container: id.to_owned() };
-    let Err(status) = client.containers.start_container(request).await else {
-        output::line(id)?;
-        return Ok(ExitCode::SUCCESS);
+    let status = match client.containers.start_container(request).await {
+        Ok(started) => {
+            let mut warnings = started.into_inner().warnings;
+            warnings.retain(|warning| !printed.contains(warning));
+            output::warnings(&warnings);
+            output::line(id)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        Err(status) => status,
     };
 
     let code = exit_code_of(client, id).await;

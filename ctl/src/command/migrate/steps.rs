@@ -27,7 +27,7 @@ use crate::client::Client;
 use crate::command::stack::deploy_error;
 use crate::stream_resume::with_retry;
 use crate::ui::rollout_progress::{WaitOptions, watch_rollout};
-use crate::ui::{confirm, output};
+use crate::ui::{closed_ports, confirm, output};
 
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -87,8 +87,10 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
-    pub(super) fn print_result(&self) -> anyhow::Result<()> {
+    pub(super) async fn print_result(&self) -> anyhow::Result<()> {
         let project = self.project;
+        // Docker's ports ignore the host's firewall.
+        closed_ports::report_stack(&self.client, project).await;
         let command = self.survey.as_ref().map_or("", |survey| survey.deploy_command.as_str());
         self.deployed.urls.iter().try_for_each(output::line)?;
         output::line(format!("Migrated {project}. Do not start it with Docker again."))?;

@@ -8,6 +8,7 @@ use shoal_proto::units::duration;
 use shoal_proto::v1::{AwaitedService, Service};
 
 use crate::client::Client;
+use crate::ui::closed_ports;
 use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
 
 /// How long new tasks must keep running, so that an immediate crash is not reported as success.
@@ -36,11 +37,31 @@ impl Wait {
         monitor: Duration,
     ) -> anyhow::Result<ExitCode> {
         let since = service.meta.as_ref().and_then(|meta| meta.updated_at);
-        self.for_all(client, vec![awaited(&service, since)], monitor).await
+        let services = vec![awaited(&service, since)];
+        if service.spec().ports.is_empty() {
+            return self.converge(client, services, monitor).await;
+        }
+        self.for_all(client, services, monitor).await
     }
 
-    /// Waits until all `services` have converged and their tasks have run for `monitor`.
+    /// Waits until all `services` have converged and their tasks have run for `monitor`, and reports
+    /// their closed ports.
     pub(super) async fn for_all(
+        &self,
+        client: &mut Client,
+        services: Vec<AwaitedService>,
+        monitor: Duration,
+    ) -> anyhow::Result<ExitCode> {
+        let code = self.converge(client, services.clone(), monitor).await?;
+        if code == ExitCode::SUCCESS {
+            let started = services.iter().filter(|service| !service.stopped);
+            let names: Vec<&str> = started.map(|service| service.name.as_str()).collect();
+            closed_ports::report(client, &names).await;
+        }
+        Ok(code)
+    }
+
+    async fn converge(
         &self,
         client: &mut Client,
         services: Vec<AwaitedService>,

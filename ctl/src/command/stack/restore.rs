@@ -18,7 +18,7 @@ use crate::client::Client;
 use crate::stream_resume::with_retry;
 use crate::ui::consent::with_consent;
 use crate::ui::rollout_progress::{WaitOptions, awaited, watch_rollout};
-use crate::ui::{confirm, output, time};
+use crate::ui::{closed_ports, confirm, output, time};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -218,6 +218,7 @@ async fn wait_for_start(
     let services = services.map(|service| awaited(service, rollout.started_at)).collect();
     let code =
         watch_rollout(client, services, found.stack.as_ref(), WaitOptions::default()).await?;
+    closed_ports::report_stack(client, name).await;
 
     match code == ExitCode::SUCCESS {
         true => output::line(format!("Restored stack {name}"))?,

@@ -18,7 +18,7 @@ use crate::cli::secret_choice;
 use crate::client::Client;
 use crate::ui::consent::with_consent;
 use crate::ui::rollout_progress::{WaitOptions, watch_rollout};
-use crate::ui::{output, port_conflicts};
+use crate::ui::{closed_ports, output, port_conflicts};
 
 /// Time for the leader to report that a rollout has timed out, including an election.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(45);
@@ -78,7 +78,23 @@ impl WaitArgs {
         }
     }
 
+    /// Waits for the rollout unless the command is detached, and reports the stack's closed ports.
     pub(super) async fn wait(
+        &self,
+        client: &mut Client,
+        deployed: &DeployStackResponse,
+    ) -> anyhow::Result<ExitCode> {
+        let code = self.converge(client, deployed).await?;
+        if code == ExitCode::SUCCESS
+            && checks_ports(client, deployed)
+            && let Some(spec) = deployed.stack.as_ref().and_then(|stack| stack.spec.as_ref())
+        {
+            closed_ports::report_stack(client, &spec.name).await;
+        }
+        Ok(code)
+    }
+
+    async fn converge(
         &self,
         client: &mut Client,
         deployed: &DeployStackResponse,
@@ -95,9 +111,7 @@ impl WaitArgs {
         };
         let code = watch_rollout(client, deployed.awaited.clone(), stack, options).await?;
 
-        // Without a new port, the search for conflicts is not worth a remote round trip.
-        let skips_search = client.is_remote && is_unchanged(deployed);
-        if code == ExitCode::SUCCESS && !self.quiet && !skips_search {
+        if code == ExitCode::SUCCESS && !self.quiet && checks_ports(client, deployed) {
             let services = deployed.awaited.iter().map(|service| service.name.as_str());
             port_conflicts::report(client, services).await;
         }
@@ -166,6 +180,12 @@ async fn send_rollback(
     })
     .await?;
     Ok(response.into_inner())
+}
+
+/// Returns whether to look for problems with ports. After a deploy that has changed nothing, that
+/// is not worth a remote round trip.
+fn checks_ports(client: &Client, deployed: &DeployStackResponse) -> bool {
+    !client.is_remote || !is_unchanged(deployed)
 }
 
 /// Returns whether the deploy neither created nor updated a service.

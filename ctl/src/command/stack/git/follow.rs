@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::command::ingress::report_routes;
 use crate::stream_resume::{should_reconnect, with_retry};
 use crate::ui::rollout_progress::{RolloutFailed, WaitOptions, interrupted, watch_rollout};
-use crate::ui::{output, port_conflicts, waits};
+use crate::ui::{closed_ports, output, port_conflicts, waits};
 
 pub(super) const EXIT_CODES_HELP: &str = "Exits with 0 once the commit is deployed, with 2 if it only waits for approval, and otherwise with 1.";
 /// The exit code of `ctl stack plan --exit-code` for changes that are not deployed.
@@ -157,6 +157,7 @@ async fn report(
         GitSourceState::Synced => {
             output::line(output::capitalized(&show::explain(source)))?;
             port_conflicts::report_stack(client, &stack).await;
+            closed_ports::report_stack(client, &stack).await;
             let listed =
                 client.ingress.list_routes(ListRoutesRequest { stack: stack.clone() }).await;
             let routes = listed.map(|listed| listed.into_inner().routes).unwrap_or_default();

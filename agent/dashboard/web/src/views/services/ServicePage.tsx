@@ -20,6 +20,7 @@ import { TaskProblems } from "@/views/tasks/TaskProblems";
 import { TaskTable } from "@/views/tasks/TaskTable";
 import { TerminalPanel } from "@/views/terminal/TerminalPanel";
 import { UsageCharts } from "@/views/usage/UsageCharts";
+import { ClosedPorts } from "./ClosedPorts";
 import { ServiceSettings, ServiceSummaryCard } from "./details";
 import { ServiceActions } from "./ServiceActions";
 
@@ -36,6 +37,7 @@ export function ServicePage({ name, tab }: { name: string; tab?: string }) {
     <>
       <AlertNotices id={service.id} />
       <UpdateProgress service={service} />
+      <ClosedPorts of={{ service: service.id }} services={[service]} />
       <TaskProblems tasks={tasks.filter(isCurrent)} />
       <ServiceSummaryCard service={service} />
       <TaskTable tasks={tasks} />

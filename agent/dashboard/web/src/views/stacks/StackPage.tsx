@@ -20,6 +20,7 @@ import { RequestedRouteCheck } from "@/views/ingress/actions";
 import { RouteCard } from "@/views/ingress/RouteTable";
 import { LogViewer } from "@/views/logs/LogViewer";
 import { Operations } from "@/views/operations/Operations";
+import { ClosedPorts } from "@/views/services/ClosedPorts";
 import { RunStateButton } from "@/views/services/RunStateButton";
 import { ServiceTable } from "@/views/services/ServiceTable";
 import { UsageCharts } from "@/views/usage/UsageCharts";
@@ -72,6 +73,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
       <GitNotice source={gitSource} />
       <RequestedRouteCheck />
       <Rollout stack={stack} />
+      <ClosedPorts of={{ stack: name }} services={services} />
       <Operations stack={name} />
       {stack.spec?.cloneOrigin && (
         <Notice tone="neutral" title={`This stack is a clone of ${stack.spec.cloneOrigin.stack}`}>

@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-KNAARTPI.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-LGXO4LTA.js";import"/assets/chunk-RJMIT4X4.js";import"/assets/chunk-MZBBDEXW.js";import"/assets/chunk-UNSGN6KH.js";export{o as CommitDialog};
