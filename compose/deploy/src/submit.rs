@@ -81,6 +81,12 @@ impl DeployState {
         Ok(Self { info: info?.into_inner(), stack, services })
     }
 
+    /// Returns the number of the stack's latest revision, or 0 if it does not exist.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.stack.revision
+    }
+
     /// Returns the full names of the deployed stack's services.
     pub fn service_names(&self) -> impl Iterator<Item = &str> {
         self.services.keys().map(String::as_str)

@@ -94,7 +94,20 @@ fn deploys_name_the_changes_that_they_undo() {
     assert!(refusal.contains("dashboard") && refusal.contains("--accept lost-source"), "{refusal}");
     expect("stack rollback --dry-run shop", &["this rollback undoes", edit]);
     expect("stack plan --reveal", &[edit, "environment.MODE: new -> old"]);
-    expect("stack deploy -d", &["warning: this deploy undoes", edit]);
+    let refused = laptop.ctl(&["stack", "deploy", "-d"]);
+    let names_remedies = ["--accept dashboard-edit", "ctl stack export shop", edit]
+        .iter()
+        .all(|part| refused.stderr.contains(part));
+    assert!(refused.code == 1 && names_remedies, "{refused:#?}");
+
+    // The user of a current export has seen the edit, and may change it further.
+    let planned = laptop.shell(&format!(
+        "export SHOAL_TOKEN={admin}; ctl stack export shop copy; cd copy
+         sed -i s/new/next/g compose.yaml; ctl stack plan"
+    ));
+    assert!(planned.contains("next.test") && !planned.contains("dashboard-edit"), "{planned}");
+    expect("stack ls", &[edit]);
+    expect("stack deploy -d --accept dashboard-edit", &["warning: this deploy undoes", edit]);
     assert!(!expect("stack ls", &[]).contains("DRIFT"));
 
     expect("stack stop -d shop", &["Stopping service shop_web"]);

@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{
     ComposeProject, GetDeployStateRequest, GetStackRevisionRequest, ListStacksRequest, ServiceSpec,
     StackSource,
@@ -56,7 +57,9 @@ impl Export {
         })?;
 
         let omitted = omitted(&project, &source);
-        let manifest = manifest(stack, &project, &source, omitted.keys().copied());
+        // A revision makes a deploy send a consent that older managers reject as unknown.
+        let revision = (state.cluster_protocol >= PROTOCOL_VERSION).then_some(state.revision);
+        let manifest = manifest(stack, revision, &project, &source, omitted.keys().copied());
         check_paths(stack, &project, &manifest)?;
         let deployers = authors::other_than_admins(client, stack).await?;
 
@@ -188,12 +191,14 @@ fn omitted<'a>(project: &ComposeProject, source: &'a StackSource) -> BTreeMap<&'
 
 fn manifest<'a>(
     stack: &str,
+    revision: Option<u64>,
     project: &ComposeProject,
     source: &StackSource,
     omitted: impl Iterator<Item = &'a str>,
 ) -> Manifest {
     Manifest {
         stack: stack.to_owned(),
+        revision,
         directory: source.directory.clone(),
         compose_files: project.compose_files.clone(),
         env_files: project.env_files.clone(),

@@ -43,6 +43,8 @@ const FILE_VARIABLES: [&str; 2] = ["COMPOSE_ENV_FILES", "COMPOSE_FILE"];
 #[serde(default)]
 pub(super) struct Manifest {
     pub(super) stack: String,
+    /// The revision that was exported. Unset if `ctl` or the cluster was older than 0.4.
+    pub(super) revision: Option<u64>,
     /// The project directory from which the stack was deployed.
     pub(super) directory: String,
     pub(super) compose_files: Vec<String>,
@@ -112,6 +114,12 @@ impl Exported {
         };
         let manifest = read().with_context(|| format!("cannot read {}", path.display()))?;
         Ok(Some(Self { manifest, dir: dir.display().to_string(), deployed: None }))
+    }
+
+    /// Returns whether this is an export of the latest revision of the stack `name`. Its files then
+    /// started with every edit from the dashboard.
+    pub(super) fn is_latest(&self, name: &str, state: &DeployState) -> bool {
+        self.manifest.stack == name && self.manifest.revision == Some(state.revision())
     }
 
     /// Returns the directory of the export on this machine.

@@ -13,7 +13,10 @@ use clap::Args;
 use shoal_compose::catalog::IGNORE_SHELL_VARIABLE;
 use shoal_compose::text::decode;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_remote_file};
+use shoal_deploy::DeployState;
 use shoal_deploy::default_files::{COMPOSE_FILES, OVERRIDE_FILES, files_from_env};
+use shoal_proto::api::consequence::Consent;
+use shoal_proto::v1::ConsequenceKind;
 
 use super::exported::{Exported, MANIFEST};
 use super::git::ProjectFiles;
@@ -108,6 +111,19 @@ struct NoComposeFile;
 pub(crate) struct LoadedStack {
     pub(crate) source: ProjectInput,
     pub(crate) stack: Stack,
+}
+
+impl LoadedStack {
+    /// Returns the `given` consent, and that which the files imply: the user of a current export
+    /// has seen the edits from the dashboard.
+    pub(crate) fn consent(&self, given: Consent, state: &DeployState) -> Consent {
+        let is_latest = |exported: &Exported| exported.is_latest(&self.stack.spec.name, state);
+        if self.source.exported.as_ref().is_some_and(is_latest) {
+            given.with(ConsequenceKind::DashboardEdit)
+        } else {
+            given
+        }
+    }
 }
 
 /// Compose file contents, with their environment, profiles and project directory.

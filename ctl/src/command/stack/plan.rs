@@ -65,8 +65,8 @@ impl Plan {
                 ControlFlow::Break(code) => return Ok(code),
             };
         options.reveal = self.reveal;
+        let mut client = client.accepting(loaded.consent(self.deploy.accept.consent(), &state));
         let LoadedStack { source, mut stack } = loaded;
-        let mut client = client.accepting(self.deploy.accept.consent());
         let plan =
             shoal_deploy::plan(&mut client, &source, &mut stack, &state, options, &output::note)
                 .await;

@@ -197,7 +197,15 @@ impl Review<'_> {
         let is_rollback = self.request.origin == Origin::Rollback;
         for edit in drift::undone([self.before, self.after], &stack.spec.name, is_rollback) {
             let description = format!("undoes a change: {}", edit.description);
-            self.add(Kind::UndoneChange, &edit.name, &description);
+            let replaces_files = edit.uploaded && self.request.origin == Origin::Deploy;
+            if !replaces_files {
+                self.add(Kind::UndoneChange, &edit.name, &description);
+                continue;
+            }
+
+            let name = &stack.spec.name;
+            let remedy = format!("to keep it, copy it from \"ctl stack export {name} DIR\"");
+            self.add(Kind::DashboardEdit, &edit.name, &format!("{description} ({remedy})"));
         }
     }
 

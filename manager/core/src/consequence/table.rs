@@ -89,6 +89,8 @@ pub fn decision(kind: Kind, origin: Origin) -> Decision {
         Kind::RolledBackRevision => [No,    No,   No,   Ask,  No,   No,     No,   No],
         // An automatic rollback and an image update keep manual changes.
         Kind::UndoneChange =>       [Warn,  Ask,  No,   Warn, No,   Warn,   No,   No],
+        // The user's files may lack the edit. For other origins, it is an undone change.
+        Kind::DashboardEdit =>      [Ask,   No,   No,   No,   No,   No,     No,   No],
         // Going back leaves out a port that would bypass a current rule.
         Kind::BypassedRoute =>      [Ask,   Ask,  Ask,  Warn, No,   Warn,   No,   No],
         Kind::OmittedData =>        [No,    No,   Warn, No,   No,   Warn,   No,   No],

@@ -86,7 +86,7 @@ impl<'a> Submission<'a> {
     }
 
     async fn plan(&self) -> Result<StackPlan, DeployError> {
-        let mut client = self.client.accepting(self.consent);
+        let mut client = self.client.accepting(self.loaded.consent(self.consent, &self.state));
         let mut stack = self.loaded.stack.clone();
         let options = self.options.clone();
         // The deploy prints the notices.
@@ -94,7 +94,7 @@ impl<'a> Submission<'a> {
     }
 
     async fn deploy(&self) -> Result<DeployStackResponse, DeployError> {
-        let mut client = self.client.accepting(self.consent);
+        let mut client = self.client.accepting(self.loaded.consent(self.consent, &self.state));
         let mut stack = self.loaded.stack.clone();
         let options = self.options.clone();
         let source = &self.loaded.source;

@@ -37,7 +37,7 @@ impl Scene {
         Self(cluster)
     }
 
-    /// Returns the warnings and notes.
+    /// Returns the consequences that need consent, the warnings and the notes.
     fn apply(&mut self, spec: &StackSpec, uploader: &str, to: Option<&StackRevision>) -> String {
         let source = StackSource { uploaded: !uploader.is_empty(), ..StackSource::default() };
         let user = author(uploader);
@@ -51,7 +51,9 @@ impl Scene {
 
             let origin = if to.is_some() { Origin::Rollback } else { Origin::Deploy };
             let verdict = consequence::review(store, changes, Request::new(origin)).unwrap();
-            [verdict.warnings, summary.notes].concat()
+            let asked = verdict.unaccepted.iter();
+            let asked = asked.map(|found| format!("{}: {}", found.kind(), found.description));
+            [asked.collect(), verdict.warnings, summary.notes].concat()
         });
         self.0.apply(changes);
         lines.join("\n")
@@ -137,7 +139,20 @@ fn dashboard_edits_outlast_the_history() {
     assert!(scene.upload("bob", "A=2").contains("eve changed environment.A"));
     let ann = "ann changed environment.A of service app_web in the dashboard's editor";
     assert_eq!(scene.drift(), ann);
-    assert_eq!(scene.deploy("A=1", None), format!("this deploy undoes a change: {ann}"));
+    let question = scene.deploy("A=1", None);
+    assert!(
+        question.starts_with(&format!("dashboard-edit: undoes a change: {ann} (")),
+        "{question}"
+    );
+}
+
+#[test]
+fn files_that_have_the_dashboard_edit_need_no_consent() {
+    let mut scene = Scene::new();
+    scene.deploy("A=1", None);
+    scene.upload("ann", "A=2");
+    assert_eq!(scene.deploy("A=2 B=1", None), "");
+    assert_eq!(scene.deploy("A=3", None), "");
 }
 
 #[test]
