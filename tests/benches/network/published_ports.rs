@@ -2,9 +2,10 @@
 //! interface (Shoal's or Docker's userland proxy).
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::process::Command;
 
-use shoal_tests::Host;
 use shoal_tests::bench_stats::{Report, wait};
+use shoal_tests::{Host, Output, binary};
 
 use crate::docker::Docker;
 use crate::http::{self, Server};
@@ -73,7 +74,10 @@ fn measure_behind_firewall(report: &mut Report, node: &Host, outside: &HttpTarge
     );
     let nft = |script: &str| assert!(node.command("nft").arg(script).status().unwrap().success());
     nft(&table);
-    wait("the rules are copied", || node.run("nft", &["list", "tables"]).contains(".input.bench"));
+    // Release 0.3, with which the results are compared, ignores the rules.
+    let version = Output::of(Command::new(binary("agent")).arg("--version")).stdout;
+    let is_copied = || node.run("nft", &["list", "tables"]).contains(".input.bench");
+    wait("the rules are copied", || version.starts_with("agent 0.3.") || is_copied());
 
     let figures =
         (0..report.runs).map(|_| http::rate(&outside.client, outside.to, false)).collect();
@@ -81,5 +85,5 @@ fn measure_behind_firewall(report: &mut Report, node: &Host, outside: &HttpTarge
     report.add(name, figures, None, "");
 
     nft("delete table inet bench");
-    wait("the copy is removed", || !node.run("nft", &["list", "tables"]).contains(".input.bench"));
+    wait("the copy is removed", || !is_copied());
 }

@@ -46,8 +46,14 @@ impl Release {
     /// Runs [`Self::ctl`], asserts that it succeeds and returns its stdout.
     #[track_caller]
     pub(super) fn must(self, agent: &Agent, line: &str) -> String {
-        let output = self.ctl(agent, line);
-        assert_eq!(output.code, 0, "{self:?} ctl {line}: {output:#?}");
+        self.shell_must(agent, &format!("ctl {line}"))
+    }
+
+    /// Runs [`Self::shell`], asserts that it succeeds and returns its stdout.
+    #[track_caller]
+    pub(super) fn shell_must(self, agent: &Agent, script: &str) -> String {
+        let output = self.shell(agent, script);
+        assert_eq!(output.code, 0, "{self:?} {script}: {output:#?}");
         output.stdout
     }
 }

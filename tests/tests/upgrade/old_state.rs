@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use shoal_tests::{Agent, Host, serial_guard, until};
+use shoal_tests::{Agent, Host, Output, serial_guard, until};
 
 use super::mixed_cluster::Release::{New, Old};
 use super::mixed_cluster::{MixedCluster, is_from, skip_unless_from};
@@ -11,6 +11,7 @@ use super::mixed_cluster::{MixedCluster, is_from, skip_unless_from};
 const DEPLOY_LOCAL: &str = "stack deploy -f local/compose.yml local";
 /// Deploys the stack `remote` through the API port, with a deployer's token.
 const DEPLOY_REMOTE: &str = "-c ci stack deploy -f remote/compose.yml remote";
+const SHOP: &str = include_str!("changed_defaults.yml");
 
 /// Returns the paths and texts of a project. `repository` is the directory for its backups.
 pub(super) fn project_files(port: u16, level: u8, repository: &str) -> [(&'static str, String); 5] {
@@ -84,6 +85,93 @@ fn stacks_tokens_and_contexts_keep_working() {
         expect_output(node, &format!("exec {stack}_db cat /data/migrations"), "run\n");
     }
     expect_output(node, "exec remote_editor cat /notes/file", "task\n");
+}
+
+/// Denies port 5432 by number, and admits only the nodes to all other ports.
+fn load_firewall(agent: &Agent, nodes: &str) {
+    let rules = format!(
+        "table inet site {{
+            set nodes {{ type ipv4_addr; elements = {{ {nodes} }}; }}
+            chain input {{
+                type filter hook input priority 0; policy drop
+                ct state established,related accept; iifname != up0 accept
+                tcp dport 5432 drop; ip saddr @nodes accept
+            }}
+        }}\n"
+    );
+    Old.shell_must(agent, &format!("nft -f {}", agent.file("rules", &rules)));
+}
+
+#[test]
+#[ignore = "make test-upgrade"]
+fn anonymous_data_and_ports_behind_a_firewall_outlast_the_upgrade() {
+    let _turn = serial_guard();
+    if skip_unless_from(&["0.3"]) {
+        return;
+    }
+    let mut cluster = MixedCluster::start(1, 1);
+    let addresses = [0, 1].map(|node| cluster.agent(node).host.address().to_owned());
+    for agent in cluster.nodes.agents() {
+        load_firewall(agent, &addresses.join(", "));
+        Old.shell_must(agent, "printf 'FROM busybox\\nVOLUME /data' | ctl build -q -t database -");
+    }
+
+    let (manager, worker) = (cluster.agent(0), cluster.agent(1));
+    let deploy = format!("stack deploy -f {} shop", manager.file("shop.yml", SHOP));
+    Old.must(manager, &deploy);
+    Old.must(manager, "exec shop_db sh -c 'echo row >/data/rows'");
+    Old.must(manager, "service stop shop_stopped");
+    let serve = "busybox sh -c 'touch /rows && exec httpd -f -h /'";
+    Old.must(worker, &format!("create --name single -p 8082:80 {serve}"));
+    let pid = |cluster: &MixedCluster| {
+        New.must(cluster.agent(1), "inspect -f {{.State.Pid}} $(ctl ps -q)")
+    };
+    let before =
+        (manager.running("shop"), Old.must(worker, "inspect -f {{.State.Pid}} $(ctl ps -q)"));
+
+    let client = cluster.nodes.switch.host(51);
+    let fetch = |node: usize, port: u16| {
+        let url = format!("http://{}:{port}/rows", addresses[node]);
+        let output = Output::of(client.command("curl").args(["-fsS", "-m", "3", &url]));
+        (output.code == 0).then_some(output.stdout)
+    };
+    let expect_rows = |node: usize, port: u16, rows: &str| {
+        until(
+            &format!("port {port} answers"),
+            || fetch(node, port),
+            |found| found.as_deref() == Some(rows),
+        );
+    };
+    expect_rows(0, 5432, "row\n");
+
+    for upgraded in [1, 0] {
+        cluster.upgrade(upgraded);
+        until("the denied port closes", || fetch(upgraded, 5432), Option::is_none);
+        assert_eq!([fetch(0, 8080), fetch(1, 8080)], [0, 1].map(|_| Some("row\n".to_owned())));
+    }
+    let (manager, worker) = (cluster.agent(0), cluster.agent(1));
+    assert_eq!((manager.running("shop"), pid(&cluster)), before);
+
+    let nodes = || New.must(manager, "node ls --format api");
+    until("the worker keeps the stopped port", nodes, |nodes| nodes.contains(r#""first": 8081"#));
+    for (agent, line, port) in
+        [(manager, "service start shop_stopped", 8081), (worker, "start single", 8082)]
+    {
+        let started = New.ctl(agent, line);
+        assert!(started.code == 0 && !started.stderr.contains("blocks"), "{started:#?}");
+        expect_rows(1, port, "");
+    }
+    let new = New.ctl(worker, &format!("run -d -p 8083:80 {serve}"));
+    assert!(new.stderr.contains("tcp dport 8083 accept") && fetch(1, 8083).is_none(), "{new:#?}");
+
+    // The deploy restarts nothing. Later tasks find the data, even after a removal.
+    New.must(manager, &deploy);
+    assert!(manager.running("shop").contains(&before.0[0]));
+    New.shell_must(manager, &format!("LEVEL=2 ctl {deploy}"));
+    expect_rows(1, 8080, "row\n");
+    New.must(manager, "stack rm shop");
+    New.must(manager, &deploy);
+    expect_output(manager, "exec shop_db cat /data/rows", "row\n");
 }
 
 #[test]
