@@ -24,6 +24,7 @@ use shoal_rpc::auth::{User, check_role};
 use shoal_rpc::client::Transport;
 use shoal_rpc::framing;
 use shoal_rpc::method::{Audit, Method};
+use shoal_rpc::request_failure::RequestFailure;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -144,11 +145,8 @@ impl Gate {
             Visibility::Redacted if method.is_self_service => None,
             Visibility::Redacted => Redaction::of_responses(head.uri.path()),
         };
-        if user.token.is_some() {
-            body = body::fail_on(body, self.token_end(user));
-        }
 
-        let response = next.send(Request::from_parts(head, body)).await;
+        let response = self.forward(user, Request::from_parts(head, body), next).await;
         let has_messages = !response.headers().contains_key(Status::GRPC_STATUS);
         if !has_messages {
             return Ok(response);
@@ -156,6 +154,22 @@ impl Gate {
         let response =
             if is_scoped { self.filter_response(user, method, response) } else { response };
         Ok(self.guard_response(user, method, redaction, response))
+    }
+
+    /// Sends a call to `next`, and fails its request when the user's token ends.
+    async fn forward(
+        &self,
+        user: &User,
+        request: Request<Body>,
+        next: Transport,
+    ) -> Response<Body> {
+        if user.token.is_none() {
+            return next.send(request).await;
+        }
+        let request = request.map(|body| body::fail_on(body, self.token_end(user)));
+        // The request and the response watch the token in different tasks, and either can be first.
+        let (request, failure) = RequestFailure::watch(request);
+        failure.apply(next.send(request).await)
     }
 
     /// Removes what concerns other stacks from the response to a viewer who is limited to stacks.

@@ -17,6 +17,7 @@ pub mod method;
 pub mod newer_client;
 pub mod passthrough;
 pub mod password;
+pub mod request_failure;
 pub mod sanitize;
 pub mod trace;
 pub mod unverified_tls;

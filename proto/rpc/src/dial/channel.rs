@@ -11,6 +11,7 @@ use tonic::transport::Error;
 use tower::{BoxError, Service};
 
 use crate::containment::{Report, contain_body};
+use crate::request_failure::RequestFailure;
 use crate::sanitize::sanitize_response;
 
 /// The address and the connection settings of another node.
@@ -81,7 +82,8 @@ impl Endpoint {
     }
 }
 
-/// A connection to another node, whose responses are sanitized. Clones share the connection.
+/// A connection to another node, whose responses are sanitized. A call whose request fails ends with
+/// that error. Clones share the connection.
 #[derive(Debug, Clone)]
 pub struct Channel(tonic::transport::Channel);
 
@@ -96,7 +98,14 @@ impl Service<Request<Body>> for Channel {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         // The connection's own task polls the request's body.
-        let response = self.0.call(request.map(|body| contain_body(body, Report::HttpError)));
-        Box::pin(async move { response.await.map(sanitize_response) })
+        let request = request.map(|body| contain_body(body, Report::HttpError));
+        let (request, failure) = RequestFailure::watch(request);
+        let response = self.0.call(request);
+        Box::pin(async move {
+            match response.await {
+                Ok(response) => Ok(failure.apply(sanitize_response(response))),
+                Err(error) => failure.response().ok_or(error),
+            }
+        })
     }
 }
