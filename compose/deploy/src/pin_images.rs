@@ -1,6 +1,7 @@
 //! Pins service images to a registry or local digest, so that all tasks run the same image even if
 //! the tag moves.
 
+mod former_images;
 mod moved_tags;
 mod other_nodes;
 mod unavailable;
@@ -59,6 +60,7 @@ impl ResolvePolicy {
 }
 
 /// The image that a service currently uses.
+#[derive(Clone)]
 pub struct DeployedImage {
     name: String,
     origin: ImageOrigin,

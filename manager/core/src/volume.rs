@@ -27,6 +27,7 @@ pub(crate) mod source_set;
 pub(crate) mod storage;
 pub(crate) mod unavailable;
 pub(crate) mod unrecorded;
+mod user_images;
 pub(crate) mod writers;
 pub(crate) mod written_sources;
 

@@ -87,9 +87,10 @@ fn same_files_give_the_same_variables_and_images() {
     let address = registry.address();
     let compose = format!(
         "services:
-  db: {{image: '{address}/db:1', {SERVICE}}}
+  db: {{image: '{address}/db:1', volumes: ['data:/data'], {SERVICE}}}
   multi: {{image: '{address}/multi:1', {SERVICE}}}
   web: {{image: '{address}/web:1', env_file: .env, {SERVICE}}}
+volumes: {{data: {{}}}}
 "
     );
     let repository = server.repository("shop");
@@ -99,6 +100,7 @@ fn same_files_give_the_same_variables_and_images() {
     deploy_everywhere(agent, &token, &repository);
     for stack in STACKS {
         expect_variable(agent, &format!("{stack}_web"), "CITY", "Zürich");
+        agent.must(&["exec", &format!("{stack}_db"), "sh", "-c", "echo row >/data/rows"]);
     }
 
     // All tags move, and an unrelated variable changes.
@@ -115,6 +117,18 @@ fn same_files_give_the_same_variables_and_images() {
         let spec =
             agent.must(&["service", "inspect", "--format", "api", &format!("{stack}_multi")]);
         assert!(spec.contains(&first_index), "{spec}");
+    }
+
+    // The image stays with the data, which outlives the stack.
+    for stack in STACKS {
+        agent.must(&["stack", "rm", "--force", stack]);
+    }
+    save(".env", "A=3\n".into());
+    let printed = deploy_everywhere(agent, &token, &repository);
+    assert!(printed.contains("is not applied to ctl_db"), "{printed}");
+    for stack in STACKS {
+        expect_variable(agent, &format!("{stack}_db"), "VERSION", "1");
+        assert_eq!(agent.must(&["exec", &format!("{stack}_db"), "cat", "/data/rows"]), "row\n");
     }
 
     let always = compose.replace("  db: {", "  db: {pull_policy: always, ");

@@ -3,7 +3,7 @@
 //!
 //! A new image of a database may convert its data, which no rollback undoes. By default, an image with
 //! data in its `VOLUME` therefore stays, in all services that run it: a migration job must not get
-//! ahead of its server.
+//! ahead of its server. It also stays through a removal of the stack, for as long as the data does.
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +22,7 @@ use shoal_proto::v1::{
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
 
-use super::{DeployedImage, Found, PinTarget, ResolvePolicy, look_up, other_nodes};
+use super::{DeployedImage, Found, PinTarget, ResolvePolicy, former_images, look_up, other_nodes};
 use crate::{DeployOptions, DeployState, Event, EventSink, KeepReason, ProjectSource};
 
 /// Directories that images declare as volumes for scratch files, which are not data.
@@ -43,6 +43,7 @@ pub(crate) async fn pin_stack(
         has_own_images: !source.is_upload() && source.git_sync().is_none(),
         pulled_once: pulled_once.map(|name| format!("{}_{name}", stack.spec.name)).collect(),
         deployed: &state.services,
+        former: former_images::of_stack(stack, &state.stack.volumes),
         comparisons: BTreeMap::new(),
         platforms: BTreeSet::new(),
     };
@@ -117,6 +118,8 @@ struct Rules<'a> {
     pulled_once: BTreeSet<String>,
     /// The stack's current services, by full name.
     deployed: &'a BTreeMap<String, ServiceSpec>,
+    /// The images that the services ran before they were removed and left their data, by full name.
+    former: BTreeMap<String, DeployedImage>,
     /// The comparisons of deployed images with the current images of their tags.
     comparisons: BTreeMap<String, EarlierImage>,
     /// The nodes' platforms. Empty if they are unknown.
@@ -128,19 +131,38 @@ impl Rules<'_> {
         matches!(self.policy, ResolvePolicy::Auto | ResolvePolicy::Deployed)
     }
 
-    /// Pairs `spec` with its deployed image. A new or renamed service starts from the image that the
-    /// stack has under the same name.
+    /// Pairs `spec` with its deployed image.
     fn target<'s>(&self, spec: &'s mut ServiceSpec) -> PinTarget<'s> {
-        let name = image_name::with_default_tag(&spec.task().container().image);
-        let has_name = |other: &&ServiceSpec| {
-            image_name::without_digest(&other.task().container().image) == name
+        let current = match self.deployed.get(&spec.name) {
+            Some(own) => DeployedImage::of(own),
+            None => self.inherited_image(spec),
         };
-        let own = self.deployed.get(&spec.name);
-        let peer = self.deployed.values().find(has_name).filter(|_| {
-            let uses_node_tag = spec.task().pull() == PullPolicy::Never;
-            own.is_none() && self.is_automatic() && !uses_node_tag
-        });
-        PinTarget { current: own.or(peer).and_then(DeployedImage::of), spec }
+        PinTarget { current, spec }
+    }
+
+    /// Returns the image that a new, renamed or recreated service starts from: the image that has used
+    /// its data, or else the image that the stack has under the same name.
+    fn inherited_image(&self, spec: &ServiceSpec) -> Option<DeployedImage> {
+        let uses_node_tag =
+            spec.task().pull() == PullPolicy::Never || self.policy == ResolvePolicy::Never;
+        if uses_node_tag || self.policy == ResolvePolicy::Always {
+            return None;
+        }
+
+        let name = image_name::with_default_tag(&spec.task().container().image);
+        let deployed = self.deployed.values().filter(|_| self.is_automatic());
+        let mut peers = deployed.filter_map(DeployedImage::of).chain(self.former.values().cloned());
+        let own = self.former.get(&spec.name).cloned();
+        own.or_else(|| peers.find(|peer| image_name::without_digest(&peer.name) == name))
+    }
+
+    /// Returns whether `target` has a private image that no deployed service runs. The nodes may have
+    /// deleted it since.
+    fn revives_private_image(&self, target: &PinTarget<'_>) -> bool {
+        let task = target.spec.task();
+        let mut deployed = self.deployed.values();
+        task.image_origin() == ImageOrigin::Private
+            && deployed.all(|other| other.task().container().image != task.container().image)
     }
 
     /// Returns when to look up the image of `target`.
@@ -194,6 +216,9 @@ impl Rules<'_> {
 
             if is_equivalent || reason.is_some() || self.ignores_lookup(&target, found) {
                 target.apply(&Found::new(), events);
+                if self.has_own_images && self.revives_private_image(&target) {
+                    private.extend(target.spec.task.clone());
+                }
             } else {
                 private.extend(target.pin_to(found, events));
             }

@@ -140,7 +140,7 @@ fn existing_data_is_used_wherever_the_project_is_deployed_from() {
             service: service.clone(),
             target: target.clone(),
             former: true,
-            slots: Vec::new(),
+            ..VolumeUser::default()
         }],
         ..ClusterVolume::default()
     };

@@ -9,7 +9,9 @@ use shoal_proto::v1::{Mount, NodeState, TaskState, VolumeState, VolumeUser};
 use shoal_proto::{Timestamp, VolumeId};
 
 use super::placement::{is_unclaimed, newer_copy};
-use super::{anonymous, copy_id, describe, device, diverged_copy, mirror_copy, mounts};
+use super::{
+    anonymous, copy_id, describe, device, diverged_copy, mirror_copy, mounts, user_images,
+};
 use crate::clock_random::Context;
 use crate::store::{Changes, Event, Object, Service, ServiceMode, Slot, Store, Task, Volume};
 
@@ -79,6 +81,7 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     for user in &mut volume.users {
         user.former = !is_mounted(store, old, user);
     }
+    user_images::observe(store, &mut volume);
     observe_current_copy(store, &mut volume);
     device::follow_size(store, &mut volume, context);
     mirror_copy::observe(store, &mut volume);

@@ -1,7 +1,7 @@
 //! Tests of the choice between a service's deployed image and the new image of its tag.
 
 use parking_lot::Mutex;
-use shoal_proto::v1::ResolveImageResponse;
+use shoal_proto::v1::{ClusterVolume, ResolveImageResponse, VolumeState, VolumeUser};
 
 use super::*;
 use crate::tests::MemoryProject;
@@ -13,6 +13,8 @@ struct Case {
     deployed_origin: ImageOrigin,
     found_origin: ImageOrigin,
     earlier: Option<EarlierImage>,
+    /// If set, the stack was removed and has left this volume.
+    left: Option<ClusterVolume>,
 }
 
 impl Case {
@@ -24,10 +26,12 @@ impl Case {
             deployed_origin: ImageOrigin::Registry,
             found_origin: ImageOrigin::Registry,
             earlier: Some(EarlierImage { volumes, ..EarlierImage::default() }),
+            left: None,
         }
     }
 
-    /// Deploys `services`, each a name and its keys. Returns their digests, and the notices.
+    /// Deploys `services`, each a name and its keys. Returns their digests, and the notices and
+    /// private pulls.
     fn deploy(&self, services: &[(&str, &str)]) -> (Vec<String>, Vec<String>) {
         let mut text = "volumes: {data: {}}\nservices:\n".to_owned();
         for (name, keys) in services {
@@ -39,7 +43,7 @@ impl Case {
         let task = old.task.get_or_insert_default();
         task.container.get_or_insert_default().image = "app:1@old".to_owned();
         task.set_image_origin(self.deployed_origin);
-        let deployed = BTreeMap::from([(old.name.clone(), old)]);
+        let deployed = BTreeMap::from_iter(self.left.is_none().then(|| (old.name.clone(), old)));
 
         let pulled_once = stack.services_with_pull_policy("missing").into_iter();
         let comparison = self.earlier.clone().map(|earlier| ("app:1@old".to_owned(), earlier));
@@ -48,6 +52,7 @@ impl Case {
             has_own_images: self.has_own_images,
             pulled_once: pulled_once.map(|name| format!("shop_{name}")).collect(),
             deployed: &deployed,
+            former: former_images::of_stack(&stack, self.left.as_slice()),
             comparisons: comparison.into_iter().collect(),
             platforms: BTreeSet::from([Platform::new("linux", "amd64", None)]),
         };
@@ -61,7 +66,11 @@ impl Case {
         let specs = stack.spec.services.iter_mut().filter_map(|service| service.spec.as_mut());
         let targets = specs.map(|spec| rules.target(spec)).collect();
         let found = Found::from([("app:1".to_owned(), now)]);
-        rules.pin(targets, &found, &|event: Event| notices.lock().push(event.to_string()));
+        let private =
+            rules.pin(targets, &found, &|event: Event| notices.lock().push(event.to_string()));
+        notices
+            .lock()
+            .extend(private.iter().map(|task| format!("pull {}", task.container().image)));
 
         let specs = stack.spec.services.iter().filter_map(|service| service.spec.as_ref());
         let digests = specs.map(|spec| spec.task().container().image.replace("app:1@", ""));
@@ -153,5 +162,69 @@ fn change_for_another_platform_replaces_nothing() {
         let earlier = EarlierImage { are_indexes: true, changed_platforms, volumes: Vec::new() };
         let case = Case { earlier: Some(earlier), ..Case::with_volumes(&[]) };
         assert_eq!(case.deploy(&[("a", keys)]), (vec![expected.to_owned()], Vec::new()), "{keys}");
+    }
+}
+
+/// Returns the record of the volume `data` after the removal of the service `a`.
+fn left_volume() -> ClusterVolume {
+    let user = VolumeUser {
+        service: "shop_a".to_owned(),
+        former: true,
+        image: "app:1@old".to_owned(),
+        ..VolumeUser::default()
+    };
+    ClusterVolume {
+        source: "shop_data".to_owned(),
+        state: VolumeState::Ready.into(),
+        users: vec![user],
+        ..ClusterVolume::default()
+    }
+}
+
+#[test]
+fn image_stays_through_a_removal_for_as_long_as_its_data() {
+    type Edit = fn(&mut ClusterVolume);
+    let mount = "volumes: ['data:/data']";
+    let cases: [(&str, &str, Edit, &str); 9] = [
+        ("a", mount, |_| {}, "old"),
+        ("a", "", |record| record.source = "anonymous".to_owned(), "old"),
+        ("renamed", mount, |_| {}, "old"),
+        ("other", "", |_| {}, "new"),
+        ("a", "volumes: ['data:/data'], pull_policy: always", |_| {}, "new"),
+        ("a", mount, |record| record.empty = true, "old"),
+        ("a", mount, |record| record.set_state(VolumeState::Removed), "new"),
+        ("a", mount, |record| record.users[0].image = "app:0@old".to_owned(), "new"),
+        ("a", mount, |record| record.users[0].image.clear(), "new"),
+    ];
+    for (index, (name, keys, edit, expected)) in cases.into_iter().enumerate() {
+        let mut record = left_volume();
+        edit(&mut record);
+        let case = Case { left: Some(record), ..Case::with_volumes(&["/data"]) };
+        assert_eq!(case.deploy(&[(name, keys)]).0, [expected], "case {index}");
+    }
+
+    let services = [("a", mount), ("job", "deploy: {mode: replicated-job}")];
+    for (policy, volumes, expected) in [
+        (ResolvePolicy::Auto, &["/data"][..], "old"),
+        (ResolvePolicy::Auto, &[], "new"),
+        (ResolvePolicy::Changed, &["/data"], "old"),
+        (ResolvePolicy::Always, &["/data"], "new"),
+    ] {
+        let case = Case { policy, left: Some(left_volume()), ..Case::with_volumes(volumes) };
+        assert_eq!(case.deploy(&services).0, [expected; 2], "{policy:?} with {volumes:?}");
+    }
+}
+
+#[test]
+fn private_image_of_a_removed_service_is_pulled_again() {
+    let mut record = left_volume();
+    record.users[0].private_image = true;
+    let private = ImageOrigin::Private;
+    for (left, is_pulled) in [(Some(record), true), (None, false)] {
+        let with_data = Case::with_volumes(&["/data"]);
+        let case = Case { left, deployed_origin: private, found_origin: private, ..with_data };
+        let (digests, notices) = case.deploy(&[("a", "volumes: ['data:/data']")]);
+        assert_eq!(digests, ["old"]);
+        assert_eq!(notices.contains(&"pull app:1@old".to_owned()), is_pulled, "{notices:?}");
     }
 }

@@ -7,8 +7,8 @@ mod writers;
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
-    Mount, MountType, NodeAvailability, TaskSpec, UpdateOrder, VolumeCopy, VolumeReplicas,
-    VolumeState,
+    ImageOrigin, Mount, MountType, NodeAvailability, TaskSpec, UpdateOrder, VolumeCopy,
+    VolumeReplicas, VolumeState,
 };
 
 use super::*;
@@ -173,6 +173,36 @@ fn several_existing_copies_need_a_choice() {
     leader.edit_host(2, |node| node.description.volumes.clear());
     leader.fail("t_db.1");
     leader.assert_db_waits("volume data is missing on node-2");
+}
+
+#[test]
+fn record_keeps_the_last_images_of_its_removed_services() {
+    let mut leader = Leader::new(1);
+    let mut deploy = |name: &str, image: &str, origin: ImageOrigin| {
+        let mut spec = project(&[(name, 1, "data")]);
+        set_image(&mut spec, name, image);
+        task_of(&mut spec, name).set_image_origin(origin);
+        leader.submit(&spec).unwrap();
+        let users = leader.cluster.store.volume_by_name("data").unwrap().users.iter();
+        Vec::from_iter(users.map(|user| (user.image.replace("sha256:", ""), user.private_image)))
+    };
+    let image = |name: &str, digit: &str| format!("{name}@sha256:{}", digit.repeat(64));
+    let kept =
+        |name: &str, digit: &str, is_private| (format!("{name}@{}", digit.repeat(64)), is_private);
+
+    assert_eq!(
+        deploy("db", &image("db:1", "a"), ImageOrigin::Registry),
+        [kept("db:1", "a", false)]
+    );
+    assert_eq!(deploy("db", &image("db:1", "b"), ImageOrigin::Private), [kept("db:1", "b", true)]);
+    assert_eq!(
+        deploy("tool", &image("tool:1", "c"), ImageOrigin::Local),
+        [kept("db:1", "b", true), (String::new(), false)]
+    );
+    assert_eq!(
+        deploy("renamed", &image("db:1", "d"), ImageOrigin::Registry),
+        [kept("db:1", "d", false), (String::new(), false), kept("db:1", "d", false)]
+    );
 }
 
 #[test]
