@@ -6,6 +6,7 @@
 mod failure_logs;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -14,9 +15,9 @@ use shoal_proto::Timestamp;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::watch_event::Object;
 use shoal_proto::v1::{
-    AwaitedService, Operation, RolloutState, RolloutStatus, Service, ServiceProgress, Stack,
-    StackRollout, StackRolloutState, TaskState, UpdateState, WatchKind, WatchRequest,
-    WatchRolloutRequest,
+    AwaitedService, ListTasksRequest, Operation, RolloutState, RolloutStatus, Service,
+    ServiceProgress, Stack, StackRollout, StackRolloutState, TaskState, UpdateState, WatchKind,
+    WatchRequest, WatchRolloutRequest,
 };
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
@@ -390,9 +391,32 @@ pub(crate) async fn wait_for_removal(
     client: &mut Client,
     request: WatchRequest,
 ) -> anyhow::Result<ExitCode> {
+    let blockers = report_blocked_removal(client.clone(), &request);
     tokio::select! {
         gone = watch_removal(client, &request) => gone.map(|()| ExitCode::SUCCESS),
+        never = blockers => match never {},
         _ = tokio::signal::ctrl_c() => Ok(interrupted()),
+    }
+}
+
+/// Prints once why a removed task waits for an unreachable node.
+async fn report_blocked_removal(client: Client, watched: &WatchRequest) -> Infallible {
+    let request = ListTasksRequest {
+        stack: watched.stack.clone(),
+        service: watched.service.clone(),
+        desired_states: vec![TaskState::Remove.into()],
+        ..ListTasksRequest::default()
+    };
+    let mut printed = BTreeSet::new();
+    loop {
+        tokio::time::sleep(BLOCKED_REPORT_INTERVAL).await;
+        // The watch reports errors.
+        for task in client.list(request.clone()).await.unwrap_or_default() {
+            let is_blocked = task.spec().waits_for_node && !task.waiting_for.is_empty();
+            if is_blocked && printed.insert(task.id) {
+                output::note(output::sanitize(task.waiting_for));
+            }
+        }
     }
 }
 

@@ -98,12 +98,14 @@ pub(super) fn with_default(
     Arc::new(TaskSpec { fenced, waits_for_node: !fenced, ..(**spec).clone() })
 }
 
-/// Returns whether another task would write to the shared storage of `task` if it were given up.
+/// Returns whether another task could write to the shared storage of `task` if it were given up. A
+/// service that is being removed counts too: once its task is deleted, nothing holds back a service
+/// that is deployed later.
 fn has_next_writer(store: &Store, task: &Task) -> bool {
     let Some(service) = store.service(task.service) else { return false };
     sole_writer_mounts(store, service, &task.spec).any(|mount| {
         let mut staying = store.services().filter(|other| !other.removing);
-        staying.any(|other| writes_to(other.spec.task(), mount))
+        service.removing || staying.any(|other| writes_to(other.spec.task(), mount))
     })
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::v1::TaskState;
 
-use super::fencing::Lost;
+use super::fencing::{self, Lost};
 use super::leader_state::LeaderState;
 use super::{dependency, stop};
 use crate::clock_random::{Context, earliest};
@@ -43,13 +43,15 @@ pub(super) fn reconcile_service(
         }
 
         // Lost tasks can be deleted, because a returning node stops all unassigned tasks. Fenced
-        // tasks are kept until their lease expires, in case the service is redeployed.
+        // tasks are kept until their lease expires, and the only writer on shared storage until its
+        // node returns, in case the service or another writer is deployed.
         if task.state().is_terminal() || lost == Lost::Gone {
             changes.delete(&Object::Task(Arc::clone(task)));
         } else {
             awaits_agents |= task.node.is_some();
             let reason = || "service is being removed".to_owned();
             stop(task, TaskState::Remove, reason, context, changes);
+            explain_wait(store, task, lost, context, changes);
         }
     }
 
@@ -57,6 +59,26 @@ pub(super) fn reconcile_service(
         changes.delete(&Object::from(service.clone()));
     }
     wake_at
+}
+
+/// Records why the removal of a stopped task waits for its node, a wait that has no time limit.
+fn explain_wait(
+    store: &Store,
+    task: &Task,
+    lost: Lost,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    if !task.spec.waits_for_node || task.desired < TaskState::Remove {
+        return;
+    }
+    let waiting_for = match lost {
+        Lost::Until(_) => fencing::waiting_reason(store, task),
+        Lost::No | Lost::Gone => String::new(),
+    };
+    if waiting_for != task.waiting_for {
+        changes.update(context, Task { waiting_for, ..task.clone() });
+    }
 }
 
 /// Returns whether a service that a deploy or rollback has removed must keep running for the old

@@ -274,6 +274,46 @@ fn new_service_waits_for_the_removed_writer_of_its_shared_storage() {
 }
 
 #[test]
+fn removed_writer_on_an_unreachable_node_holds_back_a_later_service() {
+    for does_node_return in [true, false] {
+        let mut leader = Leader::new(2);
+        leader.submit(&on_shared_storage("db", 1)).unwrap();
+        let old = leader.last_of("t_db");
+        let number = old.node.unwrap().bits();
+        leader.edit_host(number, |node| node.status.set_state(NodeState::Down));
+        let ((), changes) = leader.cluster.propose(|store, context, changes| {
+            crate::deploy::remove_stack(store.stack_by_name("t").unwrap(), context, changes);
+        });
+        leader.commit(changes);
+        leader.run_now();
+        leader.cluster.now += Duration::from_secs(3600);
+        leader.run_now();
+        assert!(leader.now(&old).waiting_for.contains("may still write to shared storage"));
+
+        let mut spec = stack_spec("u", &["db"]);
+        let mount = mount_of(&mut on_shared_storage("db", 1), "db").clone();
+        task_of(&mut spec, "db").container.get_or_insert_default().mounts.push(mount);
+        leader.deploy(&spec);
+        leader.run_now();
+        let new = leader.last_of("u_db");
+        assert_eq!(new.desired, TaskState::Ready);
+        assert!(new.waiting_for.contains("t_db.1 may still write"), "{}", new.waiting_for);
+
+        if does_node_return {
+            leader.edit_host(number, |node| node.status.set_state(NodeState::Ready));
+        } else {
+            let removed = leader.request(|store, context, changes| {
+                crate::node::remove(store, host(store, number), true, context, changes)
+            });
+            removed.unwrap();
+        }
+        leader.settle();
+        assert!(leader.cluster.store.stack_by_name("t").is_none());
+        assert_eq!(leader.last_of("u_db").state(), TaskState::Running);
+    }
+}
+
+#[test]
 fn new_host_path_is_used_on_the_node_that_has_its_data() {
     // Each of three nodes has no data ("-"), does not answer ("?"), or has the directory of that name.
     // A node that does not answer may also be down ("_") or of the previous release ("<").
