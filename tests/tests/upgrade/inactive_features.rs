@@ -49,6 +49,9 @@ fn every_feature_works_or_asks_for_an_upgrade() {
     cluster.upgrade(2);
     let node = cluster.agent(1);
     check_commands(node, "managers");
+    // A clone names no new flag, so only an upgraded leader knows that w1 cannot keep it offline.
+    let refused = New.ctl(node, "stack clone app offline");
+    assert!(refused.code == 1 && refused.stderr.contains("upgrade"), "{refused:#?}");
     New.must(node, "exec app_web touch /data/saved");
     New.must(node, "stack backup app");
     New.must(node, "exec app_web rm /data/saved");
@@ -59,6 +62,7 @@ fn every_feature_works_or_asks_for_an_upgrade() {
     New.must(node, "stack restore --force app");
     New.must(node, "exec app_web ls /data/saved");
     check_commands(node, "nodes");
+    New.must(node, "stack clone app offline");
 }
 
 /// Rolls back a rotated secret, and moves a volume to a new node and back to an old node.
