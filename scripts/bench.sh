@@ -16,6 +16,7 @@ cluster/rollout Rollouts on three nodes
 cluster/leader Failover
 host/containers Containers on one node
 host/health Containers on one node
+host/written-data Containers on one node
 host/images Images
 cluster/pulls Images
 host/builds Builds
@@ -40,7 +41,6 @@ cluster/move Volume moves
 cluster/mirror Mirrored volumes
 cluster/migrate Migration from Docker
 cluster/backup Volume backups
-host/written-data Volume moves
 host/syslog Logs and metrics
 host/metrics Logs and metrics
 cluster/dashboard Dashboard

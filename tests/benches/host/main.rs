@@ -38,8 +38,8 @@ fn main() {
     let runs = std::env::var("SHOAL_BENCH_RUNS").ok().and_then(|text| text.parse().ok());
     let runs = runs.unwrap_or(RUNS);
     let shoal = Shoal::start();
-    let is_compared =
-        !std::env::args().skip(1).eq(["metrics"]) && !std::env::args().skip(1).eq(["readiness"]);
+    let is_only = |part| std::env::args().skip(1).eq([part]);
+    let is_compared = !["metrics", "readiness", "written-data"].into_iter().any(is_only);
     let docker = is_compared.then(Docker::start).flatten();
     if let Some(docker) = &docker {
         println!("comparing with docker {}", docker.version());

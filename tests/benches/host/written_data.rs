@@ -1,6 +1,7 @@
 //! The cost of knowing which volumes hold data, for a volume with a million files.
 
 use std::fs::File;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -8,18 +9,41 @@ use shoal_tests::Agent;
 use shoal_tests::bench_stats::{Report, cpu_seconds, seconds};
 
 const FILES: usize = 1_000_000;
-const IDLE_PERIOD: Duration = Duration::from_secs(20);
+/// The kernel counts CPU time in ticks of 10 ms, and an idle agent uses few of them.
+const IDLE_PERIOD: Duration = Duration::from_secs(60);
+/// Time for the agent to finish the work that follows a task's replacement.
+const SETTLE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Returns the times of a task's replacement in milliseconds, and the idle agent's share of a core.
-fn restarts_and_idle_cpu(agent: &Agent, runs: usize) -> (Vec<f64>, Vec<f64>) {
-    let update = ["service", "update", "-q", "--force", "--update-monitor", "0s", "db"];
-    let restart = |_| seconds(|| drop(agent.must(&update))) * 1000.0;
-    let restarts = (0..runs * 4).map(restart).collect();
+/// The measurements for one state of the volume.
+struct Samples {
+    /// The time of each replacement of the task, in milliseconds.
+    replacements: Vec<f64>,
+    /// The agent's mean CPU time per replacement, in milliseconds.
+    replacement_cpu: f64,
+    /// The idle agent's share of a core, in percent.
+    idle_cpu: f64,
+}
 
-    let before = cpu_seconds(&[agent.pid()]);
-    sleep(IDLE_PERIOD);
-    let used = cpu_seconds(&[agent.pid()]) - before;
-    (restarts, vec![used / IDLE_PERIOD.as_secs_f64() * 100.0])
+impl Samples {
+    fn take(agent: &Agent, runs: usize) -> Self {
+        // Otherwise, the agent's own syncs would wait for the benchmark's files.
+        assert!(Command::new("sync").arg("-f").arg(agent.dir()).status().unwrap().success());
+        let update = ["service", "update", "-q", "--force", "--update-monitor", "0s", "db"];
+        let replace = |_| seconds(|| drop(agent.must(&update))) * 1000.0;
+        let used = || cpu_seconds(&[agent.pid()]);
+
+        let at_start = used();
+        let replacements: Vec<f64> = (0..runs * 4).map(replace).collect();
+        sleep(SETTLE_PERIOD);
+        let when_idle = used();
+        sleep(IDLE_PERIOD);
+
+        Self {
+            replacement_cpu: (when_idle - at_start) * 1000.0 / replacements.len() as f64,
+            idle_cpu: (used() - when_idle) / IDLE_PERIOD.as_secs_f64() * 100.0,
+            replacements,
+        }
+    }
 }
 
 pub(crate) fn measure(report: &mut Report) {
@@ -28,25 +52,21 @@ pub(crate) fn measure(report: &mut Report) {
     let create =
         "service create -q --name db --stop-grace-period 0s --mount dst=/data busybox sleep 9999";
     agent.must(&Vec::from_iter(create.split(' ')));
-    let (empty_restarts, empty_cpu) = restarts_and_idle_cpu(&agent, report.runs);
+    let empty = Samples::take(&agent, report.runs);
 
     let name = agent.must(&["volume", "ls", "-q"]);
     let data = agent.dir().join("data/volumes").join(name.trim()).join("_data");
     (0..FILES).for_each(|number| drop(File::create(data.join(number.to_string())).unwrap()));
-    let (restarts, cpu) = restarts_and_idle_cpu(&agent, report.runs);
+    let full = Samples::take(&agent, report.runs);
+    // The replacements must have mounted the files.
+    agent.must(&["exec", "db", "test", "-e", &format!("/data/{}", FILES - 1)]);
 
-    let what = "with 1,000,000 files in a volume";
-    let baseline = "vs. an empty volume";
-    report.add(
-        &format!("task replacement {what}, ms; {baseline}"),
-        restarts,
-        Some(empty_restarts),
-        "<= 1.1 x",
-    );
-    report.add(
-        &format!("idle agent CPU {what}, % of a core; {baseline}"),
-        cpu,
-        Some(empty_cpu),
-        "",
-    );
+    let mut add = |what: &str, unit: &str, own, baseline, target| {
+        let name = format!("{what} with 1,000,000 files in a volume, {unit}; vs. an empty volume");
+        report.add(&name, own, Some(baseline), target);
+    };
+    add("task replacement", "ms", full.replacements, empty.replacements, "<= 1.1 x");
+    let [own, baseline] = [full.replacement_cpu, empty.replacement_cpu].map(|mean| vec![mean]);
+    add("agent CPU per task replacement", "ms", own, baseline, "");
+    add("idle agent CPU", "% of a core", vec![full.idle_cpu], vec![empty.idle_cpu], "");
 }
