@@ -523,7 +523,10 @@ impl ::prost::Name for ListBackupChecksRequest {
 pub struct ListBackupChecksResponse {
     /// The repositories that have backups, by volume name or "_cluster".
     #[prost(btree_map = "string, message", tag = "1")]
-    pub checks: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, BackupCheck>,
+    pub checks: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupCheck,
+    >,
 }
 impl ::prost::Name for ListBackupChecksResponse {
     const NAME: &'static str = "ListBackupChecksResponse";
@@ -1044,10 +1047,10 @@ pub mod backup_policies_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the policy that backs up the cluster state, local images and the services' data.
     #[derive(Debug, Clone)]
     pub struct BackupPoliciesClient<T> {
@@ -1076,13 +1079,14 @@ pub mod backup_policies_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BackupPoliciesClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1187,7 +1191,7 @@ pub mod backup_policies_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BackupPoliciesServer.
@@ -1197,23 +1201,35 @@ pub mod backup_policies_server {
         async fn set_backup_policy(
             &self,
             request: tonic::Request<super::SetBackupPolicyRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetBackupPolicyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetBackupPolicyResponse>,
+            tonic::Status,
+        >;
         /// Returns the policy and what it does not cover.
         async fn get_backup_policy(
             &self,
             request: tonic::Request<super::GetBackupPolicyRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetBackupPolicyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupPolicyResponse>,
+            tonic::Status,
+        >;
         /// Stops the policy's backups. The snapshots and the recovery key remain.
         async fn remove_backup_policy(
             &self,
             request: tonic::Request<super::RemoveBackupPolicyRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveBackupPolicyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveBackupPolicyResponse>,
+            tonic::Status,
+        >;
         /// Returns the recovery key, or the restic password that it derives for a volume.
         /// Creates the key if there is none.
         async fn get_backup_key(
             &self,
             request: tonic::Request<super::GetBackupKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetBackupKeyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupKeyResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages the policy that backs up the cluster state, local images and the services' data.
     #[derive(Debug)]
@@ -1237,7 +1253,10 @@ pub mod backup_policies_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1300,29 +1319,52 @@ pub mod backup_policies_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.BackupPolicies/SetBackupPolicy" => {
-                    call.with_message(inner, |s, r| T::set_backup_policy(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_backup_policy(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.BackupPolicies/GetBackupPolicy" => {
-                    call.with_message(inner, |s, r| T::get_backup_policy(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_backup_policy(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.BackupPolicies/RemoveBackupPolicy" => call.with_message(
-                    inner,
-                    |s, r| T::remove_backup_policy(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.BackupPolicies/RemoveBackupPolicy" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_backup_policy(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.BackupPolicies/GetBackupKey" => {
-                    call.with_message(inner, |s, r| T::get_backup_key(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_backup_key(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -2884,10 +2926,10 @@ pub mod tokens_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages API tokens. A client sends its token as "authorization: Bearer TOKEN".
     #[derive(Debug, Clone)]
     pub struct TokensClient<T> {
@@ -2916,13 +2958,14 @@ pub mod tokens_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             TokensClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3041,7 +3084,7 @@ pub mod tokens_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with TokensServer.
@@ -3051,22 +3094,34 @@ pub mod tokens_server {
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        >;
         /// Lists all tokens, including expired tokens.
         async fn list_tokens(
             &self,
             request: tonic::Request<super::ListTokensRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListTokensResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        >;
         /// Changes the permissions of a token and ends the token's open calls.
         async fn update_token(
             &self,
             request: tonic::Request<super::UpdateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateTokenResponse>,
+            tonic::Status,
+        >;
         /// Deletes a token and ends its open calls.
         async fn revoke_token(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        >;
         /// Returns the caller's name and permissions.
         async fn who_am_i(
             &self,
@@ -3095,7 +3150,10 @@ pub mod tokens_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3158,30 +3216,59 @@ pub mod tokens_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Tokens/CreateToken" => {
-                    call.with_message(inner, |s, r| T::create_token(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_token(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Tokens/ListTokens" => {
-                    call.with_message(inner, |s, r| T::list_tokens(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_tokens(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Tokens/UpdateToken" => {
-                    call.with_message(inner, |s, r| T::update_token(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_token(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Tokens/RevokeToken" => {
-                    call.with_message(inner, |s, r| T::revoke_token(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::revoke_token(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Tokens/WhoAmI" => {
-                    call.with_message(inner, |s, r| T::who_am_i(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::who_am_i(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3220,10 +3307,10 @@ pub mod audit_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Collects audit events, logins and logouts on the leader. Only managers may call it.
     #[derive(Debug, Clone)]
     pub struct AuditClient<T> {
@@ -3252,13 +3339,14 @@ pub mod audit_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             AuditClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3392,7 +3480,7 @@ pub mod audit_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AuditServer.
@@ -3402,32 +3490,50 @@ pub mod audit_server {
         async fn record_audit_events(
             &self,
             request: tonic::Request<super::RecordAuditEventsRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecordAuditEventsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RecordAuditEventsResponse>,
+            tonic::Status,
+        >;
         /// Adds a session to a token, and removes the token's expired and excess sessions.
         async fn record_login(
             &self,
             request: tonic::Request<super::RecordLoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecordLoginResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLoginResponse>,
+            tonic::Status,
+        >;
         /// Removes a session from a token, if both still exist.
         async fn record_logout(
             &self,
             request: tonic::Request<super::RecordLogoutRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecordLogoutResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLogoutResponse>,
+            tonic::Status,
+        >;
         /// Exchanges a user's link for a session.
         async fn record_link_login(
             &self,
             request: tonic::Request<super::RecordLinkLoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecordLinkLoginResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLinkLoginResponse>,
+            tonic::Status,
+        >;
         /// Applies the OIDC rules to a verified identity, and starts a session if a rule matches.
         async fn record_oidc_login(
             &self,
             request: tonic::Request<super::RecordOidcLoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecordOidcLoginResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RecordOidcLoginResponse>,
+            tonic::Status,
+        >;
         /// Records that a session is in use, which extends the session of an invited user.
         async fn record_session_use(
             &self,
             request: tonic::Request<super::RecordSessionUseRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecordSessionUseResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RecordSessionUseResponse>,
+            tonic::Status,
+        >;
     }
     /// Collects audit events, logins and logouts on the leader. Only managers may call it.
     #[derive(Debug)]
@@ -3451,7 +3557,10 @@ pub mod audit_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3513,36 +3622,67 @@ pub mod audit_server {
                 max_response_bytes: self.max_encoding_message_size,
             };
             match call.request.uri().path() {
-                "/shoal.v1.Audit/RecordAuditEvents" => call.with_message(
-                    inner,
-                    |s, r| T::record_audit_events(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Audit/RecordAuditEvents" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_audit_events(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Audit/RecordLogin" => {
-                    call.with_message(inner, |s, r| T::record_login(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_login(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Audit/RecordLogout" => {
-                    call.with_message(inner, |s, r| T::record_logout(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_logout(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Audit/RecordLinkLogin" => {
-                    call.with_message(inner, |s, r| T::record_link_login(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_link_login(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Audit/RecordOidcLogin" => {
-                    call.with_message(inner, |s, r| T::record_oidc_login(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_oidc_login(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Audit/RecordSessionUse" => {
-                    call.with_message(inner, |s, r| T::record_session_use(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_session_use(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3975,10 +4115,10 @@ pub mod cluster_restore_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Turns a host into the manager of a restored cluster. Only served on the node's local socket.
     #[derive(Debug, Clone)]
     pub struct ClusterRestoreClient<T> {
@@ -4007,13 +4147,14 @@ pub mod cluster_restore_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ClusterRestoreClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4073,7 +4214,7 @@ pub mod cluster_restore_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterRestoreServer.
@@ -4084,7 +4225,10 @@ pub mod cluster_restore_server {
         async fn restore_cluster(
             &self,
             request: tonic::Request<super::RestoreClusterRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreClusterResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreClusterResponse>,
+            tonic::Status,
+        >;
     }
     /// Turns a host into the manager of a restored cluster. Only served on the node's local socket.
     #[derive(Debug)]
@@ -4108,7 +4252,10 @@ pub mod cluster_restore_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -4171,18 +4318,31 @@ pub mod cluster_restore_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.ClusterRestore/RestoreCluster" => {
-                    call.with_message(inner, |s, r| T::restore_cluster(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::restore_cluster(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -4213,10 +4373,10 @@ pub mod recovery_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Starts a cluster that was restored from a backup.
     #[derive(Debug, Clone)]
     pub struct RecoveryClient<T> {
@@ -4245,13 +4405,14 @@ pub mod recovery_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             RecoveryClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4310,7 +4471,7 @@ pub mod recovery_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RecoveryServer.
@@ -4320,7 +4481,10 @@ pub mod recovery_server {
         async fn start_recovery(
             &self,
             request: tonic::Request<super::StartRecoveryRequest>,
-        ) -> std::result::Result<tonic::Response<super::StartRecoveryResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::StartRecoveryResponse>,
+            tonic::Status,
+        >;
     }
     /// Starts a cluster that was restored from a backup.
     #[derive(Debug)]
@@ -4344,7 +4508,10 @@ pub mod recovery_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -4407,18 +4574,31 @@ pub mod recovery_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Recovery/StartRecovery" => {
-                    call.with_message(inner, |s, r| T::start_recovery(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::start_recovery(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -4850,8 +5030,10 @@ pub struct GetClusterStatusResponse {
     pub floating_addresses: ::prost::alloc::vec::Vec<FloatingAddressStatus>,
     /// The volumes that have or ask for a mirror, by name.
     #[prost(btree_map = "string, message", tag = "147")]
-    pub mirrors:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, MirrorStatus>,
+    pub mirrors: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        MirrorStatus,
+    >,
 }
 impl ::prost::Name for GetClusterStatusResponse {
     const NAME: &'static str = "GetClusterStatusResponse";
@@ -4868,7 +5050,10 @@ impl ::prost::Name for GetClusterStatusResponse {
 pub struct ClusterVersions {
     /// Number of nodes by agent version, as last reported.
     #[prost(btree_map = "string, uint32", tag = "1")]
-    pub agents: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u32>,
+    pub agents: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u32,
+    >,
     /// Protocol version of the cluster. Features of later protocol versions are inactive.
     #[prost(uint32, tag = "2")]
     pub protocol: u32,
@@ -5651,10 +5836,10 @@ pub mod alerts_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Reports problems in the cluster and manages the notifiers that are told about them.
     #[derive(Debug, Clone)]
     pub struct AlertsClient<T> {
@@ -5683,13 +5868,14 @@ pub mod alerts_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             AlertsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -5869,7 +6055,7 @@ pub mod alerts_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AlertsServer.
@@ -5880,47 +6066,74 @@ pub mod alerts_server {
         async fn get_cluster_status(
             &self,
             request: tonic::Request<super::GetClusterStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetClusterStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetClusterStatusResponse>,
+            tonic::Status,
+        >;
         /// Adds a notifier. It is sent the active alerts and all later ones.
         async fn create_notifier(
             &self,
             request: tonic::Request<super::CreateNotifierRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNotifierResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNotifierResponse>,
+            tonic::Status,
+        >;
         /// Lists notifiers by name, without their URLs.
         async fn list_notifiers(
             &self,
             request: tonic::Request<super::ListNotifiersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNotifiersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListNotifiersResponse>,
+            tonic::Status,
+        >;
         /// Removes a notifier and its undelivered notifications.
         async fn remove_notifier(
             &self,
             request: tonic::Request<super::RemoveNotifierRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveNotifierResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveNotifierResponse>,
+            tonic::Status,
+        >;
         /// Sends one test message from the leader. Fails with FAILED_PRECONDITION if it is not accepted.
         async fn test_notifier(
             &self,
             request: tonic::Request<super::TestNotifierRequest>,
-        ) -> std::result::Result<tonic::Response<super::TestNotifierResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TestNotifierResponse>,
+            tonic::Status,
+        >;
         /// Holds back the notifications about matching alerts and deploys for some time.
         async fn create_silence(
             &self,
             request: tonic::Request<super::CreateSilenceRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateSilenceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSilenceResponse>,
+            tonic::Status,
+        >;
         /// Ends a silence early. GetClusterStatus lists the silences.
         async fn remove_silence(
             &self,
             request: tonic::Request<super::RemoveSilenceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveSilenceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveSilenceResponse>,
+            tonic::Status,
+        >;
         /// Lists the active alerts, and those that were resolved in the last seven days.
         async fn list_alerts(
             &self,
             request: tonic::Request<super::ListAlertsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListAlertsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListAlertsResponse>,
+            tonic::Status,
+        >;
         /// Lists the runs of jobs in the last seven days, including those of removed jobs.
         async fn list_job_runs(
             &self,
             request: tonic::Request<super::ListJobRunsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListJobRunsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListJobRunsResponse>,
+            tonic::Status,
+        >;
     }
     /// Reports problems in the cluster and manages the notifiers that are told about them.
     #[derive(Debug)]
@@ -5944,7 +6157,10 @@ pub mod alerts_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6007,42 +6223,87 @@ pub mod alerts_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Alerts/GetClusterStatus" => {
-                    call.with_message(inner, |s, r| T::get_cluster_status(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_cluster_status(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/CreateNotifier" => {
-                    call.with_message(inner, |s, r| T::create_notifier(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_notifier(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/ListNotifiers" => {
-                    call.with_message(inner, |s, r| T::list_notifiers(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_notifiers(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/RemoveNotifier" => {
-                    call.with_message(inner, |s, r| T::remove_notifier(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_notifier(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/TestNotifier" => {
-                    call.with_message(inner, |s, r| T::test_notifier(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::test_notifier(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/CreateSilence" => {
-                    call.with_message(inner, |s, r| T::create_silence(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_silence(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/RemoveSilence" => {
-                    call.with_message(inner, |s, r| T::remove_silence(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_silence(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/ListAlerts" => {
-                    call.with_message(inner, |s, r| T::list_alerts(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_alerts(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/ListJobRuns" => {
-                    call.with_message(inner, |s, r| T::list_job_runs(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_job_runs(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -6278,7 +6539,10 @@ pub struct BackupRunVolume {
     pub name: ::prost::alloc::string::String,
     /// The revision of each stack that used the volume when its backup started, by stack name.
     #[prost(btree_map = "string, uint64", tag = "3")]
-    pub revisions: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u64>,
+    pub revisions: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
     /// The operation that backs up the volume. Empty until it starts.
     #[prost(string, tag = "4")]
     pub operation_id: ::prost::alloc::string::String,
@@ -6451,10 +6715,10 @@ pub mod backup_runs_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Starts and lists backups of the cluster and of stacks.
     #[derive(Debug, Clone)]
     pub struct BackupRunsClient<T> {
@@ -6483,13 +6747,14 @@ pub mod backup_runs_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BackupRunsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -6578,7 +6843,7 @@ pub mod backup_runs_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BackupRunsServer.
@@ -6588,17 +6853,26 @@ pub mod backup_runs_server {
         async fn start_backup_run(
             &self,
             request: tonic::Request<super::StartBackupRunRequest>,
-        ) -> std::result::Result<tonic::Response<super::StartBackupRunResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::StartBackupRunResponse>,
+            tonic::Status,
+        >;
         /// Returns the progress or the result of a recent backup.
         async fn get_backup_run(
             &self,
             request: tonic::Request<super::GetBackupRunRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetBackupRunResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupRunResponse>,
+            tonic::Status,
+        >;
         /// Lists the backups in the repository of the cluster's policy.
         async fn list_backups(
             &self,
             request: tonic::Request<super::ListBackupsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListBackupsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        >;
     }
     /// Starts and lists backups of the cluster and of stacks.
     #[derive(Debug)]
@@ -6622,7 +6896,10 @@ pub mod backup_runs_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6685,24 +6962,45 @@ pub mod backup_runs_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.BackupRuns/StartBackupRun" => {
-                    call.with_message(inner, |s, r| T::start_backup_run(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::start_backup_run(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.BackupRuns/GetBackupRun" => {
-                    call.with_message(inner, |s, r| T::get_backup_run(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_backup_run(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.BackupRuns/ListBackups" => {
-                    call.with_message(inner, |s, r| T::list_backups(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_backups(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -6802,24 +7100,33 @@ pub struct VolumeOperation {
     /// The parameters for each volume of a backup or restore, by name. The outcome of both is a
     /// snapshot ID and one warning per line.
     #[prost(btree_map = "string, message", tag = "12")]
-    pub jobs: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, BackupJob>,
+    pub jobs: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupJob,
+    >,
     /// The result for each volume of a backup or restore, by name.
     #[prost(btree_map = "string, message", tag = "13")]
-    pub results:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, BackupResult>,
+    pub results: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupResult,
+    >,
     /// Whether a backup has its local copy or dump, and only uploads it. An offline backup is then online
     /// again.
     #[prost(bool, tag = "30")]
     pub captured: bool,
     /// The original of each volume of a copy, by the new volume's name.
     #[prost(btree_map = "string, message", tag = "31")]
-    pub originals:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, CopyOriginal>,
+    pub originals: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        CopyOriginal,
+    >,
     /// The device on which the target stages each new copy, by the volume's name. The commit makes it
     /// the volume's mirror. Other volumes get a plain directory.
     #[prost(btree_map = "string, message", tag = "128")]
-    pub mirrors:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, VolumeMirror>,
+    pub mirrors: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VolumeMirror,
+    >,
     /// Whether the commit has replaced a protected copy, so that the users wait for a new standby.
     #[prost(bool, tag = "143")]
     pub awaits_protection: bool,
@@ -6890,8 +7197,10 @@ pub struct VolumeStep {
     >,
     /// The secrets for each of the operation's `jobs`. Set for its target.
     #[prost(btree_map = "string, message", tag = "6")]
-    pub job_secrets:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, BackupSecrets>,
+    pub job_secrets: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupSecrets,
+    >,
     /// Whether the leader accepts ReportVolumeStepRequest.captured. Always set.
     #[prost(bool, tag = "200")]
     pub report_capture: bool,
@@ -6938,8 +7247,10 @@ pub struct ReportVolumeStepRequest {
     pub outcome: ::prost::alloc::string::String,
     /// The result for each volume of a backup or restore, by name.
     #[prost(btree_map = "string, message", tag = "5")]
-    pub results:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, BackupResult>,
+    pub results: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupResult,
+    >,
     /// If set, the step of an online backup continues, and only reports whether it has its local copy or
     /// dump. False means that a restart of the agent has lost it.
     #[prost(bool, optional, tag = "200")]
@@ -7242,10 +7553,10 @@ pub mod volume_transfer_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct VolumeTransferClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7273,13 +7584,14 @@ pub mod volume_transfer_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             VolumeTransferClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -7339,7 +7651,7 @@ pub mod volume_transfer_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with VolumeTransferServer.
@@ -7348,7 +7660,8 @@ pub mod volume_transfer_server {
         /// Server streaming response type for the ReadVolume method.
         type ReadVolumeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::VolumeChunk, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Copies a volume to the caller, which must be the target of its move. The caller sends the index
         /// of the files that it already has and receives the differences.
@@ -7378,7 +7691,10 @@ pub mod volume_transfer_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -7441,18 +7757,31 @@ pub mod volume_transfer_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.VolumeTransfer/ReadVolume" => {
-                    call.with_stream(inner, |s, r| T::read_volume(s, r), Responses::stream)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::read_volume(s, r),
+                        Responses::stream,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -9510,7 +9839,10 @@ pub struct RoutedPort {
     /// Results of test handshakes, by a hash of the route's TLS settings. Each value is the number of
     /// a RouteFailure, or 0 if none was found.
     #[prost(btree_map = "string, int32", tag = "103")]
-    pub tls_checks: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, i32>,
+    pub tls_checks: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        i32,
+    >,
     /// Whether the task waits for the port, or has had it open.
     #[prost(bool, tag = "5")]
     pub expected: bool,
@@ -10204,10 +10536,10 @@ pub mod blobs_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct BlobsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10235,13 +10567,14 @@ pub mod blobs_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BlobsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -10301,7 +10634,7 @@ pub mod blobs_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BlobsServer.
@@ -10312,7 +10645,10 @@ pub mod blobs_server {
         async fn read_blob(
             &self,
             request: tonic::Request<super::ReadBlobRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadBlobResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReadBlobResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct BlobsServer<T> {
@@ -10335,7 +10671,10 @@ pub mod blobs_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -10398,18 +10737,31 @@ pub mod blobs_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Blobs/ReadBlob" => {
-                    call.with_message(inner, |s, r| T::read_blob(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_blob(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -11176,10 +11528,10 @@ pub mod stats_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Resource usage of services, stacks and nodes, traffic of ingress routes, and network paths.
     #[derive(Debug, Clone)]
     pub struct StatsClient<T> {
@@ -11208,13 +11560,14 @@ pub mod stats_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             StatsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -11333,7 +11686,7 @@ pub mod stats_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with StatsServer.
@@ -11343,27 +11696,42 @@ pub mod stats_server {
         async fn get_usage(
             &self,
             request: tonic::Request<super::GetUsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetUsageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetUsageResponse>,
+            tonic::Status,
+        >;
         /// Returns resource usage over a period of up to 24 hours.
         async fn get_usage_history(
             &self,
             request: tonic::Request<super::GetUsageHistoryRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetUsageHistoryResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetUsageHistoryResponse>,
+            tonic::Status,
+        >;
         /// Returns the request rate, error rate and latency of each ingress route over the last minute.
         async fn get_route_traffic(
             &self,
             request: tonic::Request<super::GetRouteTrafficRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRouteTrafficResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetRouteTrafficResponse>,
+            tonic::Status,
+        >;
         /// Probes the overlay network between nodes. Takes a few seconds if a path is broken.
         async fn check_network(
             &self,
             request: tonic::Request<super::CheckNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckNetworkResponse>,
+            tonic::Status,
+        >;
         /// Tests the hosts of nodes, which includes a connection between two temporary containers.
         async fn check_nodes(
             &self,
             request: tonic::Request<super::CheckNodesRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckNodesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckNodesResponse>,
+            tonic::Status,
+        >;
     }
     /// Resource usage of services, stacks and nodes, traffic of ingress routes, and network paths.
     #[derive(Debug)]
@@ -11387,7 +11755,10 @@ pub mod stats_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -11450,30 +11821,59 @@ pub mod stats_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Stats/GetUsage" => {
-                    call.with_message(inner, |s, r| T::get_usage(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_usage(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stats/GetUsageHistory" => {
-                    call.with_message(inner, |s, r| T::get_usage_history(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_usage_history(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stats/GetRouteTraffic" => {
-                    call.with_message(inner, |s, r| T::get_route_traffic(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_route_traffic(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stats/CheckNetwork" => {
-                    call.with_message(inner, |s, r| T::check_network(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stats/CheckNodes" => {
-                    call.with_message(inner, |s, r| T::check_nodes(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_nodes(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -12457,10 +12857,10 @@ pub mod images_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the images of one node.
     #[derive(Debug, Clone)]
     pub struct ImagesClient<T> {
@@ -12489,13 +12889,14 @@ pub mod images_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ImagesClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -12638,7 +13039,9 @@ pub mod images_client {
         /// Creates an image from a filesystem archive. The client sends a header, then the archive.
         pub fn import_image(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::ImportImageRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::ImportImageRequest,
+            >,
         ) -> crate::grpc::Reply<'_, super::ImportImageResponse>
         where
             T: Send,
@@ -12794,7 +13197,7 @@ pub mod images_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ImagesServer.
@@ -12804,21 +13207,31 @@ pub mod images_server {
         async fn check_login(
             &self,
             request: tonic::Request<super::CheckLoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckLoginResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckLoginResponse>,
+            tonic::Status,
+        >;
         /// Resolves an image reference to a digest, so that all nodes run the same image.
         async fn resolve_image(
             &self,
             request: tonic::Request<super::ResolveImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResolveImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ResolveImageResponse>,
+            tonic::Status,
+        >;
         /// Describes an image in its registry without pulling it.
         async fn inspect_remote_image(
             &self,
             request: tonic::Request<super::InspectRemoteImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::InspectRemoteImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::InspectRemoteImageResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the PullImage method.
         type PullImageStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::PullImageProgress, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Pulls an image and streams the progress. Damaged layers are downloaded again.
         async fn pull_image(
@@ -12829,16 +13242,23 @@ pub mod images_server {
         async fn replicate_image(
             &self,
             request: tonic::Request<super::ReplicateImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReplicateImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReplicateImageResponse>,
+            tonic::Status,
+        >;
         /// Combines images for different platforms into a local multi-platform image.
         async fn create_image_index(
             &self,
             request: tonic::Request<super::CreateImageIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateImageIndexResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateImageIndexResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the PushImage method.
         type PushImageStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::PushImageProgress, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Pushes an image to the registry in its reference.
         async fn push_image(
@@ -12849,36 +13269,55 @@ pub mod images_server {
         async fn import_image(
             &self,
             request: tonic::Request<tonic::Streaming<super::ImportImageRequest>>,
-        ) -> std::result::Result<tonic::Response<super::ImportImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ImportImageResponse>,
+            tonic::Status,
+        >;
         /// Lists the node's images.
         async fn list_images(
             &self,
             request: tonic::Request<super::ListImagesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListImagesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListImagesResponse>,
+            tonic::Status,
+        >;
         /// Removes a tag, and the image with its last tag.
         async fn remove_image(
             &self,
             request: tonic::Request<super::RemoveImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveImageResponse>,
+            tonic::Status,
+        >;
         /// Adds a tag to an image.
         async fn tag_image(
             &self,
             request: tonic::Request<super::TagImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::TagImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TagImageResponse>,
+            tonic::Status,
+        >;
         /// Returns an image's configuration and layers.
         async fn inspect_image(
             &self,
             request: tonic::Request<super::InspectImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::InspectImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::InspectImageResponse>,
+            tonic::Status,
+        >;
         /// Removes images that no container uses and no service needs from this node.
         async fn prune_images(
             &self,
             request: tonic::Request<super::PruneImagesRequest>,
-        ) -> std::result::Result<tonic::Response<super::PruneImagesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PruneImagesResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the SaveImages method.
         type SaveImagesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ImageArchive, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Exports images as a single tar archive that other container tools can load.
         async fn save_images(
@@ -12889,17 +13328,26 @@ pub mod images_server {
         async fn load_images(
             &self,
             request: tonic::Request<tonic::Streaming<super::ArchivePart>>,
-        ) -> std::result::Result<tonic::Response<super::LoadImagesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::LoadImagesResponse>,
+            tonic::Status,
+        >;
         /// Verifies stored images against their digests.
         async fn verify_images(
             &self,
             request: tonic::Request<super::VerifyImagesRequest>,
-        ) -> std::result::Result<tonic::Response<super::VerifyImagesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::VerifyImagesResponse>,
+            tonic::Status,
+        >;
         /// Resolves a tag at its registry and vets a new image, without pulling it.
         async fn check_image_tag(
             &self,
             request: tonic::Request<super::CheckImageTagRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckImageTagResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckImageTagResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages the images of one node.
     #[derive(Debug)]
@@ -12923,7 +13371,10 @@ pub mod images_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -12986,68 +13437,143 @@ pub mod images_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Images/CheckLogin" => {
-                    call.with_message(inner, |s, r| T::check_login(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_login(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/ResolveImage" => {
-                    call.with_message(inner, |s, r| T::resolve_image(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::resolve_image(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Images/InspectRemoteImage" => call.with_message(
-                    inner,
-                    |s, r| T::inspect_remote_image(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Images/InspectRemoteImage" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::inspect_remote_image(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Images/PullImage" => {
-                    call.with_message(inner, |s, r| T::pull_image(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::pull_image(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Images/ReplicateImage" => {
-                    call.with_message(inner, |s, r| T::replicate_image(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::replicate_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/CreateImageIndex" => {
-                    call.with_message(inner, |s, r| T::create_image_index(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_image_index(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/PushImage" => {
-                    call.with_message(inner, |s, r| T::push_image(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::push_image(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Images/ImportImage" => {
-                    call.with_stream(inner, |s, r| T::import_image(s, r), Responses::message)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::import_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/ListImages" => {
-                    call.with_message(inner, |s, r| T::list_images(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_images(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/RemoveImage" => {
-                    call.with_message(inner, |s, r| T::remove_image(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/TagImage" => {
-                    call.with_message(inner, |s, r| T::tag_image(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::tag_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/InspectImage" => {
-                    call.with_message(inner, |s, r| T::inspect_image(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::inspect_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/PruneImages" => {
-                    call.with_message(inner, |s, r| T::prune_images(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_images(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/SaveImages" => {
-                    call.with_message(inner, |s, r| T::save_images(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::save_images(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Images/LoadImages" => {
-                    call.with_stream(inner, |s, r| T::load_images(s, r), Responses::message)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::load_images(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/VerifyImages" => {
-                    call.with_message(inner, |s, r| T::verify_images(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::verify_images(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/CheckImageTag" => {
-                    call.with_message(inner, |s, r| T::check_image_tag(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_image_tag(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -13401,8 +13927,10 @@ pub struct BuildSpec {
     pub context: ::core::option::Option<BuildContext>,
     /// Named contexts for FROM, --from and `RUN --mount=from=`.
     #[prost(btree_map = "string, message", tag = "2")]
-    pub additional_contexts:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, BuildContext>,
+    pub additional_contexts: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BuildContext,
+    >,
     /// Dockerfile contents. If unset, the file `dockerfile_name` (default "Dockerfile") is read from
     /// the context. The name is also used in diagnostics.
     #[prost(string, optional, tag = "3")]
@@ -13471,8 +13999,10 @@ pub struct BuildSpec {
     pub entitlements: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The client's credentials, keyed by registry.
     #[prost(btree_map = "string, message", tag = "24")]
-    pub registry_auths:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, RegistryAuth>,
+    pub registry_auths: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        RegistryAuth,
+    >,
     #[prost(message, optional, tag = "25")]
     pub output: ::core::option::Option<BuildOutput>,
     /// Lint the Dockerfile without building.
@@ -13522,7 +14052,17 @@ pub struct BuildOutput {
 }
 /// Nested message and enum types in `BuildOutput`.
 pub mod build_output {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Kind {
         /// Store the result in the node's image store.
@@ -13637,7 +14177,17 @@ pub struct BuildStep {
 }
 /// Nested message and enum types in `BuildStep`.
 pub mod build_step {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum State {
         Unspecified = 0,
@@ -13915,10 +14465,10 @@ pub mod builds_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Builds images on one node.
     #[derive(Debug, Clone)]
     pub struct BuildsClient<T> {
@@ -13947,13 +14497,14 @@ pub mod builds_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BuildsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -14057,7 +14608,7 @@ pub mod builds_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BuildsServer.
@@ -14066,7 +14617,8 @@ pub mod builds_server {
         /// Server streaming response type for the Build method.
         type BuildStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BuildProgress, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Builds an image. The client sends the build spec, then each uploaded context in sequence.
         async fn build(
@@ -14077,17 +14629,26 @@ pub mod builds_server {
         async fn list_build_cache(
             &self,
             request: tonic::Request<super::ListBuildCacheRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListBuildCacheResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListBuildCacheResponse>,
+            tonic::Status,
+        >;
         /// Lists the tags that stacks have built on the node, with each stack's last build.
         async fn list_stack_builds(
             &self,
             request: tonic::Request<super::ListStackBuildsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListStackBuildsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListStackBuildsResponse>,
+            tonic::Status,
+        >;
         /// Removes entries from the node's build cache.
         async fn prune_build_cache(
             &self,
             request: tonic::Request<super::PruneBuildCacheRequest>,
-        ) -> std::result::Result<tonic::Response<super::PruneBuildCacheResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PruneBuildCacheResponse>,
+            tonic::Status,
+        >;
     }
     /// Builds images on one node.
     #[derive(Debug)]
@@ -14111,7 +14672,10 @@ pub mod builds_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -14177,24 +14741,45 @@ pub mod builds_server {
                     call.with_stream(inner, |s, r| T::build(s, r), Responses::stream)
                 }
                 "/shoal.v1.Builds/ListBuildCache" => {
-                    call.with_message(inner, |s, r| T::list_build_cache(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_build_cache(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Builds/ListStackBuilds" => {
-                    call.with_message(inner, |s, r| T::list_stack_builds(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_stack_builds(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Builds/PruneBuildCache" => {
-                    call.with_message(inner, |s, r| T::prune_build_cache(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_build_cache(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -14345,10 +14930,10 @@ pub mod node_ca_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Cluster certificate authority. Served on the cluster port; no client certificate is required.
     #[derive(Debug, Clone)]
     pub struct NodeCaClient<T> {
@@ -14377,13 +14962,14 @@ pub mod node_ca_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             NodeCaClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -14459,7 +15045,7 @@ pub mod node_ca_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NodeCaServer.
@@ -14476,7 +15062,10 @@ pub mod node_ca_server {
         async fn issue_certificate(
             &self,
             request: tonic::Request<super::IssueCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::IssueCertificateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::IssueCertificateResponse>,
+            tonic::Status,
+        >;
     }
     /// Cluster certificate authority. Served on the cluster port; no client certificate is required.
     #[derive(Debug)]
@@ -14500,7 +15089,10 @@ pub mod node_ca_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -14563,21 +15155,38 @@ pub mod node_ca_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.NodeCa/GetRoot" => {
-                    call.with_message(inner, |s, r| T::get_root(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_root(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.NodeCa/IssueCertificate" => {
-                    call.with_message(inner, |s, r| T::issue_certificate(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::issue_certificate(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -14804,7 +15413,10 @@ pub struct NodeDescription {
     pub generic_resources: ::prost::alloc::vec::Vec<GenericResource>,
     /// The node's named volumes, and the host paths that tasks have written to, by name or path.
     #[prost(btree_map = "string, message", tag = "10")]
-    pub volumes: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, VolumeCopy>,
+    pub volumes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VolumeCopy,
+    >,
     /// Whether `volumes` comes from a cluster backup, and the node has not connected since the restore.
     #[prost(bool, tag = "12")]
     pub volumes_outdated: bool,
@@ -14913,8 +15525,10 @@ pub struct NodeStatus {
     pub floating_addresses: ::prost::alloc::vec::Vec<AddressReport>,
     /// The node's copies of mirrors, by VolumeMirror.id.
     #[prost(btree_map = "string, message", tag = "128")]
-    pub mirrors:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, MirrorReport>,
+    pub mirrors: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        MirrorReport,
+    >,
     /// Unset if the agent is too old for mirrors.
     #[prost(message, optional, tag = "129")]
     pub mirror_capability: ::core::option::Option<MirrorCapability>,
@@ -14922,7 +15536,7 @@ pub struct NodeStatus {
     /// that leader was too old to record it.
     #[prost(message, optional, tag = "194")]
     pub certificate: ::core::option::Option<SessionCertificate>,
-    /// Unset if the host's firewalls close no port.
+    /// The ports that the host's firewalls close. Unset if there is nothing to report.
     #[prost(message, optional, tag = "410")]
     pub firewall: ::core::option::Option<HostFirewall>,
 }
@@ -15715,10 +16329,10 @@ pub mod state_backups_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Served by every node. A manager calls only its own node, so that no worker learns the password.
     #[derive(Debug, Clone)]
     pub struct StateBackupsClient<T> {
@@ -15747,13 +16361,14 @@ pub mod state_backups_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             StateBackupsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -15872,7 +16487,7 @@ pub mod state_backups_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with StateBackupsServer.
@@ -15882,12 +16497,18 @@ pub mod state_backups_server {
         async fn probe_repository(
             &self,
             request: tonic::Request<super::ClusterRepositoryRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProbeRepositoryResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ProbeRepositoryResponse>,
+            tonic::Status,
+        >;
         /// Lists the backups.
         async fn read_backups(
             &self,
             request: tonic::Request<super::ClusterRepositoryRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadBackupsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReadBackupsResponse>,
+            tonic::Status,
+        >;
         /// Writes one snapshot and applies the retention rules.
         async fn save_state(
             &self,
@@ -15896,7 +16517,8 @@ pub mod state_backups_server {
         /// Server streaming response type for the ReadState method.
         type ReadStateStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::StateChunk, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Returns the cluster state of a snapshot as a backup file.
         async fn read_state(
@@ -15907,7 +16529,10 @@ pub mod state_backups_server {
         async fn restore_images(
             &self,
             request: tonic::Request<super::ClusterRepositoryRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreImagesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreImagesResponse>,
+            tonic::Status,
+        >;
     }
     /// Served by every node. A manager calls only its own node, so that no worker learns the password.
     #[derive(Debug)]
@@ -15931,7 +16556,10 @@ pub mod state_backups_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -15994,30 +16622,59 @@ pub mod state_backups_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.StateBackups/ProbeRepository" => {
-                    call.with_message(inner, |s, r| T::probe_repository(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::probe_repository(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.StateBackups/ReadBackups" => {
-                    call.with_message(inner, |s, r| T::read_backups(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_backups(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.StateBackups/SaveState" => {
-                    call.with_stream(inner, |s, r| T::save_state(s, r), Responses::message)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::save_state(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.StateBackups/ReadState" => {
-                    call.with_message(inner, |s, r| T::read_state(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_state(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.StateBackups/RestoreImages" => {
-                    call.with_message(inner, |s, r| T::restore_images(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::restore_images(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -17121,7 +17778,10 @@ impl ::prost::Name for CompareVolumeFilesRequest {
 pub struct CompareVolumeFilesResponse {
     /// The files that need delivery, by VolumeFile.path.
     #[prost(btree_map = "string, enumeration(FileAction)", tag = "1")]
-    pub actions: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, i32>,
+    pub actions: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        i32,
+    >,
     /// The groups that may have a file to deliver, if the request has `group_checksums`.
     #[prost(uint32, repeated, tag = "50")]
     pub changed_groups: ::prost::alloc::vec::Vec<u32>,
@@ -19278,10 +19938,10 @@ pub mod templates_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Turns the entries of a catalog into compose projects. Neither call changes the cluster: pass the
     /// project to Projects.PlanProject and Projects.DeployProject.
     ///
@@ -19316,13 +19976,14 @@ pub mod templates_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             TemplatesClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -19399,7 +20060,7 @@ pub mod templates_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with TemplatesServer.
@@ -19410,14 +20071,20 @@ pub mod templates_server {
         async fn list_templates(
             &self,
             request: tonic::Request<super::ListTemplatesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListTemplatesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTemplatesResponse>,
+            tonic::Status,
+        >;
         /// Converts a template, with new passwords in every call. Fails with NOT_FOUND for an unknown
         /// template, with INVALID_ARGUMENT for an invalid value, and with FAILED_PRECONDITION if the template
         /// is unavailable, or if the stack or its volumes exist: their data would not match new passwords.
         async fn render_template(
             &self,
             request: tonic::Request<super::RenderTemplateRequest>,
-        ) -> std::result::Result<tonic::Response<super::RenderTemplateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RenderTemplateResponse>,
+            tonic::Status,
+        >;
     }
     /// Turns the entries of a catalog into compose projects. Neither call changes the cluster: pass the
     /// project to Projects.PlanProject and Projects.DeployProject.
@@ -19447,7 +20114,10 @@ pub mod templates_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -19510,21 +20180,38 @@ pub mod templates_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Templates/ListTemplates" => {
-                    call.with_message(inner, |s, r| T::list_templates(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_templates(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Templates/RenderTemplate" => {
-                    call.with_message(inner, |s, r| T::render_template(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::render_template(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -20299,8 +20986,10 @@ pub struct DeployStackRequest {
     /// Registry credentials for pulling images, keyed by full service name. Unlisted services keep
     /// their current credentials.
     #[prost(btree_map = "string, message", tag = "3")]
-    pub registry_auths:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, RegistryAuth>,
+    pub registry_auths: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        RegistryAuth,
+    >,
     /// Use the project paths in the spec even if services have written to them on another node.
     #[prost(bool, tag = "4")]
     pub relocate_paths: bool,
@@ -21888,10 +22577,10 @@ pub mod control_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the cluster's nodes, stacks, services, networks and volumes. Served by every manager.
     #[derive(Debug, Clone)]
     pub struct ControlClient<T> {
@@ -21920,13 +22609,14 @@ pub mod control_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ControlClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -22819,7 +23509,7 @@ pub mod control_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ControlServer.
@@ -22834,7 +23524,10 @@ pub mod control_server {
         async fn list_nodes(
             &self,
             request: tonic::Request<super::ListNodesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNodesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodesResponse>,
+            tonic::Status,
+        >;
         /// Returns a node.
         async fn get_node(
             &self,
@@ -22844,12 +23537,18 @@ pub mod control_server {
         async fn update_node(
             &self,
             request: tonic::Request<super::UpdateNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateNodeResponse>,
+            tonic::Status,
+        >;
         /// Removes a node, revokes its certificate and reschedules its tasks.
         async fn remove_node(
             &self,
             request: tonic::Request<super::RemoveNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveNodeResponse>,
+            tonic::Status,
+        >;
         /// Lists the data and services that removing or draining a node would affect.
         async fn get_node_impact(
             &self,
@@ -22861,12 +23560,18 @@ pub mod control_server {
         async fn reclaim_node(
             &self,
             request: tonic::Request<super::ReclaimNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReclaimNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReclaimNodeResponse>,
+            tonic::Status,
+        >;
         /// Lists the records of named local volumes and writable host paths.
         async fn list_cluster_volumes(
             &self,
             request: tonic::Request<super::ListClusterVolumesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListClusterVolumesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListClusterVolumesResponse>,
+            tonic::Status,
+        >;
         /// Makes the data on a node the current copy of a volume. Tasks on another copy are replaced.
         async fn adopt_volume(
             &self,
@@ -22892,130 +23597,203 @@ pub mod control_server {
         async fn get_join_token(
             &self,
             request: tonic::Request<super::GetJoinTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetJoinTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetJoinTokenResponse>,
+            tonic::Status,
+        >;
         /// Atomically creates a stack or updates it to match the spec.
         async fn deploy_stack(
             &self,
             request: tonic::Request<super::DeployStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeployStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeployStackResponse>,
+            tonic::Status,
+        >;
         /// Lists stacks by name.
         async fn list_stacks(
             &self,
             request: tonic::Request<super::ListStacksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListStacksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListStacksResponse>,
+            tonic::Status,
+        >;
         /// Starts removing a stack. Watch the stack to wait for completion.
         async fn remove_stack(
             &self,
             request: tonic::Request<super::RemoveStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveStackResponse>,
+            tonic::Status,
+        >;
         /// Lists services by name, with their task counts.
         async fn list_services(
             &self,
             request: tonic::Request<super::ListServicesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListServicesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListServicesResponse>,
+            tonic::Status,
+        >;
         /// Returns a service with its revisions and task counts.
         async fn get_service(
             &self,
             request: tonic::Request<super::GetServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetServiceResponse>,
+            tonic::Status,
+        >;
         /// Creates a service. It belongs to the stack that its "com.docker.stack.namespace" label names,
         /// if any. The same applies to new networks, secrets and configs.
         async fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateServiceResponse>,
+            tonic::Status,
+        >;
         /// Updates a service. Starts a rolling update if tasks must be replaced, and resumes a paused
         /// update.
         async fn update_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateServiceResponse>,
+            tonic::Status,
+        >;
         /// Rolls a service back to an earlier revision.
         async fn rollback_service(
             &self,
             request: tonic::Request<super::RollbackServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RollbackServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RollbackServiceResponse>,
+            tonic::Status,
+        >;
         /// Sets the number of replicas of a service.
         async fn scale_service(
             &self,
             request: tonic::Request<super::ScaleServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScaleServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ScaleServiceResponse>,
+            tonic::Status,
+        >;
         /// Stops or starts services in dependency order. Does not wait for their tasks.
         async fn set_service_run_state(
             &self,
             request: tonic::Request<super::SetServiceRunStateRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetRunStateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetRunStateResponse>,
+            tonic::Status,
+        >;
         /// Stops, starts or restarts a stack's services in dependency order. Does not wait for their tasks.
         async fn set_stack_run_state(
             &self,
             request: tonic::Request<super::SetStackRunStateRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetRunStateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetRunStateResponse>,
+            tonic::Status,
+        >;
         /// Starts removing a service. Watch the service to wait for completion.
         async fn remove_service(
             &self,
             request: tonic::Request<super::RemoveServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveServiceResponse>,
+            tonic::Status,
+        >;
         /// Stores registry credentials, or a user, manifest or tag of the cluster registry. The payload
         /// calls accept no other kind: see the Secrets and Configs services.
         async fn create_payload(
             &self,
             request: tonic::Request<super::CreatePayloadRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreatePayloadResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreatePayloadResponse>,
+            tonic::Status,
+        >;
         /// Updates a payload. New data creates a new version.
         async fn update_payload(
             &self,
             request: tonic::Request<super::UpdatePayloadRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdatePayloadResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdatePayloadResponse>,
+            tonic::Status,
+        >;
         /// Lists the latest version of each payload.
         async fn list_payloads(
             &self,
             request: tonic::Request<super::ListPayloadsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListPayloadsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListPayloadsResponse>,
+            tonic::Status,
+        >;
         /// Removes all versions of a payload.
         async fn remove_payload(
             &self,
             request: tonic::Request<super::RemovePayloadRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemovePayloadResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemovePayloadResponse>,
+            tonic::Status,
+        >;
         /// Removes manifests from the cluster registry that are not referenced by a tag, a current or past
         /// service revision, or another manifest.
         async fn prune_registry(
             &self,
             request: tonic::Request<super::PruneRegistryRequest>,
-        ) -> std::result::Result<tonic::Response<super::PruneRegistryResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PruneRegistryResponse>,
+            tonic::Status,
+        >;
         /// Lists tasks by service name and slot, newest first within a slot.
         async fn list_tasks(
             &self,
             request: tonic::Request<super::ListTasksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListTasksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTasksResponse>,
+            tonic::Status,
+        >;
         /// Lists cluster networks by name.
         async fn list_networks(
             &self,
             request: tonic::Request<super::ListNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNetworksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListNetworksResponse>,
+            tonic::Status,
+        >;
         /// Returns a network and its allocated addresses.
         async fn get_network(
             &self,
             request: tonic::Request<super::GetNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetNetworkResponse>,
+            tonic::Status,
+        >;
         /// Creates a cluster network.
         async fn create_network(
             &self,
             request: tonic::Request<super::CreateNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNetworkResponse>,
+            tonic::Status,
+        >;
         /// Removes a network. Fails if a service or task uses it.
         async fn remove_network(
             &self,
             request: tonic::Request<super::RemoveNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveNetworkResponse>,
+            tonic::Status,
+        >;
         /// Removes all unused networks that do not belong to a stack.
         async fn prune_networks(
             &self,
             request: tonic::Request<super::PruneNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::PruneNetworksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PruneNetworksResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the existing objects, then their changes. Fails with UNAVAILABLE if the manager loses
         /// contact with the quorum; resume on another manager.
@@ -23026,28 +23804,37 @@ pub mod control_server {
         /// Server streaming response type for the WatchRollout method.
         type WatchRolloutStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::RolloutStatus, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams rollout progress until the services converge or fail. An interrupted watch can be
         /// resumed by sending the same request to any manager.
         async fn watch_rollout(
             &self,
             request: tonic::Request<super::WatchRolloutRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchRolloutStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchRolloutStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the WatchHistory method.
         type WatchHistoryStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::HistoryEntry, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams recent cluster events, then new events as they occur.
         async fn watch_history(
             &self,
             request: tonic::Request<super::WatchHistoryRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchHistoryStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchHistoryStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Logs method.
         type LogsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LogEntry, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the merged logs of a stack, service or task.
         async fn logs(
@@ -23058,31 +23845,47 @@ pub mod control_server {
         async fn get_cluster(
             &self,
             request: tonic::Request<super::GetClusterRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetClusterResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetClusterResponse>,
+            tonic::Status,
+        >;
         /// Changes the cluster's settings.
         async fn update_cluster(
             &self,
             request: tonic::Request<super::UpdateClusterRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateClusterResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateClusterResponse>,
+            tonic::Status,
+        >;
         /// Returns the key that unlocks a locked manager.
         async fn get_unlock_key(
             &self,
             request: tonic::Request<super::GetUnlockKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetUnlockKeyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetUnlockKeyResponse>,
+            tonic::Status,
+        >;
         /// Starts a root CA rotation. GetCluster reports its progress.
         async fn rotate_ca(
             &self,
             request: tonic::Request<super::RotateCaRequest>,
-        ) -> std::result::Result<tonic::Response<super::RotateCaResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RotateCaResponse>,
+            tonic::Status,
+        >;
         /// Makes every node replace its WireGuard key. GetCluster reports the progress.
         async fn rotate_network_keys(
             &self,
             request: tonic::Request<super::RotateNetworkKeysRequest>,
-        ) -> std::result::Result<tonic::Response<super::RotateNetworkKeysResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RotateNetworkKeysResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Backup method.
         type BackupStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BackupPart, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams a snapshot of the cluster state in the format read by `agent --restore`.
         async fn backup(
@@ -23093,27 +23896,42 @@ pub mod control_server {
         async fn move_volume(
             &self,
             request: tonic::Request<super::MoveVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::VolumeOperationStatus>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
         /// Starts an import. The client must then call Volumes.ImportVolume on the operation's target.
         async fn start_volume_import(
             &self,
             request: tonic::Request<super::StartVolumeImportRequest>,
-        ) -> std::result::Result<tonic::Response<super::VolumeOperationStatus>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
         /// Returns the status of a move, import, backup or restore.
         async fn get_volume_operation(
             &self,
             request: tonic::Request<super::VolumeOperationRequest>,
-        ) -> std::result::Result<tonic::Response<super::VolumeOperationStatus>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
         /// Abandons an operation. Fails if it has been committed.
         async fn cancel_volume_operation(
             &self,
             request: tonic::Request<super::VolumeOperationRequest>,
-        ) -> std::result::Result<tonic::Response<super::VolumeOperationStatus>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
         /// Starts a backup of a volume.
         async fn back_up_volume(
             &self,
             request: tonic::Request<super::BackUpVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::VolumeOperationStatus>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
         /// Lists the backups of a volume.
         async fn list_volume_snapshots(
             &self,
@@ -23123,22 +23941,34 @@ pub mod control_server {
         async fn forget_snapshots(
             &self,
             request: tonic::Request<super::ForgetSnapshotsRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteSnapshotsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteSnapshotsResponse>,
+            tonic::Status,
+        >;
         /// Lists the backup repositories with the results of their last checks.
         async fn list_backup_checks(
             &self,
             request: tonic::Request<super::ListBackupChecksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListBackupChecksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupChecksResponse>,
+            tonic::Status,
+        >;
         /// Checks a backup repository for damage, and records the result.
         async fn check_backups(
             &self,
             request: tonic::Request<super::CheckBackupsRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckRepositoryResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckRepositoryResponse>,
+            tonic::Status,
+        >;
         /// Starts restoring a snapshot into a new copy of a volume.
         async fn restore_volume(
             &self,
             request: tonic::Request<super::RestoreVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::VolumeOperationStatus>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
     }
     /// Manages the cluster's nodes, stacks, services, networks and volumes. Served by every manager.
     #[derive(Debug)]
@@ -23162,7 +23992,10 @@ pub mod control_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -23225,201 +24058,404 @@ pub mod control_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Control/GetInfo" => {
-                    call.with_message(inner, |s, r| T::get_info(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_info(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListNodes" => {
-                    call.with_message(inner, |s, r| T::list_nodes(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_nodes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetNode" => {
-                    call.with_message(inner, |s, r| T::get_node(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_node(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/UpdateNode" => {
-                    call.with_message(inner, |s, r| T::update_node(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_node(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RemoveNode" => {
-                    call.with_message(inner, |s, r| T::remove_node(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_node(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetNodeImpact" => {
-                    call.with_message(inner, |s, r| T::get_node_impact(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_node_impact(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ReclaimNode" => {
-                    call.with_message(inner, |s, r| T::reclaim_node(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::reclaim_node(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Control/ListClusterVolumes" => call.with_message(
-                    inner,
-                    |s, r| T::list_cluster_volumes(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Control/ListClusterVolumes" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_cluster_volumes(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Control/AdoptVolume" => {
-                    call.with_message(inner, |s, r| T::adopt_volume(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::adopt_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/VerifyVolume" => {
-                    call.with_message(inner, |s, r| T::verify_volume(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::verify_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ResetVolume" => {
-                    call.with_message(inner, |s, r| T::reset_volume(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::reset_volume(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Control/RemoveClusterVolume" => call.with_message(
-                    inner,
-                    |s, r| T::remove_cluster_volume(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Control/RemoveClusterVolume" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_cluster_volume(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Control/GetJoinToken" => {
-                    call.with_message(inner, |s, r| T::get_join_token(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_join_token(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/DeployStack" => {
-                    call.with_message(inner, |s, r| T::deploy_stack(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::deploy_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListStacks" => {
-                    call.with_message(inner, |s, r| T::list_stacks(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_stacks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RemoveStack" => {
-                    call.with_message(inner, |s, r| T::remove_stack(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListServices" => {
-                    call.with_message(inner, |s, r| T::list_services(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_services(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetService" => {
-                    call.with_message(inner, |s, r| T::get_service(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/CreateService" => {
-                    call.with_message(inner, |s, r| T::create_service(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/UpdateService" => {
-                    call.with_message(inner, |s, r| T::update_service(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RollbackService" => {
-                    call.with_message(inner, |s, r| T::rollback_service(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::rollback_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ScaleService" => {
-                    call.with_message(inner, |s, r| T::scale_service(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::scale_service(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Control/SetServiceRunState" => call.with_message(
-                    inner,
-                    |s, r| T::set_service_run_state(s, r),
-                    Responses::message,
-                ),
-                "/shoal.v1.Control/SetStackRunState" => call.with_message(
-                    inner,
-                    |s, r| T::set_stack_run_state(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Control/SetServiceRunState" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_service_run_state(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Control/SetStackRunState" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_stack_run_state(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Control/RemoveService" => {
-                    call.with_message(inner, |s, r| T::remove_service(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/CreatePayload" => {
-                    call.with_message(inner, |s, r| T::create_payload(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_payload(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/UpdatePayload" => {
-                    call.with_message(inner, |s, r| T::update_payload(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_payload(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListPayloads" => {
-                    call.with_message(inner, |s, r| T::list_payloads(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_payloads(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RemovePayload" => {
-                    call.with_message(inner, |s, r| T::remove_payload(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_payload(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/PruneRegistry" => {
-                    call.with_message(inner, |s, r| T::prune_registry(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_registry(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListTasks" => {
-                    call.with_message(inner, |s, r| T::list_tasks(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_tasks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListNetworks" => {
-                    call.with_message(inner, |s, r| T::list_networks(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_networks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetNetwork" => {
-                    call.with_message(inner, |s, r| T::get_network(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/CreateNetwork" => {
-                    call.with_message(inner, |s, r| T::create_network(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RemoveNetwork" => {
-                    call.with_message(inner, |s, r| T::remove_network(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/PruneNetworks" => {
-                    call.with_message(inner, |s, r| T::prune_networks(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_networks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/Watch" => {
                     call.with_message(inner, |s, r| T::watch(s, r), Responses::stream)
                 }
                 "/shoal.v1.Control/WatchRollout" => {
-                    call.with_message(inner, |s, r| T::watch_rollout(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::watch_rollout(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Control/WatchHistory" => {
-                    call.with_message(inner, |s, r| T::watch_history(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::watch_history(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Control/Logs" => {
                     call.with_message(inner, |s, r| T::logs(s, r), Responses::stream)
                 }
                 "/shoal.v1.Control/GetCluster" => {
-                    call.with_message(inner, |s, r| T::get_cluster(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_cluster(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/UpdateCluster" => {
-                    call.with_message(inner, |s, r| T::update_cluster(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_cluster(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetUnlockKey" => {
-                    call.with_message(inner, |s, r| T::get_unlock_key(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_unlock_key(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RotateCa" => {
-                    call.with_message(inner, |s, r| T::rotate_ca(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::rotate_ca(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Control/RotateNetworkKeys" => call.with_message(
-                    inner,
-                    |s, r| T::rotate_network_keys(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Control/RotateNetworkKeys" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::rotate_network_keys(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Control/Backup" => {
                     call.with_message(inner, |s, r| T::backup(s, r), Responses::stream)
                 }
                 "/shoal.v1.Control/MoveVolume" => {
-                    call.with_message(inner, |s, r| T::move_volume(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::move_volume(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Control/StartVolumeImport" => call.with_message(
-                    inner,
-                    |s, r| T::start_volume_import(s, r),
-                    Responses::message,
-                ),
-                "/shoal.v1.Control/GetVolumeOperation" => call.with_message(
-                    inner,
-                    |s, r| T::get_volume_operation(s, r),
-                    Responses::message,
-                ),
-                "/shoal.v1.Control/CancelVolumeOperation" => call.with_message(
-                    inner,
-                    |s, r| T::cancel_volume_operation(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Control/StartVolumeImport" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::start_volume_import(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Control/GetVolumeOperation" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_volume_operation(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Control/CancelVolumeOperation" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::cancel_volume_operation(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Control/BackUpVolume" => {
-                    call.with_message(inner, |s, r| T::back_up_volume(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::back_up_volume(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Control/ListVolumeSnapshots" => call.with_message(
-                    inner,
-                    |s, r| T::list_volume_snapshots(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Control/ListVolumeSnapshots" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_volume_snapshots(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Control/ForgetSnapshots" => {
-                    call.with_message(inner, |s, r| T::forget_snapshots(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::forget_snapshots(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListBackupChecks" => {
-                    call.with_message(inner, |s, r| T::list_backup_checks(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_backup_checks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/CheckBackups" => {
-                    call.with_message(inner, |s, r| T::check_backups(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_backups(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RestoreVolume" => {
-                    call.with_message(inner, |s, r| T::restore_volume(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::restore_volume(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -23549,10 +24585,10 @@ pub mod lock_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Unlocks a manager that needs the unlock key to start. Served only on the node's local socket.
     #[derive(Debug, Clone)]
     pub struct LockClient<T> {
@@ -23573,18 +24609,22 @@ pub mod lock_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> LockClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> LockClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             LockClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -23643,7 +24683,7 @@ pub mod lock_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LockServer.
@@ -23677,7 +24717,10 @@ pub mod lock_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -23742,16 +24785,25 @@ pub mod lock_server {
                 "/shoal.v1.Lock/Unlock" => {
                     call.with_message(inner, |s, r| T::unlock(s, r), Responses::message)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -23981,10 +25033,10 @@ pub mod configs_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Configuration files for tasks.
     #[derive(Debug, Clone)]
     pub struct ConfigsClient<T> {
@@ -24013,13 +25065,14 @@ pub mod configs_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ConfigsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -24139,7 +25192,7 @@ pub mod configs_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ConfigsServer.
@@ -24149,28 +25202,43 @@ pub mod configs_server {
         async fn create_config(
             &self,
             request: tonic::Request<super::CreateConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateConfigResponse>,
+            tonic::Status,
+        >;
         /// Updates a config. New data creates a new version, and the services that use the config are
         /// updated to it.
         async fn update_config(
             &self,
             request: tonic::Request<super::UpdateConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateConfigResponse>,
+            tonic::Status,
+        >;
         /// Lists the latest version of each config by name, without its data.
         async fn list_configs(
             &self,
             request: tonic::Request<super::ListConfigsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListConfigsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListConfigsResponse>,
+            tonic::Status,
+        >;
         /// Returns the latest version of a config, with its data.
         async fn get_config(
             &self,
             request: tonic::Request<super::GetConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetConfigResponse>,
+            tonic::Status,
+        >;
         /// Removes all versions of a config. Fails if a service uses it.
         async fn remove_config(
             &self,
             request: tonic::Request<super::RemoveConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveConfigResponse>,
+            tonic::Status,
+        >;
     }
     /// Configuration files for tasks.
     #[derive(Debug)]
@@ -24194,7 +25262,10 @@ pub mod configs_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -24257,30 +25328,59 @@ pub mod configs_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Configs/CreateConfig" => {
-                    call.with_message(inner, |s, r| T::create_config(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_config(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Configs/UpdateConfig" => {
-                    call.with_message(inner, |s, r| T::update_config(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_config(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Configs/ListConfigs" => {
-                    call.with_message(inner, |s, r| T::list_configs(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_configs(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Configs/GetConfig" => {
-                    call.with_message(inner, |s, r| T::get_config(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_config(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Configs/RemoveConfig" => {
-                    call.with_message(inner, |s, r| T::remove_config(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_config(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -24973,10 +26073,10 @@ pub mod volumes_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the volumes of one node.
     #[derive(Debug, Clone)]
     pub struct VolumesClient<T> {
@@ -25005,13 +26105,14 @@ pub mod volumes_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             VolumesClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -25326,7 +26427,7 @@ pub mod volumes_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with VolumesServer.
@@ -25341,27 +26442,42 @@ pub mod volumes_server {
         async fn list_volumes(
             &self,
             request: tonic::Request<super::ListVolumesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListVolumesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumesResponse>,
+            tonic::Status,
+        >;
         /// Reports how the mounted files of this node's tasks have changed since the tasks started.
         async fn list_mount_changes(
             &self,
             request: tonic::Request<super::ListMountChangesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMountChangesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListMountChangesResponse>,
+            tonic::Status,
+        >;
         /// Reads a project path of this host, of which tasks have copies.
         async fn read_project_path(
             &self,
             request: tonic::Request<super::ReadProjectPathRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadProjectPathResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReadProjectPathResponse>,
+            tonic::Status,
+        >;
         /// Reports which project files a task would deliver to a volume. Changes none of its files.
         async fn compare_volume_files(
             &self,
             request: tonic::Request<super::CompareVolumeFilesRequest>,
-        ) -> std::result::Result<tonic::Response<super::CompareVolumeFilesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CompareVolumeFilesResponse>,
+            tonic::Status,
+        >;
         /// Reports which paths of the host have data, so that a service is placed with it.
         async fn find_host_paths(
             &self,
             request: tonic::Request<super::FindHostPathsRequest>,
-        ) -> std::result::Result<tonic::Response<super::FindHostPathsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::FindHostPathsResponse>,
+            tonic::Status,
+        >;
         /// Returns a volume.
         async fn inspect_volume(
             &self,
@@ -25371,46 +26487,67 @@ pub mod volumes_server {
         async fn remove_volume(
             &self,
             request: tonic::Request<super::VolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveVolumeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveVolumeResponse>,
+            tonic::Status,
+        >;
         /// Removes the unused volumes that match the request.
         async fn prune_volumes(
             &self,
             request: tonic::Request<super::PruneVolumesRequest>,
-        ) -> std::result::Result<tonic::Response<super::PruneVolumesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PruneVolumesResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ExportVolume method.
         type ExportVolumeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::VolumeChunk, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams a volume as a tar archive.
         async fn export_volume(
             &self,
             request: tonic::Request<super::ExportVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ExportVolumeStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ExportVolumeStream>,
+            tonic::Status,
+        >;
         /// Lists a directory in a volume. Follows no symlink out of the volume.
         async fn list_volume_directory(
             &self,
             request: tonic::Request<super::ListVolumeDirectoryRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListVolumeDirectoryResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumeDirectoryResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ReadVolumeFile method.
         type ReadVolumeFileStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::VolumeChunk, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams a regular file in a volume, up to the size that it has at the start of the call.
         async fn read_volume_file(
             &self,
             request: tonic::Request<super::ReadVolumeFileRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ReadVolumeFileStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ReadVolumeFileStream>,
+            tonic::Status,
+        >;
         /// Uploads the tar archive for Control.StartVolumeImport. The operation records the result.
         async fn import_volume(
             &self,
             request: tonic::Request<tonic::Streaming<super::VolumeChunk>>,
-        ) -> std::result::Result<tonic::Response<super::ImportVolumeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ImportVolumeResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the SyncVolume method.
         type SyncVolumeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::SyncVolumeResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Copies a directory of the host into a new volume. Each request updates the copy and gets one
         /// response. The volume exists only after the last pass: a call that ends earlier leaves nothing.
@@ -25432,12 +26569,18 @@ pub mod volumes_server {
         async fn delete_snapshots(
             &self,
             request: tonic::Request<super::DeleteSnapshotsRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteSnapshotsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteSnapshotsResponse>,
+            tonic::Status,
+        >;
         /// Checks a restic repository without changing it, for Control.CheckBackups.
         async fn check_repository(
             &self,
             request: tonic::Request<super::CheckRepositoryRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckRepositoryResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckRepositoryResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages the volumes of one node.
     #[derive(Debug)]
@@ -25461,7 +26604,10 @@ pub mod volumes_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -25524,75 +26670,150 @@ pub mod volumes_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Volumes/CreateVolume" => {
-                    call.with_message(inner, |s, r| T::create_volume(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/ListVolumes" => {
-                    call.with_message(inner, |s, r| T::list_volumes(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_volumes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/ListMountChanges" => {
-                    call.with_message(inner, |s, r| T::list_mount_changes(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_mount_changes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/ReadProjectPath" => {
-                    call.with_message(inner, |s, r| T::read_project_path(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_project_path(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Volumes/CompareVolumeFiles" => call.with_message(
-                    inner,
-                    |s, r| T::compare_volume_files(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Volumes/CompareVolumeFiles" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::compare_volume_files(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Volumes/FindHostPaths" => {
-                    call.with_message(inner, |s, r| T::find_host_paths(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::find_host_paths(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/InspectVolume" => {
-                    call.with_message(inner, |s, r| T::inspect_volume(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::inspect_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/RemoveVolume" => {
-                    call.with_message(inner, |s, r| T::remove_volume(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/PruneVolumes" => {
-                    call.with_message(inner, |s, r| T::prune_volumes(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_volumes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/ExportVolume" => {
-                    call.with_message(inner, |s, r| T::export_volume(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::export_volume(s, r),
+                        Responses::stream,
+                    )
                 }
-                "/shoal.v1.Volumes/ListVolumeDirectory" => call.with_message(
-                    inner,
-                    |s, r| T::list_volume_directory(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Volumes/ListVolumeDirectory" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_volume_directory(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Volumes/ReadVolumeFile" => {
-                    call.with_message(inner, |s, r| T::read_volume_file(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_volume_file(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Volumes/ImportVolume" => {
-                    call.with_stream(inner, |s, r| T::import_volume(s, r), Responses::message)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::import_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/SyncVolume" => {
-                    call.with_stream(inner, |s, r| T::sync_volume(s, r), Responses::stream)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::sync_volume(s, r),
+                        Responses::stream,
+                    )
                 }
-                "/shoal.v1.Volumes/GetVolumeProgress" => call.with_message(
-                    inner,
-                    |s, r| T::get_volume_progress(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Volumes/GetVolumeProgress" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_volume_progress(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Volumes/ReadSnapshots" => {
-                    call.with_message(inner, |s, r| T::read_snapshots(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_snapshots(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/DeleteSnapshots" => {
-                    call.with_message(inner, |s, r| T::delete_snapshots(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::delete_snapshots(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/CheckRepository" => {
-                    call.with_message(inner, |s, r| T::check_repository(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_repository(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -26945,11 +28166,16 @@ pub struct GetContainerCountersResponse {
     pub pids_limit: u64,
     /// Traffic by network interface.
     #[prost(btree_map = "string, message", tag = "14")]
-    pub interfaces:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, IoCounters>,
+    pub interfaces: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        IoCounters,
+    >,
     /// I/O by block device, named MAJOR:MINOR.
     #[prost(btree_map = "string, message", tag = "15")]
-    pub devices: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, IoCounters>,
+    pub devices: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        IoCounters,
+    >,
     /// Time for which the CPU quota held the container back.
     #[prost(uint64, tag = "80")]
     pub throttled_nanos: u64,
@@ -27732,10 +28958,10 @@ pub mod containers_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the containers of one node.
     #[derive(Debug, Clone)]
     pub struct ContainersClient<T> {
@@ -27764,13 +28990,14 @@ pub mod containers_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ContainersClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -28396,7 +29623,9 @@ pub mod containers_client {
         /// Extracts a tar archive into a container. The first request must be a CopyToHeader.
         pub fn copy_to_container(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::CopyToContainerRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::CopyToContainerRequest,
+            >,
         ) -> crate::grpc::Reply<'_, super::ContainerResponse>
         where
             T: Send,
@@ -28413,7 +29642,9 @@ pub mod containers_client {
         /// when the container closes the connection.
         pub fn forward_port(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::ForwardPortRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::ForwardPortRequest,
+            >,
         ) -> crate::grpc::Reply<'_, tonic::Streaming<super::ForwardPortResponse>>
         where
             T: Send,
@@ -28434,7 +29665,7 @@ pub mod containers_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ContainersServer.
@@ -28444,129 +29675,194 @@ pub mod containers_server {
         async fn create_container(
             &self,
             request: tonic::Request<super::CreateContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateContainerResponse>,
+            tonic::Status,
+        >;
         /// Starts a created or stopped container.
         async fn start_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Sends the stop signal, and kills the container after the grace period.
         async fn stop_container(
             &self,
             request: tonic::Request<super::StopContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Stops a container and starts it again.
         async fn restart_container(
             &self,
             request: tonic::Request<super::StopContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Sends a signal to a container or to one of its exec processes.
         async fn kill_container(
             &self,
             request: tonic::Request<super::KillContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Freezes a container's processes.
         async fn pause_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Resumes a paused container.
         async fn unpause_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Renames a standalone container.
         async fn rename_container(
             &self,
             request: tonic::Request<super::RenameContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Removes a standalone container.
         async fn remove_container(
             &self,
             request: tonic::Request<super::RemoveContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Removes the stopped standalone containers that match the request. Keeps their volumes.
         async fn prune_containers(
             &self,
             request: tonic::Request<super::PruneContainersRequest>,
-        ) -> std::result::Result<tonic::Response<super::PruneContainersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PruneContainersResponse>,
+            tonic::Status,
+        >;
         /// Changes a container's resource limits or restart policy.
         async fn update_container(
             &self,
             request: tonic::Request<super::UpdateContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Connects a container to a network. Takes effect immediately if the container is running.
         async fn connect_network(
             &self,
             request: tonic::Request<super::ConnectNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Disconnects a container from a network.
         async fn disconnect_network(
             &self,
             request: tonic::Request<super::DisconnectNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the WaitContainer method.
         type WaitContainerStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WaitContainerResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Waits until the container is stopped or removed, and then sends one response. No exit is missed
         /// after the response headers have arrived.
         async fn wait_container(
             &self,
             request: tonic::Request<super::WaitContainerRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WaitContainerStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::WaitContainerStream>,
+            tonic::Status,
+        >;
         /// Lists the node's containers.
         async fn list_containers(
             &self,
             request: tonic::Request<super::ListContainersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListContainersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListContainersResponse>,
+            tonic::Status,
+        >;
         /// Returns a container's configuration and state.
         async fn inspect_container(
             &self,
             request: tonic::Request<super::InspectContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::InspectContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::InspectContainerResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ContainerLogs method.
         type ContainerLogsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LogEntry, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams a container's log.
         async fn container_logs(
             &self,
             request: tonic::Request<super::ContainerLogsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ContainerLogsStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ContainerLogsStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the AttachContainer method.
         type AttachContainerStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::AttachResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Attaches to a container's stdio. The first request must be an AttachHeader. The server sends an
         /// empty response once attached; no output is missed after that.
         async fn attach_container(
             &self,
             request: tonic::Request<tonic::Streaming<super::AttachRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::AttachContainerStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::AttachContainerStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ExecContainer method.
         type ExecContainerStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::AttachResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Runs a command in a container. The first request must be an ExecHeader.
         async fn exec_container(
             &self,
             request: tonic::Request<tonic::Streaming<super::ExecStreamRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::ExecContainerStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ExecContainerStream>,
+            tonic::Status,
+        >;
         /// Creates an exec instance in a container of this node, without starting it. Unlike the process
         /// of ExecContainer, an instance outlives its client. It is lost when the agent restarts.
         async fn create_exec(
             &self,
             request: tonic::Request<super::CreateExecRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateExecResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateExecResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the StartExec method.
         type StartExecStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::StartExecResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Starts an exec instance and attaches to it. Ending the request stream closes its stdin.
         async fn start_exec(
@@ -28577,71 +29873,109 @@ pub mod containers_server {
         async fn inspect_exec(
             &self,
             request: tonic::Request<super::InspectExecRequest>,
-        ) -> std::result::Result<tonic::Response<super::InspectExecResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::InspectExecResponse>,
+            tonic::Status,
+        >;
         /// Sets the terminal size of an exec instance, which need not have started.
         async fn resize_exec(
             &self,
             request: tonic::Request<super::ResizeExecRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResizeExecResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ResizeExecResponse>,
+            tonic::Status,
+        >;
         /// Sets the terminal size of a running container.
         async fn resize_container(
             &self,
             request: tonic::Request<super::ResizeContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResizeContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ResizeContainerResponse>,
+            tonic::Status,
+        >;
         /// Returns the raw resource counters of a container.
         async fn get_container_counters(
             &self,
             request: tonic::Request<super::GetContainerCountersRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetContainerCountersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetContainerCountersResponse>,
+            tonic::Status,
+        >;
         /// Returns the metadata of a path in a container.
         async fn stat_container_path(
             &self,
             request: tonic::Request<super::StatContainerPathRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatContainerPathResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::StatContainerPathResponse>,
+            tonic::Status,
+        >;
         /// Describes the node's container engine. Does not need a manager.
         async fn get_engine_info(
             &self,
             request: tonic::Request<super::GetEngineInfoRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetEngineInfoResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetEngineInfoResponse>,
+            tonic::Status,
+        >;
         /// Lists a container's processes.
         async fn top_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::TopContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TopContainerResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ContainerStats method.
         type ContainerStatsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ContainerStatsResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the resource usage of containers.
         async fn container_stats(
             &self,
             request: tonic::Request<super::ContainerStatsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ContainerStatsStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ContainerStatsStream>,
+            tonic::Status,
+        >;
         /// Returns one of the networks of ListNodeNetworks and the node's containers running on it.
         async fn get_node_network(
             &self,
             request: tonic::Request<super::GetNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetNetworkResponse>,
+            tonic::Status,
+        >;
         /// Lists "bridge", "host", "none", the node's local networks and the cluster networks that it uses.
         async fn list_node_networks(
             &self,
             request: tonic::Request<super::ListNodeNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNodeNetworksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodeNetworksResponse>,
+            tonic::Status,
+        >;
         /// Creates a local network, which only this node's standalone containers can join.
         async fn create_node_network(
             &self,
             request: tonic::Request<super::CreateNodeNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNodeNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNodeNetworkResponse>,
+            tonic::Status,
+        >;
         /// Removes a local network. Fails if a container is running on it.
         async fn remove_node_network(
             &self,
             request: tonic::Request<super::RemoveNodeNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveNodeNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveNodeNetworkResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the WatchNode method.
         type WatchNodeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::HistoryEntry, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams events for the node's containers, volumes and images.
         async fn watch_node(
@@ -28652,46 +29986,70 @@ pub mod containers_server {
         async fn disk_usage(
             &self,
             request: tonic::Request<super::DiskUsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::DiskUsageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DiskUsageResponse>,
+            tonic::Status,
+        >;
         /// Lists the changes to a container's filesystem.
         async fn diff_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::DiffContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DiffContainerResponse>,
+            tonic::Status,
+        >;
         /// Creates an image from a container, on that container's node.
         async fn commit_container(
             &self,
             request: tonic::Request<super::CommitContainerRequest>,
-        ) -> std::result::Result<tonic::Response<super::CommitContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CommitContainerResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ExportContainer method.
         type ExportContainerStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::TarChunk, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Exports a container's filesystem as a tar archive, excluding volumes.
         async fn export_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ExportContainerStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ExportContainerStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the CopyFromContainer method.
         type CopyFromContainerStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::CopyFromContainerResponse, tonic::Status>,
-            > + std::marker::Send
+                Item = std::result::Result<
+                    super::CopyFromContainerResponse,
+                    tonic::Status,
+                >,
+            >
+            + std::marker::Send
             + 'static;
         /// Streams a path in the container as a tar archive.
         async fn copy_from_container(
             &self,
             request: tonic::Request<super::CopyFromContainerRequest>,
-        ) -> std::result::Result<tonic::Response<Self::CopyFromContainerStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::CopyFromContainerStream>,
+            tonic::Status,
+        >;
         /// Extracts a tar archive into a container. The first request must be a CopyToHeader.
         async fn copy_to_container(
             &self,
             request: tonic::Request<tonic::Streaming<super::CopyToContainerRequest>>,
-        ) -> std::result::Result<tonic::Response<super::ContainerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ForwardPort method.
         type ForwardPortStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ForwardPortResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Relays one TCP connection to a port on the container's loopback interface. The first request
         /// must be a header. Ending the request stream shuts the connection down for writing. The call ends
@@ -28699,7 +30057,10 @@ pub mod containers_server {
         async fn forward_port(
             &self,
             request: tonic::Request<tonic::Streaming<super::ForwardPortRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::ForwardPortStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ForwardPortStream>,
+            tonic::Status,
+        >;
     }
     /// Manages the containers of one node.
     #[derive(Debug)]
@@ -28723,7 +30084,10 @@ pub mod containers_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -28786,146 +30150,311 @@ pub mod containers_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Containers/CreateContainer" => {
-                    call.with_message(inner, |s, r| T::create_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/StartContainer" => {
-                    call.with_message(inner, |s, r| T::start_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::start_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/StopContainer" => {
-                    call.with_message(inner, |s, r| T::stop_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::stop_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/RestartContainer" => {
-                    call.with_message(inner, |s, r| T::restart_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::restart_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/KillContainer" => {
-                    call.with_message(inner, |s, r| T::kill_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::kill_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/PauseContainer" => {
-                    call.with_message(inner, |s, r| T::pause_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::pause_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/UnpauseContainer" => {
-                    call.with_message(inner, |s, r| T::unpause_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::unpause_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/RenameContainer" => {
-                    call.with_message(inner, |s, r| T::rename_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::rename_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/RemoveContainer" => {
-                    call.with_message(inner, |s, r| T::remove_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/PruneContainers" => {
-                    call.with_message(inner, |s, r| T::prune_containers(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_containers(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/UpdateContainer" => {
-                    call.with_message(inner, |s, r| T::update_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ConnectNetwork" => {
-                    call.with_message(inner, |s, r| T::connect_network(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::connect_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/DisconnectNetwork" => {
-                    call.with_message(inner, |s, r| T::disconnect_network(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::disconnect_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/WaitContainer" => {
-                    call.with_message(inner, |s, r| T::wait_container(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::wait_container(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/ListContainers" => {
-                    call.with_message(inner, |s, r| T::list_containers(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_containers(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/InspectContainer" => {
-                    call.with_message(inner, |s, r| T::inspect_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::inspect_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ContainerLogs" => {
-                    call.with_message(inner, |s, r| T::container_logs(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::container_logs(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/AttachContainer" => {
-                    call.with_stream(inner, |s, r| T::attach_container(s, r), Responses::stream)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::attach_container(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/ExecContainer" => {
-                    call.with_stream(inner, |s, r| T::exec_container(s, r), Responses::stream)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::exec_container(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/CreateExec" => {
-                    call.with_message(inner, |s, r| T::create_exec(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_exec(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/StartExec" => {
-                    call.with_stream(inner, |s, r| T::start_exec(s, r), Responses::stream)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::start_exec(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/InspectExec" => {
-                    call.with_message(inner, |s, r| T::inspect_exec(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::inspect_exec(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ResizeExec" => {
-                    call.with_message(inner, |s, r| T::resize_exec(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::resize_exec(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ResizeContainer" => {
-                    call.with_message(inner, |s, r| T::resize_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::resize_container(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Containers/GetContainerCounters" => call.with_message(
-                    inner,
-                    |s, r| T::get_container_counters(s, r),
-                    Responses::message,
-                ),
-                "/shoal.v1.Containers/StatContainerPath" => call.with_message(
-                    inner,
-                    |s, r| T::stat_container_path(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Containers/GetContainerCounters" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_container_counters(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Containers/StatContainerPath" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::stat_container_path(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Containers/GetEngineInfo" => {
-                    call.with_message(inner, |s, r| T::get_engine_info(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_engine_info(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/TopContainer" => {
-                    call.with_message(inner, |s, r| T::top_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::top_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ContainerStats" => {
-                    call.with_message(inner, |s, r| T::container_stats(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::container_stats(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/GetNodeNetwork" => {
-                    call.with_message(inner, |s, r| T::get_node_network(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_node_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ListNodeNetworks" => {
-                    call.with_message(inner, |s, r| T::list_node_networks(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_node_networks(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Containers/CreateNodeNetwork" => call.with_message(
-                    inner,
-                    |s, r| T::create_node_network(s, r),
-                    Responses::message,
-                ),
-                "/shoal.v1.Containers/RemoveNodeNetwork" => call.with_message(
-                    inner,
-                    |s, r| T::remove_node_network(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Containers/CreateNodeNetwork" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_node_network(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Containers/RemoveNodeNetwork" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_node_network(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Containers/WatchNode" => {
-                    call.with_message(inner, |s, r| T::watch_node(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::watch_node(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/DiskUsage" => {
-                    call.with_message(inner, |s, r| T::disk_usage(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::disk_usage(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/DiffContainer" => {
-                    call.with_message(inner, |s, r| T::diff_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::diff_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/CommitContainer" => {
-                    call.with_message(inner, |s, r| T::commit_container(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::commit_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ExportContainer" => {
-                    call.with_message(inner, |s, r| T::export_container(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::export_container(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/CopyFromContainer" => {
-                    call.with_message(inner, |s, r| T::copy_from_container(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::copy_from_container(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/CopyToContainer" => {
-                    call.with_stream(inner, |s, r| T::copy_to_container(s, r), Responses::message)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::copy_to_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ForwardPort" => {
-                    call.with_stream(inner, |s, r| T::forward_port(s, r), Responses::stream)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::forward_port(s, r),
+                        Responses::stream,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -29946,7 +31475,10 @@ pub struct StackRestorePlan {
     pub stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The containers that load dumps, by volume name.
     #[prost(btree_map = "string, message", tag = "10")]
-    pub loaders: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, DumpLoader>,
+    pub loaders: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        DumpLoader,
+    >,
     /// The registry logins of the services, by full service name.
     #[prost(btree_map = "string, bytes", tag = "11")]
     pub logins: ::prost::alloc::collections::BTreeMap<
@@ -30873,10 +32405,10 @@ pub mod stacks_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Reads, plans and rolls back stacks. To deploy compose files, use Projects.
     #[derive(Debug, Clone)]
     pub struct StacksClient<T> {
@@ -30905,13 +32437,14 @@ pub mod stacks_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             StacksClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -31247,7 +32780,7 @@ pub mod stacks_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with StacksServer.
@@ -31257,104 +32790,161 @@ pub mod stacks_server {
         async fn get_stack(
             &self,
             request: tonic::Request<super::GetStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackResponse>,
+            tonic::Status,
+        >;
         /// Lists the retained revisions, newest first.
         async fn list_stack_revisions(
             &self,
             request: tonic::Request<super::ListStackRevisionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListStackRevisionsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListStackRevisionsResponse>,
+            tonic::Status,
+        >;
         /// Returns a revision's compose source and its differences from another revision.
         async fn get_stack_revision(
             &self,
             request: tonic::Request<super::GetStackRevisionRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStackRevisionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackRevisionResponse>,
+            tonic::Status,
+        >;
         /// Reports what Control.DeployStack would do, and changes nothing.
         async fn plan_stack(
             &self,
             request: tonic::Request<super::PlanStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PlanStackResponse>,
+            tonic::Status,
+        >;
         /// Reports the consequences of stopping or removing several stacks and services together, and
         /// changes nothing.
         async fn plan_shutdown(
             &self,
             request: tonic::Request<super::PlanShutdownRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanShutdownResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PlanShutdownResponse>,
+            tonic::Status,
+        >;
         /// Restores the services, images, networks, secrets and configs of a revision as one change, which
         /// becomes a new revision. Does not wait for the rollout.
         async fn rollback_stack(
             &self,
             request: tonic::Request<super::RollbackStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::RollbackStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RollbackStackResponse>,
+            tonic::Status,
+        >;
         /// Starts returning a stack's revision, images and data to a backup. Replaced data is kept as stale
         /// copies. Does not wait for the result.
         async fn restore_stack(
             &self,
             request: tonic::Request<super::RestoreStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreStackResponse>,
+            tonic::Status,
+        >;
         /// Returns the running or most recent restore of a stack.
         async fn get_stack_restore(
             &self,
             request: tonic::Request<super::GetStackRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStackRestoreResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackRestoreResponse>,
+            tonic::Status,
+        >;
         /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
         async fn get_deploy_state(
             &self,
             request: tonic::Request<super::GetDeployStateRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetDeployStateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetDeployStateResponse>,
+            tonic::Status,
+        >;
         /// Lets other stacks take host names and ports that a stack has reserved.
         async fn release_reservations(
             &self,
             request: tonic::Request<super::ReleaseReservationsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReleaseReservationsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseReservationsResponse>,
+            tonic::Status,
+        >;
         /// Creates an isolated copy of a stack, and starts the operations that copy its data.
         async fn clone_stack(
             &self,
             request: tonic::Request<super::CloneStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::CloneStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CloneStackResponse>,
+            tonic::Status,
+        >;
         /// Makes a clone an ordinary stack, with backups and alerts. Its next deploy applies the settings
         /// that a clone does not inherit.
         async fn promote_stack(
             &self,
             request: tonic::Request<super::PromoteStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::PromoteStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteStackResponse>,
+            tonic::Status,
+        >;
         /// Opens the ports and routes of a stack that was deployed with `cutover`, without restarting a
         /// task. Does nothing if they are open.
         async fn open_stack(
             &self,
             request: tonic::Request<super::OpenStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::OpenStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::OpenStackResponse>,
+            tonic::Status,
+        >;
         /// Lists the services that follow their image tags, with the results of the latest checks.
         async fn list_image_updates(
             &self,
             request: tonic::Request<super::ListImageUpdatesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListImageUpdatesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListImageUpdatesResponse>,
+            tonic::Status,
+        >;
         /// Checks the registries for new images now. Each service's policy then applies as usual.
         async fn check_image_updates(
             &self,
             request: tonic::Request<super::CheckImageUpdatesRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckImageUpdatesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckImageUpdatesResponse>,
+            tonic::Status,
+        >;
         /// Updates a service, and the others of its stack that follow the same tag, regardless of their
         /// modes and schedules. Does not wait for the rollout.
         async fn apply_image_update(
             &self,
             request: tonic::Request<super::ApplyImageUpdateRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApplyImageUpdateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyImageUpdateResponse>,
+            tonic::Status,
+        >;
         /// Lists the published ports that the firewall of a node closes, with the commands that open them.
         /// The answer is complete as soon as a deploy returns, except for ports without a number.
         async fn list_closed_ports(
             &self,
             request: tonic::Request<super::ListClosedPortsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListClosedPortsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListClosedPortsResponse>,
+            tonic::Status,
+        >;
         /// Lists the operations that are running or waiting.
         async fn list_operations(
             &self,
             request: tonic::Request<super::ListOperationsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListOperationsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListOperationsResponse>,
+            tonic::Status,
+        >;
         /// Ends a running or waiting operation. Needs the permissions that starting it would need.
         async fn cancel_operation(
             &self,
             request: tonic::Request<super::CancelOperationRequest>,
-        ) -> std::result::Result<tonic::Response<super::CancelOperationResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CancelOperationResponse>,
+            tonic::Status,
+        >;
     }
     /// Reads, plans and rolls back stacks. To deploy compose files, use Projects.
     #[derive(Debug)]
@@ -31378,7 +32968,10 @@ pub mod stacks_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -31441,78 +33034,157 @@ pub mod stacks_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Stacks/GetStack" => {
-                    call.with_message(inner, |s, r| T::get_stack(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_stack(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Stacks/ListStackRevisions" => call.with_message(
-                    inner,
-                    |s, r| T::list_stack_revisions(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Stacks/ListStackRevisions" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_stack_revisions(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Stacks/GetStackRevision" => {
-                    call.with_message(inner, |s, r| T::get_stack_revision(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_stack_revision(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/PlanStack" => {
-                    call.with_message(inner, |s, r| T::plan_stack(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::plan_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/PlanShutdown" => {
-                    call.with_message(inner, |s, r| T::plan_shutdown(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::plan_shutdown(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/RollbackStack" => {
-                    call.with_message(inner, |s, r| T::rollback_stack(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::rollback_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/RestoreStack" => {
-                    call.with_message(inner, |s, r| T::restore_stack(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::restore_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/GetStackRestore" => {
-                    call.with_message(inner, |s, r| T::get_stack_restore(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_stack_restore(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/GetDeployState" => {
-                    call.with_message(inner, |s, r| T::get_deploy_state(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_deploy_state(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Stacks/ReleaseReservations" => call.with_message(
-                    inner,
-                    |s, r| T::release_reservations(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Stacks/ReleaseReservations" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::release_reservations(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Stacks/CloneStack" => {
-                    call.with_message(inner, |s, r| T::clone_stack(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::clone_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/PromoteStack" => {
-                    call.with_message(inner, |s, r| T::promote_stack(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::promote_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/OpenStack" => {
-                    call.with_message(inner, |s, r| T::open_stack(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::open_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/ListImageUpdates" => {
-                    call.with_message(inner, |s, r| T::list_image_updates(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_image_updates(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Stacks/CheckImageUpdates" => call.with_message(
-                    inner,
-                    |s, r| T::check_image_updates(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Stacks/CheckImageUpdates" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_image_updates(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Stacks/ApplyImageUpdate" => {
-                    call.with_message(inner, |s, r| T::apply_image_update(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::apply_image_update(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/ListClosedPorts" => {
-                    call.with_message(inner, |s, r| T::list_closed_ports(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_closed_ports(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/ListOperations" => {
-                    call.with_message(inner, |s, r| T::list_operations(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_operations(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/CancelOperation" => {
-                    call.with_message(inner, |s, r| T::cancel_operation(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::cancel_operation(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -31637,8 +33309,10 @@ pub struct SetGitSourceRequest {
     pub override_file: ::core::option::Option<::prost::alloc::string::String>,
     /// Makes some of `set_variables` follow later changes of the variables that they refer to.
     #[prost(btree_map = "string, message", tag = "63")]
-    pub variable_templates:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, VariableTemplate>,
+    pub variable_templates: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VariableTemplate,
+    >,
     /// Turns commit statuses on or off, which starts no sync. While they are on, it is required when the
     /// repository moves to another host, and only an admin can change the URL or the CA.
     #[prost(message, optional, tag = "80")]
@@ -32032,10 +33706,10 @@ pub mod git_sources_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the Git sources of stacks. To change a source or approve its commits, a deployer must have
     /// all of the source's grants.
     #[derive(Debug, Clone)]
@@ -32065,13 +33739,14 @@ pub mod git_sources_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             GitSourcesClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -32266,7 +33941,7 @@ pub mod git_sources_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with GitSourcesServer.
@@ -32276,58 +33951,89 @@ pub mod git_sources_server {
         async fn set_git_source(
             &self,
             request: tonic::Request<super::SetGitSourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetGitSourceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetGitSourceResponse>,
+            tonic::Status,
+        >;
         /// Returns a source with its webhook secret and the plan that waits for approval.
         async fn get_git_source(
             &self,
             request: tonic::Request<super::GetGitSourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetGitSourceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetGitSourceResponse>,
+            tonic::Status,
+        >;
         /// Lists all sources.
         async fn list_git_sources(
             &self,
             request: tonic::Request<super::ListGitSourcesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListGitSourcesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListGitSourcesResponse>,
+            tonic::Status,
+        >;
         /// Deletes a source with its credentials, variables and secret files. The stack keeps running.
         async fn remove_git_source(
             &self,
             request: tonic::Request<super::RemoveGitSourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveGitSourceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveGitSourceResponse>,
+            tonic::Status,
+        >;
         /// Requests a poll and a sync, even if the commit is deployed, has failed or was rejected. Does not
         /// wait for either.
         async fn sync_git_source(
             &self,
             request: tonic::Request<super::SyncGitSourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::SyncGitSourceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SyncGitSourceResponse>,
+            tonic::Status,
+        >;
         /// Stops polling and syncing. A rollout that has started continues.
         async fn suspend_git_source(
             &self,
             request: tonic::Request<super::SuspendGitSourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::SuspendGitSourceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SuspendGitSourceResponse>,
+            tonic::Status,
+        >;
         /// Approves or rejects the commit that waits for approval, and supplies what it lacks.
         async fn review_git_sync(
             &self,
             request: tonic::Request<super::ReviewGitSyncRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReviewGitSyncResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReviewGitSyncResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the WatchGitSync method.
         type WatchGitSyncStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchGitSyncResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the source and the log of its latest sync. Fails with UNAVAILABLE on a leader change.
         async fn watch_git_sync(
             &self,
             request: tonic::Request<super::WatchGitSyncRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchGitSyncStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchGitSyncStream>,
+            tonic::Status,
+        >;
         /// Returns the unverified keys of an SSH server, for the user to confirm.
         async fn scan_git_host_keys(
             &self,
             request: tonic::Request<super::ScanGitHostKeysRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScanGitHostKeysResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ScanGitHostKeysResponse>,
+            tonic::Status,
+        >;
         /// Schedules a poll, as a manager does after it has verified a webhook.
         async fn poll_git_source(
             &self,
             request: tonic::Request<super::PollGitSourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::PollGitSourceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PollGitSourceResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages the Git sources of stacks. To change a source or approve its commits, a deployer must have
     /// all of the source's grants.
@@ -32352,7 +34058,10 @@ pub mod git_sources_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -32415,45 +34124,94 @@ pub mod git_sources_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.GitSources/SetGitSource" => {
-                    call.with_message(inner, |s, r| T::set_git_source(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_git_source(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.GitSources/GetGitSource" => {
-                    call.with_message(inner, |s, r| T::get_git_source(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_git_source(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.GitSources/ListGitSources" => {
-                    call.with_message(inner, |s, r| T::list_git_sources(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_git_sources(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.GitSources/RemoveGitSource" => {
-                    call.with_message(inner, |s, r| T::remove_git_source(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_git_source(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.GitSources/SyncGitSource" => {
-                    call.with_message(inner, |s, r| T::sync_git_source(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::sync_git_source(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.GitSources/SuspendGitSource" => {
-                    call.with_message(inner, |s, r| T::suspend_git_source(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::suspend_git_source(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.GitSources/ReviewGitSync" => {
-                    call.with_message(inner, |s, r| T::review_git_sync(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::review_git_sync(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.GitSources/WatchGitSync" => {
-                    call.with_message(inner, |s, r| T::watch_git_sync(s, r), Responses::stream)
+                    call.with_message(
+                        inner,
+                        |s, r| T::watch_git_sync(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.GitSources/ScanGitHostKeys" => {
-                    call.with_message(inner, |s, r| T::scan_git_host_keys(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::scan_git_host_keys(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.GitSources/PollGitSource" => {
-                    call.with_message(inner, |s, r| T::poll_git_source(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::poll_git_source(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -33101,10 +34859,10 @@ pub mod ingress_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the HTTP(S) ingress. Routes are declared in `ServiceSpec.routes`.
     #[derive(Debug, Clone)]
     pub struct IngressClient<T> {
@@ -33133,13 +34891,14 @@ pub mod ingress_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             IngressClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -33350,7 +35109,7 @@ pub mod ingress_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with IngressServer.
@@ -33360,59 +35119,92 @@ pub mod ingress_server {
         async fn list_routes(
             &self,
             request: tonic::Request<super::ListRoutesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListRoutesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListRoutesResponse>,
+            tonic::Status,
+        >;
         /// Follows a request through DNS, the ports, the certificate, the route and the tasks. Takes at
         /// most 30 seconds. Only for admins does it connect to private addresses outside the cluster.
         async fn check_route(
             &self,
             request: tonic::Request<super::CheckRouteRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckRouteResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckRouteResponse>,
+            tonic::Status,
+        >;
         /// Returns the settings and the certificate of the internal CA.
         async fn get_ingress(
             &self,
             request: tonic::Request<super::GetIngressRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetIngressResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetIngressResponse>,
+            tonic::Status,
+        >;
         /// Changes the settings.
         async fn update_ingress(
             &self,
             request: tonic::Request<super::UpdateIngressRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateIngressResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateIngressResponse>,
+            tonic::Status,
+        >;
         /// Turns a maintenance page on or off, and waits up to 10 seconds for the nodes to apply that.
         async fn set_maintenance(
             &self,
             request: tonic::Request<super::SetMaintenanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetMaintenanceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetMaintenanceResponse>,
+            tonic::Status,
+        >;
         /// Lists the DNS providers, without their credentials.
         async fn list_dns_providers(
             &self,
             request: tonic::Request<super::ListDnsProvidersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListDnsProvidersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListDnsProvidersResponse>,
+            tonic::Status,
+        >;
         /// Adds or replaces a DNS provider, after checking that it accepts the credentials.
         async fn set_dns_provider(
             &self,
             request: tonic::Request<super::SetDnsProviderRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetDnsProviderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetDnsProviderResponse>,
+            tonic::Status,
+        >;
         /// Removes a DNS provider. Its certificates stay in use.
         async fn remove_dns_provider(
             &self,
             request: tonic::Request<super::RemoveDnsProviderRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveDnsProviderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveDnsProviderResponse>,
+            tonic::Status,
+        >;
         /// Sets the stacks that may route a host together.
         async fn share_host(
             &self,
             request: tonic::Request<super::ShareHostRequest>,
-        ) -> std::result::Result<tonic::Response<super::ShareHostResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ShareHostResponse>,
+            tonic::Status,
+        >;
         /// Requests a new certificate for a host without waiting for the renewal time or the backoff.
         async fn renew_host(
             &self,
             request: tonic::Request<super::RenewHostRequest>,
-        ) -> std::result::Result<tonic::Response<super::RenewHostResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RenewHostResponse>,
+            tonic::Status,
+        >;
         /// Serves the dashboard and the API on a host name, or stops doing so. The certificate is obtained
         /// after the call returns; GetIngress reports its state.
         async fn set_dashboard_domain(
             &self,
             request: tonic::Request<super::SetDashboardDomainRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetDashboardDomainResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetDashboardDomainResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages the HTTP(S) ingress. Routes are declared in `ServiceSpec.routes`.
     #[derive(Debug)]
@@ -33436,7 +35228,10 @@ pub mod ingress_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -33499,52 +35294,101 @@ pub mod ingress_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Ingress/ListRoutes" => {
-                    call.with_message(inner, |s, r| T::list_routes(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_routes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/CheckRoute" => {
-                    call.with_message(inner, |s, r| T::check_route(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_route(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/GetIngress" => {
-                    call.with_message(inner, |s, r| T::get_ingress(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_ingress(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/UpdateIngress" => {
-                    call.with_message(inner, |s, r| T::update_ingress(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_ingress(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/SetMaintenance" => {
-                    call.with_message(inner, |s, r| T::set_maintenance(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_maintenance(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/ListDnsProviders" => {
-                    call.with_message(inner, |s, r| T::list_dns_providers(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_dns_providers(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/SetDnsProvider" => {
-                    call.with_message(inner, |s, r| T::set_dns_provider(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_dns_provider(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Ingress/RemoveDnsProvider" => call.with_message(
-                    inner,
-                    |s, r| T::remove_dns_provider(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Ingress/RemoveDnsProvider" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_dns_provider(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Ingress/ShareHost" => {
-                    call.with_message(inner, |s, r| T::share_host(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::share_host(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/RenewHost" => {
-                    call.with_message(inner, |s, r| T::renew_host(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::renew_host(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Ingress/SetDashboardDomain" => call.with_message(
-                    inner,
-                    |s, r| T::set_dashboard_domain(s, r),
-                    Responses::message,
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/shoal.v1.Ingress/SetDashboardDomain" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_dashboard_domain(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -33846,18 +35690,25 @@ pub struct ProxyUpdate {
     pub settings: ::core::option::Option<IngressSettings>,
     /// Routes by service name.
     #[prost(btree_map = "string, message", tag = "3")]
-    pub routes: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ProxyRoutes>,
+    pub routes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ProxyRoutes,
+    >,
     /// Endpoints by service name.
     #[prost(btree_map = "string, message", tag = "4")]
-    pub endpoints:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ProxyEndpoints>,
+    pub endpoints: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ProxyEndpoints,
+    >,
     /// The CAs of the operating system in DER format. Sent only with routes that need them.
     #[prost(bytes = "vec", repeated, tag = "103")]
     pub system_roots: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     /// Certificates by host.
     #[prost(btree_map = "string, message", tag = "5")]
-    pub certificates:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ProxyCertificate>,
+    pub certificates: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ProxyCertificate,
+    >,
     #[prost(message, optional, tag = "6")]
     pub cluster_addresses: ::core::option::Option<ProxyClusterAddresses>,
 }
@@ -34143,10 +35994,10 @@ pub mod projects_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Validates, plans and deploys compose projects with the caller's permissions.
     ///
     /// Files and variables come only from the request. If the stack exists, the request may omit the
@@ -34179,13 +36030,14 @@ pub mod projects_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ProjectsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -34275,7 +36127,7 @@ pub mod projects_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ProjectsServer.
@@ -34285,18 +36137,27 @@ pub mod projects_server {
         async fn validate_project(
             &self,
             request: tonic::Request<super::ValidateProjectRequest>,
-        ) -> std::result::Result<tonic::Response<super::ValidateProjectResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ValidateProjectResponse>,
+            tonic::Status,
+        >;
         /// Reports what DeployProject would do, and changes nothing.
         async fn plan_project(
             &self,
             request: tonic::Request<super::PlanProjectRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanProjectResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PlanProjectResponse>,
+            tonic::Status,
+        >;
         /// Deploys a project without waiting for the rollout. An invalid project fails with
         /// INVALID_ARGUMENT; PlanProject returns the same problems as diagnostics.
         async fn deploy_project(
             &self,
             request: tonic::Request<super::DeployProjectRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeployProjectResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeployProjectResponse>,
+            tonic::Status,
+        >;
     }
     /// Validates, plans and deploys compose projects with the caller's permissions.
     ///
@@ -34324,7 +36185,10 @@ pub mod projects_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -34387,24 +36251,45 @@ pub mod projects_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Projects/ValidateProject" => {
-                    call.with_message(inner, |s, r| T::validate_project(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::validate_project(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Projects/PlanProject" => {
-                    call.with_message(inner, |s, r| T::plan_project(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::plan_project(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Projects/DeployProject" => {
-                    call.with_message(inner, |s, r| T::deploy_project(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::deploy_project(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -34478,10 +36363,10 @@ pub mod raft_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Raft transport. Served on the cluster port; requires a manager certificate.
     #[derive(Debug, Clone)]
     pub struct RaftClient<T> {
@@ -34502,18 +36387,22 @@ pub mod raft_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> RaftClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RaftClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             RaftClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -34573,7 +36462,7 @@ pub mod raft_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RaftServer.
@@ -34608,7 +36497,10 @@ pub mod raft_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -34673,16 +36565,25 @@ pub mod raft_server {
                 "/shoal.v1.Raft/Step" => {
                     call.with_stream(inner, |s, r| T::step(s, r), Responses::message)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -34912,10 +36813,10 @@ pub mod secrets_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Passwords, keys and other sensitive files for tasks. The API never returns their data.
     #[derive(Debug, Clone)]
     pub struct SecretsClient<T> {
@@ -34944,13 +36845,14 @@ pub mod secrets_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             SecretsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -35070,7 +36972,7 @@ pub mod secrets_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SecretsServer.
@@ -35080,28 +36982,43 @@ pub mod secrets_server {
         async fn create_secret(
             &self,
             request: tonic::Request<super::CreateSecretRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateSecretResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSecretResponse>,
+            tonic::Status,
+        >;
         /// Updates a secret. New data creates a new version, and the services that use the secret are
         /// updated to it.
         async fn update_secret(
             &self,
             request: tonic::Request<super::UpdateSecretRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateSecretResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateSecretResponse>,
+            tonic::Status,
+        >;
         /// Lists the latest version of each secret by name, without its data.
         async fn list_secrets(
             &self,
             request: tonic::Request<super::ListSecretsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListSecretsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListSecretsResponse>,
+            tonic::Status,
+        >;
         /// Returns the latest version of a secret, without its data.
         async fn get_secret(
             &self,
             request: tonic::Request<super::GetSecretRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetSecretResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetSecretResponse>,
+            tonic::Status,
+        >;
         /// Removes all versions of a secret. Fails if a service uses it.
         async fn remove_secret(
             &self,
             request: tonic::Request<super::RemoveSecretRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveSecretResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveSecretResponse>,
+            tonic::Status,
+        >;
     }
     /// Passwords, keys and other sensitive files for tasks. The API never returns their data.
     #[derive(Debug)]
@@ -35125,7 +37042,10 @@ pub mod secrets_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -35188,30 +37108,59 @@ pub mod secrets_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Secrets/CreateSecret" => {
-                    call.with_message(inner, |s, r| T::create_secret(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_secret(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Secrets/UpdateSecret" => {
-                    call.with_message(inner, |s, r| T::update_secret(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_secret(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Secrets/ListSecrets" => {
-                    call.with_message(inner, |s, r| T::list_secrets(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_secrets(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Secrets/GetSecret" => {
-                    call.with_message(inner, |s, r| T::get_secret(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_secret(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Secrets/RemoveSecret" => {
-                    call.with_message(inner, |s, r| T::remove_secret(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_secret(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -35301,7 +37250,10 @@ impl ::prost::Name for ImageReport {
 pub struct Inventory {
     /// Named volumes and written host paths; see NodeDescription.
     #[prost(btree_map = "string, message", tag = "1")]
-    pub volumes: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, VolumeCopy>,
+    pub volumes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VolumeCopy,
+    >,
     /// Reason why the node cannot accept tasks; see NodeStatus.
     #[prost(message, optional, tag = "2")]
     pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
@@ -35324,8 +37276,10 @@ pub struct Inventory {
     pub floating_addresses: ::prost::alloc::vec::Vec<AddressReport>,
     /// See NodeStatus.
     #[prost(btree_map = "string, message", tag = "128")]
-    pub mirrors:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, MirrorReport>,
+    pub mirrors: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        MirrorReport,
+    >,
     /// See NodeStatus.
     #[prost(message, optional, tag = "129")]
     pub mirror_capability: ::core::option::Option<MirrorCapability>,
@@ -36266,10 +38220,10 @@ pub mod dispatcher_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct DispatcherClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -36297,13 +38251,14 @@ pub mod dispatcher_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             DispatcherClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -36374,7 +38329,9 @@ pub mod dispatcher_client {
         /// disconnects.
         pub fn publish_logs(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::PublishLogsRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::PublishLogsRequest,
+            >,
         ) -> crate::grpc::Reply<'_, super::PublishLogsResponse>
         where
             T: Send,
@@ -36517,7 +38474,7 @@ pub mod dispatcher_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with DispatcherServer.
@@ -36526,7 +38483,8 @@ pub mod dispatcher_server {
         /// Server streaming response type for the Session method.
         type SessionStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ManagerMessage, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Opens a session that lasts as long as the agent is connected. The agent's first message must be
         /// Hello.
@@ -36539,55 +38497,85 @@ pub mod dispatcher_server {
         async fn find_leader(
             &self,
             request: tonic::Request<super::FindLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::FindLeaderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::FindLeaderResponse>,
+            tonic::Status,
+        >;
         /// Publishes log entries for a LogSubscription. The manager closes the stream when the subscriber
         /// disconnects.
         async fn publish_logs(
             &self,
             request: tonic::Request<tonic::Streaming<super::PublishLogsRequest>>,
-        ) -> std::result::Result<tonic::Response<super::PublishLogsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PublishLogsResponse>,
+            tonic::Status,
+        >;
         /// Sets the cluster networks that a standalone container on this node is attached to. Existing
         /// attachments keep their addresses.
         async fn set_container_networks(
             &self,
             request: tonic::Request<super::SetContainerNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetContainerNetworksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetContainerNetworksResponse>,
+            tonic::Status,
+        >;
         /// Creates a local network of this node.
         async fn create_local_network(
             &self,
             request: tonic::Request<super::CreateLocalNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateLocalNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLocalNetworkResponse>,
+            tonic::Status,
+        >;
         /// Removes a local network of this node and detaches its containers.
         async fn remove_local_network(
             &self,
             request: tonic::Request<super::RemoveLocalNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveLocalNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveLocalNetworkResponse>,
+            tonic::Status,
+        >;
         /// Returns the nodes to download a blob from. The caller is itself offered to other nodes as a
         /// source until it ends its search.
         async fn find_blob(
             &self,
             request: tonic::Request<super::FindBlobRequest>,
-        ) -> std::result::Result<tonic::Response<super::FindBlobResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::FindBlobResponse>,
+            tonic::Status,
+        >;
         /// Reports that the node has finished or abandoned a blob download.
         async fn end_search(
             &self,
             request: tonic::Request<super::EndSearchRequest>,
-        ) -> std::result::Result<tonic::Response<super::EndSearchResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::EndSearchResponse>,
+            tonic::Status,
+        >;
         /// Returns which images a node must keep for other nodes when it frees disk space.
         async fn check_images(
             &self,
             request: tonic::Request<super::CheckImagesRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckImagesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckImagesResponse>,
+            tonic::Status,
+        >;
         /// Records the removal of images from a node in the event history.
         async fn report_removed_images(
             &self,
             request: tonic::Request<super::ReportRemovedImagesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportRemovedImagesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReportRemovedImagesResponse>,
+            tonic::Status,
+        >;
         /// Reports the result of a step of a volume operation.
         async fn report_volume_step(
             &self,
             request: tonic::Request<super::ReportVolumeStepRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportVolumeStepResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReportVolumeStepResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct DispatcherServer<T> {
@@ -36610,7 +38598,10 @@ pub mod dispatcher_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -36676,53 +38667,94 @@ pub mod dispatcher_server {
                     call.with_stream(inner, |s, r| T::session(s, r), Responses::stream)
                 }
                 "/shoal.v1.Dispatcher/FindLeader" => {
-                    call.with_message(inner, |s, r| T::find_leader(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::find_leader(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/PublishLogs" => {
-                    call.with_stream(inner, |s, r| T::publish_logs(s, r), Responses::message)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::publish_logs(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Dispatcher/SetContainerNetworks" => call.with_message(
-                    inner,
-                    |s, r| T::set_container_networks(s, r),
-                    Responses::message,
-                ),
-                "/shoal.v1.Dispatcher/CreateLocalNetwork" => call.with_message(
-                    inner,
-                    |s, r| T::create_local_network(s, r),
-                    Responses::message,
-                ),
-                "/shoal.v1.Dispatcher/RemoveLocalNetwork" => call.with_message(
-                    inner,
-                    |s, r| T::remove_local_network(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Dispatcher/SetContainerNetworks" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_container_networks(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Dispatcher/CreateLocalNetwork" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_local_network(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Dispatcher/RemoveLocalNetwork" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_local_network(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Dispatcher/FindBlob" => {
-                    call.with_message(inner, |s, r| T::find_blob(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::find_blob(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/EndSearch" => {
-                    call.with_message(inner, |s, r| T::end_search(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::end_search(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/CheckImages" => {
-                    call.with_message(inner, |s, r| T::check_images(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_images(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Dispatcher/ReportRemovedImages" => call.with_message(
-                    inner,
-                    |s, r| T::report_removed_images(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Dispatcher/ReportRemovedImages" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::report_removed_images(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Dispatcher/ReportVolumeStep" => {
-                    call.with_message(inner, |s, r| T::report_volume_step(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::report_volume_step(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -37321,10 +39353,10 @@ pub mod users_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the users who log in with a link or through an OIDC provider.
     #[derive(Debug, Clone)]
     pub struct UsersClient<T> {
@@ -37353,13 +39385,14 @@ pub mod users_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             UsersClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -37553,7 +39586,7 @@ pub mod users_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with UsersServer.
@@ -37563,52 +39596,82 @@ pub mod users_server {
         async fn invite_user(
             &self,
             request: tonic::Request<super::InviteUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::InviteUserResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::InviteUserResponse>,
+            tonic::Status,
+        >;
         /// Lists the invited users, and those who have logged in through the provider.
         async fn list_users(
             &self,
             request: tonic::Request<super::ListUsersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListUsersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        >;
         /// Changes the permissions of an invited user, and ends the user's open calls.
         async fn update_user(
             &self,
             request: tonic::Request<super::UpdateUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateUserResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateUserResponse>,
+            tonic::Status,
+        >;
         /// Deletes a user with all sessions and links.
         async fn remove_user(
             &self,
             request: tonic::Request<super::RemoveUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveUserResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveUserResponse>,
+            tonic::Status,
+        >;
         /// Creates a link that enrolls another browser of an invited user. It replaces an unused link.
         async fn create_login_link(
             &self,
             request: tonic::Request<super::CreateLoginLinkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateLoginLinkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLoginLinkResponse>,
+            tonic::Status,
+        >;
         /// Starts a session for "ctl context login". The caller must have a session.
         async fn authorize_cli(
             &self,
             request: tonic::Request<super::AuthorizeCliRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuthorizeCliResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuthorizeCliResponse>,
+            tonic::Status,
+        >;
         /// Lists sessions. Only admins see those of other users and of tokens.
         async fn list_login_sessions(
             &self,
             request: tonic::Request<super::ListLoginSessionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListLoginSessionsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListLoginSessionsResponse>,
+            tonic::Status,
+        >;
         /// Ends sessions and their open calls. Only admins can end those of other users and of tokens.
         async fn end_login_sessions(
             &self,
             request: tonic::Request<super::EndLoginSessionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::EndLoginSessionsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::EndLoginSessionsResponse>,
+            tonic::Status,
+        >;
         /// Returns the OIDC provider, without its client secret.
         async fn get_oidc_provider(
             &self,
             request: tonic::Request<super::GetOidcProviderRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetOidcProviderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetOidcProviderResponse>,
+            tonic::Status,
+        >;
         /// Connects, changes or disconnects the OIDC provider, and applies its rules to the current users.
         async fn set_oidc_provider(
             &self,
             request: tonic::Request<super::SetOidcProviderRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetOidcProviderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetOidcProviderResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages the users who log in with a link or through an OIDC provider.
     #[derive(Debug)]
@@ -37632,7 +39695,10 @@ pub mod users_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -37695,47 +39761,94 @@ pub mod users_server {
             };
             match call.request.uri().path() {
                 "/shoal.v1.Users/InviteUser" => {
-                    call.with_message(inner, |s, r| T::invite_user(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::invite_user(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Users/ListUsers" => {
-                    call.with_message(inner, |s, r| T::list_users(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_users(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Users/UpdateUser" => {
-                    call.with_message(inner, |s, r| T::update_user(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_user(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Users/RemoveUser" => {
-                    call.with_message(inner, |s, r| T::remove_user(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_user(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Users/CreateLoginLink" => {
-                    call.with_message(inner, |s, r| T::create_login_link(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_login_link(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Users/AuthorizeCli" => {
-                    call.with_message(inner, |s, r| T::authorize_cli(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::authorize_cli(s, r),
+                        Responses::message,
+                    )
                 }
-                "/shoal.v1.Users/ListLoginSessions" => call.with_message(
-                    inner,
-                    |s, r| T::list_login_sessions(s, r),
-                    Responses::message,
-                ),
+                "/shoal.v1.Users/ListLoginSessions" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_login_sessions(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Users/EndLoginSessions" => {
-                    call.with_message(inner, |s, r| T::end_login_sessions(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::end_login_sessions(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Users/GetOidcProvider" => {
-                    call.with_message(inner, |s, r| T::get_oidc_provider(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_oidc_provider(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Users/SetOidcProvider" => {
-                    call.with_message(inner, |s, r| T::set_oidc_provider(s, r), Responses::message)
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_oidc_provider(s, r),
+                        Responses::message,
+                    )
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -38518,8 +40631,10 @@ pub struct GitSecrets {
     pub override_file: ::prost::alloc::string::String,
     /// The templates of the `variables` that refer to others.
     #[prost(btree_map = "string, message", tag = "61")]
-    pub variable_templates:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, VariableTemplate>,
+    pub variable_templates: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VariableTemplate,
+    >,
     /// See GitForgeSettings.token.
     #[prost(string, tag = "80")]
     pub status_token: ::prost::alloc::string::String,
@@ -38695,7 +40810,10 @@ impl ::prost::Name for NodeReport {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamedVolumes {
     #[prost(btree_map = "string, message", tag = "1")]
-    pub copies: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, VolumeCopy>,
+    pub copies: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VolumeCopy,
+    >,
 }
 impl ::prost::Name for NamedVolumes {
     const NAME: &'static str = "NamedVolumes";
