@@ -55,8 +55,7 @@ impl<'a> Assignment<'a> {
         let (standby, (local, peer)) = (self.mirror.standby.as_ref()?, self.addresses?);
         let port = u16::try_from(standby.port).ok()?;
         let (local, peer) = (SocketAddr::new(local, port), SocketAddr::new(peer, port));
-        let has_checksums = self.mirror.checks_copies;
-        Some(Link { local, peer, secret: &standby.secret, has_checksums })
+        Some(Link { local, peer, secret: &standby.secret })
     }
 
     /// Returns the newest epoch that this node is known to have saved in its present role.

@@ -116,6 +116,28 @@ impl Drbd {
         }
     }
 
+    /// Makes the next resync of a serving primary include a block that its users never write. DRBD
+    /// ends even a paused resync once they have overwritten all of its blocks.
+    fn mark_idle_block(&mut self) -> Result<(), Error> {
+        let device = self.resource.status()?.ok_or(Error::NoDevice)?;
+        let can_write = device.primary && device.is_up_to_date() && !device.suspended;
+        if !can_write || !is_mounted(&self.dir) {
+            return Ok(());
+        }
+
+        let filesystem = self.filesystem()?;
+        match filesystem.write_resync_marker() {
+            // After an error the filesystem is read-only, so its users overwrite nothing.
+            Err(Error::Command { .. }) if filesystem.has_errors() => Ok(()),
+            // The filesystem became full before it had the file.
+            Err(error @ Error::Command { .. }) => {
+                tracing::warn!(device = filesystem.device(), %error, "the resync compares every block");
+                self.resource.mark_all_blocks()
+            }
+            written => written,
+        }
+    }
+
     fn filesystem(&mut self) -> Result<Filesystem, Error> {
         Ok(Filesystem::new(&self.dir, self.resource.minor()?))
     }
@@ -131,8 +153,27 @@ impl Drbd {
     }
 
     /// Unmounts the filesystem and takes the secondary role, as soon as the users have exited.
-    fn release(&mut self) -> Result<(), Error> {
+    fn unmount_and_demote(&mut self) -> Result<(), Error> {
         unmount(&self.filesystem()?, || self.resource.demote())
+    }
+
+    /// Demotes a primary even if it is suspended, which costs it its disk and its connection.
+    fn force_demotion(&mut self) -> Result<(), Error> {
+        let Some(device) = self.resource.status()?.filter(|device| device.primary) else {
+            return Ok(());
+        };
+        match self.demote() {
+            Err(Error::Suspended) => {
+                self.abandon_writes()?;
+                self.unmount_and_demote()
+            }
+            Err(error) if !device.is_attached() => {
+                // The standby cannot take over from a failed disk while it is connected.
+                self.resource.disconnect()?;
+                Err(error)
+            }
+            result => result,
+        }
     }
 
     /// Unblocks the users of a suspended device without letting further writes reach either disk.
@@ -237,11 +278,20 @@ impl Driver for Drbd {
     }
 
     fn connect(&mut self, link: &Link<'_>) -> Result<(), Error> {
+        self.mark_idle_block()?;
         self.resource.connect(link)
+    }
+
+    fn forbid_reconnection(&mut self) -> Result<(), Error> {
+        self.resource.forbid_reconnection()
     }
 
     fn disconnect(&mut self) -> Result<(), Error> {
         self.resource.disconnect()
+    }
+
+    fn begin_generation(&mut self) -> Result<(), Error> {
+        self.resource.begin_generation()
     }
 
     fn mark_all_blocks(&mut self) -> Result<(), Error> {
@@ -257,16 +307,10 @@ impl Driver for Drbd {
     }
 
     fn position(&mut self) -> Result<MirrorPosition, Error> {
-        let saved = self.position.read()?;
+        let Position { epoch, transferred_kib } = self.position.read()?;
         let path = self.storage.metadata();
         let (generation, base_generation) = metadata::generations(path).map_err(at(path))?;
-        Ok(MirrorPosition {
-            generation,
-            base_generation,
-            epoch: saved.position.epoch,
-            transferred_kib: saved.position.transferred_kib,
-            saved_at_seconds: saved.saved_at_seconds,
-        })
+        Ok(MirrorPosition { generation, base_generation, epoch, transferred_kib })
     }
 
     fn verify(&mut self, run: u32) -> Result<MirrorVerificationReport, Error> {
@@ -363,24 +407,20 @@ impl Driver for Drbd {
     fn demote(&mut self) -> Result<(), Error> {
         self.upkeep.reset();
         (self.kill_users)().map_err(Error::Kill)?;
-        self.release()
+        self.unmount_and_demote()
+    }
+
+    fn release(&mut self) -> Result<(), Error> {
+        self.resource.disconnect()?;
+        self.force_demotion()?;
+
+        // The loop devices would keep a failed disk's filesystem from being unmounted.
+        let is_attached = self.resource.status()?.is_some_and(|device| device.is_attached());
+        if is_attached { Ok(()) } else { self.storage.close() }
     }
 
     fn tear_down(&mut self) -> Result<(), Error> {
-        if let Some(device) = self.resource.status()?.filter(|device| device.primary) {
-            match self.demote() {
-                Err(Error::Suspended) => {
-                    self.abandon_writes()?;
-                    self.release()?;
-                }
-                Err(error) if !device.is_attached() => {
-                    // The standby cannot take over from a failed disk while it is connected.
-                    self.resource.disconnect()?;
-                    return Err(error);
-                }
-                result => result?,
-            }
-        }
+        self.force_demotion()?;
         self.resource.remove()?;
         self.storage.close()
     }

@@ -7,7 +7,7 @@ use shoal_proto::v1::{MirrorPosition, MirrorReport, MirrorVerificationReport};
 use crate::SavedState;
 
 /// The initial contents of a new copy, as its metadata describes them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Contents {
     /// All zeros and consistent, with the generation UUID with which every device begins.
     Zeros,
@@ -16,7 +16,7 @@ pub enum Contents {
 }
 
 /// The grounds on which a copy takes DRBD's primary role.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Promotion {
     /// The peer is connected. Fencing stays on, so the promotion fails if the peer has been lost.
     Connected,
@@ -35,8 +35,6 @@ pub struct Link<'a> {
     pub peer: SocketAddr,
     /// Authenticates the copies to each other.
     pub secret: &'a str,
-    /// Whether resyncs and verifications exchange checksums. DRBD refuses a peer that disagrees.
-    pub has_checksums: bool,
 }
 
 /// Controls one copy of a mirror. No method may block indefinitely on a suspended device, and each
@@ -69,11 +67,21 @@ pub trait Driver {
     /// Brings up a disconnected secondary on the existing storage, with a new attachment ID.
     fn attach(&mut self) -> Result<(), Self::Error>;
 
-    /// Turns fencing on, in case a promotion was interrupted, and starts connecting.
+    /// Turns fencing on, in case a promotion was interrupted, and starts connecting. The resync does
+    /// not finish before both nodes have called [`Self::forbid_reconnection`].
     fn connect(&mut self, link: &Link<'_>) -> Result<(), Self::Error>;
 
-    /// Drops the connection without negotiating with the peer, which suspends a primary.
+    /// Makes every later handshake fail until the next [`Self::connect`], and then lets the resync
+    /// run. Repeated calls are cheap.
+    fn forbid_reconnection(&mut self) -> Result<(), Self::Error>;
+
+    /// Drops the connection without negotiating with the peer, which suspends a primary. Returns once
+    /// DRBD has saved its metadata.
     fn disconnect(&mut self) -> Result<(), Self::Error>;
+
+    /// Gives a disconnected primary a new generation UUID, even if it already tracks changed blocks.
+    /// The next resync may then cover every block.
+    fn begin_generation(&mut self) -> Result<(), Self::Error>;
 
     /// Makes the next resync of a disconnected primary cover every block. The peer's copy stays as
     /// it is until that resync begins.
@@ -131,6 +139,10 @@ pub trait Driver {
 
     /// Kills the remaining users, unmounts and takes the secondary role. Keeps the connection.
     fn demote(&mut self) -> Result<(), Self::Error>;
+
+    /// Disconnects, kills the users, unmounts and takes the secondary role, failing any suspended
+    /// writes. Keeps the device in the kernel, and works without the host's disk.
+    fn release(&mut self) -> Result<(), Self::Error>;
 
     /// Kills the users and removes the device from the kernel, failing any suspended writes. Keeps
     /// the storage.

@@ -4,18 +4,16 @@
 //! - A primary resumes or starts without an up-to-date peer only if the record is standalone.
 //! - A primary that has requested an exclusion does not connect before it is granted. The request
 //!   therefore stays true however late it commits.
-//! - A copy connects only with an attachment that the record names. DRBD's handshake would trust the
-//!   metadata of a disk that has lost writes or was restored from a snapshot.
+//! - The copies connect once for each resync, and only with the attachments that the record names.
+//!   DRBD's handshake would trust the metadata of a disk that has missed writes.
+//! - A node saves a note of a disk failure before it removes the device that shows it.
 //! - A standby flushes its disk before it reports the end of a resync.
+//! - A copy stays disconnected while the leader chooses, so its position is final.
 
 mod primary;
 mod standby;
 
-use shoal_proto::stable_hash;
-use shoal_proto::v1::{
-    MirrorConnection, MirrorDisk, MirrorPosition, MirrorReport, MirrorState,
-    MirrorVerificationReport,
-};
+use shoal_proto::v1::{MirrorConnection, MirrorPosition, MirrorReport, MirrorVerificationReport};
 
 use crate::{Assignment, Contents, Driver, SavedState};
 
@@ -34,6 +32,8 @@ enum Error<E> {
     Unusable,
     #[error("the node's disk has gone back to an earlier state, as after restoring a snapshot")]
     Reverted,
+    #[error("the node has an outdated record of the volume")]
+    OutdatedRecord,
     #[error("there is no encrypted path to the other node")]
     NoPath,
 }
@@ -74,10 +74,6 @@ fn run<D: Driver>(assignment: &Assignment<'_>, driver: &mut D) -> Result<MirrorR
     Ok(replica.into_report(&outcome))
 }
 
-fn is_usable(device: &MirrorReport) -> bool {
-    matches!(device.disk(), MirrorDisk::Consistent | MirrorDisk::UpToDate)
-}
-
 /// This node's copy during one reconciliation.
 struct Replica<'a, D> {
     assignment: &'a Assignment<'a>,
@@ -95,14 +91,18 @@ impl<D: Driver> Replica<'_, D> {
         let node_id = self.assignment.node_id;
         if let Err(error) = self.enter_epoch() {
             // The host's disk has failed. Dropping the connection lets the other copy take over.
-            if !self.device.is_attached() {
-                self.tear_down()?;
+            let is_in_use = self.device.primary || !self.is_disconnected();
+            if self.has_lost_disk() && is_in_use {
+                self.act(D::release)?;
             }
             return Err(error);
         }
 
-        if self.must_ignore_record() {
+        if self.assignment.mirror.restored {
             Ok(())
+        } else if self.must_ignore_record() {
+            // Without an error, the report would confirm the steps of the saved epoch.
+            Err(Error::OutdatedRecord)
         } else if self.assignment.standby_id() == Some(node_id) {
             self.stand_by()
         } else if self.assignment.is_primary() {
@@ -118,26 +118,43 @@ impl<D: Driver> Replica<'_, D> {
         mirror.restored || mirror.epoch < self.saved.epoch
     }
 
-    /// Loads the saved state, and saves the record's epoch unless the record must be ignored.
+    fn has_lost_disk(&self) -> bool {
+        self.exists && !self.device.is_attached()
+    }
+
+    fn is_disconnected(&self) -> bool {
+        !self.exists || self.device.connection() == MirrorConnection::Standalone
+    }
+
+    /// Loads the saved state. Unless the record must be ignored, saves its epoch, and a note if the
+    /// disk has failed.
     fn enter_epoch(&mut self) -> Outcome<D> {
         let assignment = self.assignment;
         self.saved = self.driver.load()?;
         if self.must_ignore_record() {
             return Ok(());
         }
-        self.save(|saved| saved.follow(assignment))
+
+        let has_lost_disk = self.has_lost_disk();
+        self.save(|saved| {
+            saved.follow(assignment);
+            if has_lost_disk {
+                saved.note_disk_failure();
+            }
+        })
     }
 
     fn into_report(mut self, outcome: &Outcome<D>) -> MirrorReport {
         let growable_bytes = self.growable_bytes();
-        let position = self.interrupted_position();
+        let position = self.idle_position();
+        let requests_exclusion = self.saved.requests_exclusion && self.has_every_write();
         let Self { assignment, saved, device, verification, .. } = self;
         let is_restored = assignment.mirror.restored;
 
         MirrorReport {
             epoch: saved.epoch,
             error: outcome.as_ref().err().map(ToString::to_string).unwrap_or_default(),
-            requests_exclusion: saved.requests_exclusion && is_usable(&device),
+            requests_exclusion,
             refused: saved.attempts >= MAX_ATTEMPTS,
             roles: (is_restored && outcome.is_ok()).then(|| saved.roles()),
             resync_percent: device.resync_percent.map(|percent| percent - percent % PROGRESS_STEP),
@@ -149,6 +166,8 @@ impl<D: Driver> Replica<'_, D> {
             // The count of a live connection would change the report with every write.
             transferred_kib: if device.is_connected() { 0 } else { device.transferred_kib },
             disk_failure_epoch: saved.disk_failure_epoch,
+            detached: saved.detached,
+            missing: matches!(outcome, Err(Error::Missing)),
             filesystem_repair: saved.filesystem_repair,
             verification,
             ..device
@@ -165,13 +184,11 @@ impl<D: Driver> Replica<'_, D> {
         }
     }
 
-    /// Returns the copy's position if the leader may have to choose between the copies.
-    fn interrupted_position(&mut self) -> Option<MirrorPosition> {
-        let (mirror, device) = (self.assignment.mirror, &self.device);
-        let is_paired = mirror.checks_copies && mirror.state() != MirrorState::Standalone;
-        let is_idle = device.is_attached() && !device.primary && !device.is_connected();
+    /// Returns the position of a copy that no write can reach.
+    fn idle_position(&mut self) -> Option<MirrorPosition> {
+        let is_idle = self.device.is_attached() && !self.device.primary && self.is_disconnected();
         // Without a position, the leader waits.
-        if is_paired && is_idle { self.driver.position().ok() } else { None }
+        if is_idle { self.driver.position().ok() } else { None }
     }
 
     fn create(&mut self, contents: Contents) -> Outcome<D> {
@@ -192,13 +209,10 @@ impl<D: Driver> Replica<'_, D> {
             return Ok(());
         }
 
-        // The device exists but has lost its disk.
-        let has_disk_failed = self.device.primary || (self.exists && !self.assignment.is_primary());
-        self.tear_down()?;
-        if has_disk_failed {
-            self.save(|saved| saved.disk_failure_epoch = saved.epoch)?;
+        if self.has_lost_disk() {
+            self.save(SavedState::note_disk_failure)?;
+            self.tear_down()?;
         }
-
         if self.saved.generation.is_none() {
             return Err(Error::Missing);
         }
@@ -206,38 +220,37 @@ impl<D: Driver> Replica<'_, D> {
         if self.device.is_attached() { Ok(()) } else { Err(Error::Unusable) }
     }
 
-    /// Returns whether the disk was attached again since the record named the attachment `recorded`,
-    /// so that it may have lost writes. A device that is already connected is left alone.
-    fn is_unproven(&self, recorded: &str) -> bool {
-        self.assignment.mirror.checks_copies
-            && self.device.attachment_id != recorded
-            && !self.device.is_connected()
+    /// Returns whether the copy has already had the one connection of its resync.
+    fn has_connected(&self) -> bool {
+        self.saved.paired_generation.is_some()
     }
 
-    /// Starts connecting to the peer, unless the device is already doing so with the same
-    /// parameters.
+    /// Starts connecting to the peer, unless the device is already doing so.
     fn connect(&mut self) -> Outcome<D> {
-        if self.device.is_connected() {
-            return self.save(|saved| saved.attempts = 0);
-        }
-
-        let Some(link) = self.assignment.link() else { return Err(Error::NoPath) };
-        let parameters =
-            format!("{} {} {} {}", link.local, link.peer, link.secret, link.has_checksums);
-        let digest = stable_hash(parameters);
-        if self.device.connection() == MirrorConnection::Connecting && self.saved.link == digest {
+        if !self.is_disconnected() {
             return Ok(());
         }
 
-        self.disconnect()?;
-        self.save(|saved| saved.link = digest)?;
+        let Some(link) = self.assignment.link() else { return Err(Error::NoPath) };
+        self.save(|saved| saved.is_apart = false)?;
         self.act(|driver| driver.connect(&link))?;
         self.save(|saved| saved.attempts = MAX_ATTEMPTS.min(saved.attempts + 1))
     }
 
+    /// Makes the present connection the last, for this agent and for the kernel.
+    fn keep_connection(&mut self) -> Outcome<D> {
+        if !self.has_connected() {
+            let generation = self.driver.position()?.generation;
+            self.save(|saved| {
+                saved.paired_generation = Some(generation);
+                saved.attempts = 0;
+            })?;
+        }
+        Ok(self.driver.forbid_reconnection()?)
+    }
+
     fn disconnect(&mut self) -> Outcome<D> {
-        let is_needed = self.exists && self.device.connection() != MirrorConnection::Standalone;
-        if is_needed { self.act(D::disconnect) } else { Ok(()) }
+        if self.is_disconnected() { Ok(()) } else { self.act(D::disconnect) }
     }
 
     /// Does the work of a copy that is in sync with its peer: it saves its position, and takes part
@@ -245,7 +258,7 @@ impl<D: Driver> Replica<'_, D> {
     fn stay_in_sync(&mut self) -> Outcome<D> {
         let mirror = self.assignment.mirror;
         let is_in_sync = self.device.is_up_to_date() && self.device.has_current_peer();
-        if !mirror.checks_copies || !is_in_sync {
+        if !is_in_sync {
             return Ok(());
         }
         self.driver.save_position(mirror.epoch, self.device.transferred_kib)?;

@@ -6,7 +6,7 @@ use shoal_proto::v1::{MirrorRoles, MirrorState};
 use crate::Assignment;
 
 /// The durable protocol state of one copy. Its JSON form fits into one sector of 512 bytes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SavedState {
     /// The highest epoch that the node has acted on.
@@ -17,8 +17,10 @@ pub struct SavedState {
     standby_count: u32,
     /// The largest size that a record has asked for.
     pub(crate) size_bytes: u64,
-    /// Digest of the parameters with which the device last began to connect.
-    pub(crate) link: u64,
+    /// DRBD's generation UUID when the copy connected for its present resync. While it is set, the
+    /// copy does not connect again.
+    #[serde(rename = "paired")]
+    pub(crate) paired_generation: Option<u64>,
     /// The `standby_count` at which the copy last belonged to the pair. `None` until it is created.
     pub(crate) generation: Option<u32>,
     pub(crate) needs_format: bool,
@@ -33,9 +35,14 @@ pub struct SavedState {
     /// The last epoch in which the primary marked every block for a comparison.
     #[serde(rename = "marked")]
     pub(crate) marked_epoch: u64,
-    /// The last epoch in which DRBD detached the disk of a serving primary or of a standby.
+    /// The last epoch in which DRBD detached the disk.
     #[serde(rename = "disk_failure")]
     pub(crate) disk_failure_epoch: u64,
+    /// Whether that has happened since the copy last began to connect.
+    pub detached: bool,
+    /// Whether the copy has not begun to connect since the mirror was last standalone.
+    #[serde(rename = "apart")]
+    pub(crate) is_apart: bool,
     /// The last request for a repair of the filesystem that was carried out.
     #[serde(rename = "repair")]
     pub(crate) filesystem_repair: u64,
@@ -63,6 +70,19 @@ impl SavedState {
         if assignment.is_primary() && self.generation.is_some() {
             self.generation = Some(mirror.standby_count);
         }
+
+        self.is_apart |= self.standalone;
+        self.detached &= !self.is_apart;
+        // The primary first has to leave that generation.
+        if self.standalone && !assignment.is_primary() {
+            self.paired_generation = None;
+        }
+    }
+
+    /// Notes that DRBD has detached the disk, so that the other copy may have continued alone.
+    pub(crate) fn note_disk_failure(&mut self) {
+        self.disk_failure_epoch = self.epoch;
+        self.detached = !self.is_apart;
     }
 
     pub(crate) fn roles(&self) -> MirrorRoles {
@@ -88,7 +108,7 @@ mod tests {
             standby_id: "s".repeat(25),
             standby_count: u32::MAX,
             size_bytes: u64::MAX,
-            link: u64::MAX,
+            paired_generation: Some(u64::MAX),
             generation: Some(u32::MAX),
             attempts: u8::MAX,
             seal: u64::MAX,

@@ -7,6 +7,7 @@
 mod control;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod gathering;
 mod image_volumes;
 mod pair;
 mod placement;
@@ -28,16 +29,18 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::{MirrorReport, MirrorRoles, MirrorState, MirrorVerificationReport};
 use shoal_proto::volume::mirror::MAX_SUSPECT_BLOCKS;
 
-pub use control::Mirrors;
+pub use control::{Mirrors, advance};
 pub(crate) use placement::{MIN_MANAGERS, failover_refusal, unprepared};
 pub use placement::{obstacle, standby_refusal};
 pub use request::{repair_filesystem, verify};
 pub use status::status;
+pub use timers::{Timer, Timers};
 pub use transition::{begin_switch, request_filesystem_repair, set_standby};
 pub use verification::request_verification;
 
 use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Store, Volume};
+use crate::volume::choice::Choice;
 use crate::volume::device::MAX_EPOCH;
 pub use crate::volume::device::{incapability, new_device};
 pub use crate::volume::difference::{awaits_choice, trust};
@@ -49,32 +52,34 @@ pub fn is_protected(store: &Store, volume: &Volume) -> bool {
     Pair::new(store, volume).is_some_and(|pair| pair.is_protected())
 }
 
+/// Returns whether no copy is known to have every write, so that the volume's users wait until an
+/// operator adopts one.
+#[must_use]
+pub fn awaits_adoption(store: &Store, volume: &Volume) -> bool {
+    let is_lost = |pair: Pair<'_>| {
+        pair.mirror.state() == MirrorState::Standalone
+            && pair.primary.confirms(|report| report.reverted || report.missing)
+    };
+    matches!(volume.choice(store), Some(Choice::Ask { .. }))
+        || Pair::new(store, volume).is_some_and(is_lost)
+}
+
 /// Returns whether the primary's copy may have damage that the standby's copy lacks: the copies
-/// differ, or have not been compared since the roles changed or the filesystem showed errors.
+/// differ, or have not been compared recently.
 #[must_use]
 pub fn may_have_better_standby(store: &Store, volume: &Volume, now: SystemTime) -> bool {
     let Some(pair) = Pair::new(store, volume) else { return false };
-    let is_protected = pair.is_protected();
-    if !pair.trusts(pair.primary) {
-        return is_protected || pair.differs() || pair.is_standby_unproven();
+    if pair.differs() {
+        return !pair.trusts(pair.primary);
     }
-
-    let has_errors = pair.primary.seems(|report| !report.filesystem_problem.is_empty());
-    is_protected && has_errors && !verification::is_recent(pair.mirror, now)
-}
-
-/// Returns whether the primary serves, and its writes reach a standby that is to stay connected.
-#[must_use]
-pub fn is_replicating(store: &Store, volume: &Volume) -> bool {
-    Pair::new(store, volume).is_some_and(|pair| !pair.mirror.excluding && pair.is_replicating())
+    let is_paired = pair.mirror.state() == MirrorState::Protected;
+    is_paired && !verification::is_recent(pair.mirror, now)
 }
 
 /// Returns whether the copies of a volume can exchange their roles now.
 #[must_use]
 pub fn can_switch(store: &Store, volume: &Volume) -> bool {
-    Pair::new(store, volume).is_some_and(|pair| {
-        pair.mirror.state() == MirrorState::Protected && !pair.mirror.excluding && pair.can_switch()
-    })
+    Pair::new(store, volume).is_some_and(|pair| !pair.mirror.excluding && pair.is_replicating())
 }
 
 /// Keeps the reports about the mirrors of which `node` holds a copy, and limits their size.

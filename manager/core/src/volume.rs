@@ -10,6 +10,7 @@ mod admin;
 pub(crate) mod advice;
 pub(crate) mod anonymous;
 mod backup_only;
+pub(crate) mod choice;
 pub(crate) mod claim;
 pub(crate) mod data_time;
 pub(crate) mod device;

@@ -1698,15 +1698,13 @@ pub struct VolumeMirror {
     /// users run there until they can switch back.
     #[prost(bool, tag = "151")]
     pub last_resort: bool,
-    /// Whether the nodes check their copies. Their connection then has checksums, and a copy
-    /// that was attached again does not connect before the managers have admitted it to a resync.
+    /// Whether the connection has checksums. Set by every resync. Nodes of protocol 11 read it.
     #[prost(bool, tag = "152")]
     pub checks_copies: bool,
     /// The newest epoch that the primary is known to have saved. See MirrorReport.reverted.
     #[prost(uint64, tag = "153")]
     pub primary_saved_epoch: u64,
-    /// While the copies differ, the node whose copy an operator has chosen. Otherwise the primary, if
-    /// it has had that role since the copies were last equal. Empty if there is no such node.
+    /// While the copies differ, the node whose copy an operator has chosen.
     #[prost(string, tag = "154")]
     pub trusted_node_id: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "155")]
@@ -1757,6 +1755,13 @@ pub struct MirrorVerification {
     /// When the copies were last created, compared in full or verified. The schedule counts from then.
     #[prost(message, optional, tag = "8")]
     pub compared_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Numbers of the first 4 KiB blocks that differ, as far as they are known.
+    #[prost(uint64, repeated, tag = "9")]
+    pub differing_blocks: ::prost::alloc::vec::Vec<u64>,
+    /// Whether the difference was not found by a scan: the excluded standby has received writes that
+    /// the primary does not remember. See MirrorStandby.primary_kib.
+    #[prost(bool, tag = "10")]
+    pub standby_ahead: bool,
 }
 impl ::prost::Name for MirrorVerification {
     const NAME: &'static str = "MirrorVerification";
@@ -1806,11 +1811,17 @@ pub struct MirrorStandby {
     /// Whether the present resync compares every block, because the standby has shown no seal.
     #[prost(bool, tag = "136")]
     pub comparing: bool,
-    /// Whether the standby returned without a seal before the mirror's first verification. Either copy
-    /// may have holes, so a verification takes the place of the comparison, and the standby is not
-    /// promoted until then.
+    /// Whether the copies were separated before the standby's admission.
     #[prost(bool, tag = "137")]
     pub unproven: bool,
+    /// The last epoch in which both copies were in sync, or in which the present resync began. A copy
+    /// with an earlier MirrorPosition.epoch has not finished that resync, or has gone back since.
+    #[prost(uint64, tag = "138")]
+    pub synced_epoch: u64,
+    /// The primary's MirrorReport.transferred_kib at the exclusion of an admitted standby. Before an
+    /// exclusion, it is set only if the standby has reported more.
+    #[prost(uint64, optional, tag = "139")]
+    pub primary_kib: ::core::option::Option<u64>,
 }
 impl ::prost::Name for MirrorStandby {
     const NAME: &'static str = "MirrorStandby";
@@ -1879,10 +1890,10 @@ pub struct MirrorReport {
     /// snapshot. It is not used until it has been compared in full, or an operator adopts it.
     #[prost(bool, tag = "154")]
     pub reverted: bool,
-    /// How far the copy had got. Set while a paired copy is neither connected nor DRBD's primary.
+    /// How far the copy had got. Set while an attached copy is neither connected nor DRBD's primary.
     #[prost(message, optional, tag = "155")]
     pub position: ::core::option::Option<MirrorPosition>,
-    /// The last epoch in which DRBD detached the disk of a serving primary or of a standby.
+    /// The last epoch in which DRBD detached the copy's disk.
     #[prost(uint64, tag = "156")]
     pub disk_failure_epoch: u64,
     /// Progress of the verification that the record asks for.
@@ -1898,6 +1909,13 @@ pub struct MirrorReport {
     /// Data that the lost connection had sent and received, in KiB. Zero while connected.
     #[prost(uint64, tag = "160")]
     pub transferred_kib: u64,
+    /// Whether DRBD has detached the disk since the copy last began to connect. The other copy may
+    /// have acknowledged writes meanwhile.
+    #[prost(bool, tag = "161")]
+    pub detached: bool,
+    /// Whether the node has no copy, as after its disk was replaced.
+    #[prost(bool, tag = "162")]
+    pub missing: bool,
 }
 impl ::prost::Name for MirrorReport {
     const NAME: &'static str = "MirrorReport";
@@ -1924,9 +1942,6 @@ pub struct MirrorPosition {
     /// Data that the connection had sent and received by then, in KiB. It lags by up to a second.
     #[prost(uint64, tag = "4")]
     pub transferred_kib: u64,
-    /// When the node saved these two values, by its own clock, in seconds since the Unix epoch.
-    #[prost(uint64, tag = "5")]
-    pub saved_at_seconds: u64,
 }
 impl ::prost::Name for MirrorPosition {
     const NAME: &'static str = "MirrorPosition";
@@ -2055,7 +2070,7 @@ pub enum MirrorState {
     Syncing = 2,
     /// The standby has every acknowledged write, for as long as it has the recorded attachment.
     Protected = 3,
-    /// The standby stays disconnected until the primary has certainly stopped serving.
+    /// The copies stay apart and acknowledge no write, until the leader has chosen one of them.
     FailingOver = 4,
     /// The volume's users stop, and the primary demotes its copy so that the roles can be exchanged.
     Switching = 5,

@@ -1,5 +1,6 @@
 //! The ext4 filesystem on a primary's device.
 
+use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -19,6 +20,11 @@ const LOST_AND_FOUND: &str = "lost+found";
 const STATE_OFFSET: usize = 1024 + 0x3A;
 const ERROR_COUNT_OFFSET: usize = 1024 + 0x194;
 const ERROR_STATE: u16 = 2;
+/// A file beside the data directory, where the volume's users cannot reach it.
+const RESYNC_MARKER: &str = "resync-marker";
+/// Operands of dd(1) that overwrite one block in place. The other node may have left a symlink.
+const OVERWRITE_OPERANDS: [&str; 6] =
+    ["if=/dev/zero", "bs=4096", "count=1", "conv=notrunc,fsync", "oflag=nofollow", "status=none"];
 const FORMAT_OPTIONS: [&str; 8] = [
     "-qF",
     // The defaults for a small filesystem would not suit it once it has grown.
@@ -152,6 +158,15 @@ impl Filesystem {
         self.runner.run("resize2fs", &[&self.device()])?;
         // The new size is not durable until the journal has been committed.
         self.run_on_mount_point("sync", &["-f"])
+    }
+
+    /// Durably writes a block that nothing else writes. Only the first call needs free space.
+    pub(super) fn write_resync_marker(&self) -> Result<(), Error> {
+        let mut output = OsString::from("of=");
+        output.push(mount_point(&self.dir).join(RESYNC_MARKER));
+        self.runner
+            .run_with_path("dd", &OVERWRITE_OPERANDS, Some(Path::new(&output)), &[])
+            .map(drop)
     }
 
     pub(super) fn unmount(&self) -> Result<(), Error> {

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -19,16 +19,6 @@ pub(super) struct Position {
     pub(super) transferred_kib: u64,
 }
 
-/// The contents of the file.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct SavedPosition {
-    #[serde(flatten)]
-    pub(super) position: Position,
-    /// Seconds since the Unix epoch.
-    #[serde(default)]
-    pub(super) saved_at_seconds: u64,
-}
-
 /// Creates the position file that a copy of release 0.2 in `dir` lacks, so that later writes need no
 /// disk space.
 pub fn create_position_file(dir: &Path) {
@@ -41,7 +31,7 @@ pub fn create_position_file(dir: &Path) {
 
 pub(super) struct PositionFile {
     path: PathBuf,
-    file: SectorFile<SavedPosition>,
+    file: SectorFile<Position>,
     saved_at: Option<Instant>,
 }
 
@@ -51,17 +41,17 @@ impl PositionFile {
         Self { file: SectorFile::new(path.clone()), path, saved_at: None }
     }
 
-    pub(super) fn read(&mut self) -> Result<SavedPosition, Error> {
+    pub(super) fn read(&mut self) -> Result<Position, Error> {
         self.file.read()
     }
 
     pub(super) fn reset(&mut self) -> Result<(), Error> {
-        self.file.write(&SavedPosition::default())
+        self.file.write(&Position::default())
     }
 
     /// Writes a changed position, unless the last write was in the same epoch and is very recent.
     pub(super) fn save(&mut self, position: Position, now: Instant) -> Result<(), Error> {
-        let saved = self.file.read().ok().map(|saved| saved.position);
+        let saved = self.file.read().ok();
         let is_same_epoch = saved.is_some_and(|saved| saved.epoch == position.epoch);
         let is_recent = self.saved_at.is_some_and(|saved_at| now < saved_at + SAVE_INTERVAL);
         if saved == Some(position) || (is_same_epoch && is_recent) {
@@ -69,8 +59,7 @@ impl PositionFile {
         }
 
         self.saved_at = Some(now);
-        let wall_clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        match self.file.write(&SavedPosition { position, saved_at_seconds: wall_clock.as_secs() }) {
+        match self.file.write(&position) {
             // Without the file the copy counts as the older one, which is no reason to stop it.
             Err(Error::Io { source, .. })
                 if source.kind() == ErrorKind::StorageFull && !self.path.exists() =>
@@ -95,7 +84,17 @@ mod tests {
         let position = Position { epoch: 3, transferred_kib: 10 };
         PositionFile::new(dir.path()).save(position, Instant::now()).unwrap();
         create_position_file(dir.path());
-        assert_eq!(PositionFile::new(dir.path()).read().unwrap().position, position);
+        assert_eq!(PositionFile::new(dir.path()).read().unwrap(), position);
+    }
+
+    #[test]
+    fn reads_a_file_that_has_the_time_of_saving() {
+        let dir = tempfile::tempdir().unwrap();
+        let stored = r#"{"epoch":3,"transferred_kib":10,"saved_at_seconds":1790000000}"#;
+        std::fs::write(dir.path().join("position"), format!("{stored:512}")).unwrap();
+
+        let position = PositionFile::new(dir.path()).read().unwrap();
+        assert_eq!(position, Position { epoch: 3, transferred_kib: 10 });
     }
 
     #[test]
@@ -114,7 +113,7 @@ mod tests {
         ] {
             let now = start + Duration::from_millis(millis);
             file.save(Position { epoch, transferred_kib }, now).unwrap();
-            let saved = PositionFile::new(dir.path()).read().unwrap().position;
+            let saved = PositionFile::new(dir.path()).read().unwrap();
             assert_eq!(saved, Position { epoch, transferred_kib: expected_kib }, "at {millis} ms");
         }
     }

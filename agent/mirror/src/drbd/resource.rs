@@ -66,6 +66,8 @@ pub(super) struct Resource {
     attachment: Option<Attachment>,
     /// Whether `attachment` is current, and no command is still running.
     is_known: bool,
+    /// Whether this process has replaced the secret since the last `connect`.
+    has_random_secret: bool,
 }
 
 impl Resource {
@@ -78,6 +80,7 @@ impl Resource {
             preferred_minor: FIRST_MINOR + hash % MINOR_COUNT,
             attachment: None,
             is_known: false,
+            has_random_secret: false,
         }
     }
 
@@ -122,8 +125,14 @@ impl Resource {
         Ok(())
     }
 
+    /// Starts connecting. A resync stays paused until [`Self::forbid_reconnection`].
     pub(super) fn connect(&mut self, link: &Link<'_>) -> Result<(), Error> {
+        self.has_random_secret = false;
         self.run_on_minor("disk-options", &[&[FENCING][..], &RESYNC_OPTIONS].concat())?;
+        // The pause outlasts a connection, and DRBD refuses to set it twice.
+        if !self.pauses_resync()? {
+            self.run_on_minor("pause-sync", &[])?;
+        }
 
         let link_args = [
             self.name()?,
@@ -139,23 +148,40 @@ impl Resource {
         let mut args = vec!["connect"];
         args.extend(link_args.iter().map(String::as_str));
         args.extend(NET_OPTIONS);
-        if link.has_checksums {
-            args.extend(CHECKSUM_OPTIONS);
-        }
+        args.extend(CHECKSUM_OPTIONS);
         self.run(&args).map(drop)
     }
 
-    /// Drops the connection. Succeeds only if the device is standalone afterwards.
+    /// Makes every later handshake fail until the next [`Self::connect`], and then lets the resync
+    /// run. Starts no process if that is already done, or if the device is standalone.
+    pub(super) fn forbid_reconnection(&mut self) -> Result<(), Error> {
+        if self.is_standalone()? {
+            return Ok(());
+        }
+
+        if !self.has_random_secret {
+            // Without addresses, DRBD has just given up the connection.
+            let Some([local, peer]) = self.addresses()? else { return Ok(()) };
+            // Only a handshake uses the secret, so the established connection is unaffected.
+            let secret = format!("--shared-secret={}", random_uuid()?);
+            self.run(&["net-options", &local, &peer, &secret])?;
+            self.has_random_secret = true;
+        }
+        if self.pauses_resync()? {
+            self.run_on_minor("resume-sync", &[])?;
+        }
+        Ok(())
+    }
+
+    /// Drops the connection. Succeeds only if the device is standalone afterwards, which DRBD
+    /// reports only once it has saved its metadata.
     pub(super) fn disconnect(&mut self) -> Result<(), Error> {
         if self.is_standalone()? {
             return Ok(());
         }
-        let name = self.name()?;
-        let configuration = self.run(&["show", &name])?;
-        let address = |section| parse_address(&configuration, section);
-        let result = match (address("_this_host"), address("_remote_host")) {
-            (Some(local), Some(peer)) => self.run(&["disconnect", &local, &peer, "--force=yes"]),
-            _ => Ok(String::new()),
+        let result = match self.addresses()? {
+            Some([local, peer]) => self.run(&["disconnect", &local, &peer, "--force=yes"]),
+            None => Ok(String::new()),
         };
         // DRBD may have given up the connection by itself, which fails the command.
         if self.is_standalone()? {
@@ -167,6 +193,14 @@ impl Resource {
 
     pub(super) fn resume(&mut self) -> Result<(), Error> {
         self.run_on_minor("resume-io", &[])
+    }
+
+    /// Gives a standalone primary a new current UUID. DRBD still recognizes a peer with one of the
+    /// three previous UUIDs, and resyncs it in full unless it has the last.
+    pub(super) fn begin_generation(&mut self) -> Result<(), Error> {
+        // `resume` would add another UUID and forget the peer's, which DRBD takes for a split brain.
+        status::ensure_running(self.minor()?)?;
+        self.run_on_minor("new-current-uuid", &[])
     }
 
     /// Marks every block of a standalone primary as out of sync, whatever it knows about its peer.
@@ -225,6 +259,18 @@ impl Resource {
         Ok(self.status()?.is_none_or(|device| device.connection() == MirrorConnection::Standalone))
     }
 
+    fn pauses_resync(&mut self) -> Result<bool, Error> {
+        Ok(status::activity(self.minor()?)?.pauses_resync)
+    }
+
+    /// Returns the local address and the peer's, by which drbdsetup identifies the connection.
+    fn addresses(&mut self) -> Result<Option<[String; 2]>, Error> {
+        let name = self.name()?;
+        let configuration = self.run(&["show", &name])?;
+        let address = |section| parse_address(&configuration, section);
+        Ok(address("_this_host").zip(address("_remote_host")).map(Into::into))
+    }
+
     fn name(&mut self) -> Result<String, Error> {
         let attachment = self.attachment()?.ok_or(Error::NoDevice)?;
         Ok(format!("{}{}", self.prefix, attachment.id))
@@ -258,6 +304,10 @@ impl Resource {
 }
 
 pub(super) fn new_attachment_id() -> Result<String, Error> {
+    random_uuid()
+}
+
+fn random_uuid() -> Result<String, Error> {
     Ok(std::fs::read_to_string(RANDOM_UUID).map_err(at(RANDOM_UUID))?.trim().to_owned())
 }
 

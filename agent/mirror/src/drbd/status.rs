@@ -12,6 +12,8 @@ use super::error::{Error, at};
 pub const FILE: &str = "/proc/drbd";
 /// The unit in which the kernel counts the size of any block device.
 pub(super) const SECTOR_BYTES: u64 = 512;
+/// The I/O flag that `drbdsetup pause-sync` sets on its own node.
+const USER_PAUSE_FLAG: char = 'u';
 
 /// The relation between a device's disk and its peer's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -29,6 +31,8 @@ pub(super) enum Replication {
 pub(super) struct Activity {
     pub(super) replication: Replication,
     pub(super) is_suspended: bool,
+    /// Whether this node holds back resyncs, even if none is due. The peer has a flag of its own.
+    pub(super) pauses_resync: bool,
     pub(super) verified_percent: u32,
     /// Size of the blocks that are marked in the bitmap.
     pub(super) out_of_sync_kib: u64,
@@ -103,6 +107,8 @@ fn parse_activity(text: &str, minor: u32) -> Option<Activity> {
     let details = lines.take_while(|line| !line.contains(": cs:")).collect::<Vec<_>>().join(" ");
 
     let device = parse_state(state).unwrap_or_else(unconfigured);
+    // An unconfigured device has no flags.
+    let flags = state.split_whitespace().skip(1).last().unwrap_or_default();
     let are_disks_current = device.is_up_to_date() && device.has_current_peer();
     let replication = match state.split_whitespace().next()? {
         "Connected" if are_disks_current => Replication::InSync,
@@ -112,6 +118,7 @@ fn parse_activity(text: &str, minor: u32) -> Option<Activity> {
     Some(Activity {
         replication,
         is_suspended: device.suspended,
+        pauses_resync: flags.contains(USER_PAUSE_FLAG),
         verified_percent: percent(&details, "verified:").unwrap_or_default(),
         out_of_sync_kib: counter(&details, "oos:"),
         local_requests: counter(&details, "lo:"),
@@ -220,5 +227,23 @@ srcversion: 38031647EEF756E2E7AF5CF
         assert!(flushing.waits_only_for_disk() && !verifying.waits_only_for_disk());
         assert_eq!(aborted.replication, Replication::OutOfSync);
         assert_eq!(parse_activity(text, 1), None);
+    }
+
+    #[test]
+    fn paused_resync_is_connected_and_names_the_node_that_pauses() {
+        let text = " 0: cs:PausedSyncS ro:Primary/Secondary ds:UpToDate/Inconsistent C r--u--
+    ns:0 nr:0 dw:0 dr:0 al:0 bm:0 lo:0 pe:0 ua:0 ap:0 ep:1 wo:f oos:0
+ 1: cs:PausedSyncT ro:Secondary/Primary ds:Inconsistent/UpToDate C r-p---
+    ns:0 nr:0 dw:0 dr:0 al:0 bm:0 lo:0 pe:0 ua:0 ap:0 ep:1 wo:f oos:0
+ 2: cs:StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   s--u--
+ 3: cs:Unconfigured
+";
+        let pauses = [0, 1, 2, 3].map(|minor| parse_activity(text, minor).unwrap().pauses_resync);
+        assert_eq!(pauses, [true, false, true, false]);
+
+        let devices = parse(text);
+        let (source, target) = (&devices[&0], &devices[&1]);
+        assert!(source.is_connected() && !source.suspended && target.is_connected());
+        assert_eq!([source.peer_disk(), target.disk()], [MirrorDisk::Inconsistent; 2]);
     }
 }

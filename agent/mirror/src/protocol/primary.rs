@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::{MirrorDisk, MirrorState};
 
-use super::{Error, Outcome, Replica, is_usable};
+use super::{Error, Outcome, Replica};
 use crate::{Assignment, Contents, Driver, Promotion};
 
 impl<D: Driver> Replica<'_, D> {
@@ -36,7 +36,9 @@ impl<D: Driver> Replica<'_, D> {
         self.attach()?;
 
         if !self.device.primary {
-            let promotion = if is_usable(&self.device) {
+            let is_usable =
+                matches!(self.device.disk(), MirrorDisk::Consistent | MirrorDisk::UpToDate);
+            let promotion = if is_usable {
                 Promotion::Alone
             } else if mirror.forced {
                 Promotion::Forced
@@ -53,15 +55,26 @@ impl<D: Driver> Replica<'_, D> {
             self.driver.format()?;
             self.save(|saved| saved.needs_format = false)?;
         }
+        self.leave_paired_generation()?;
         self.mount()?;
         self.grow()
+    }
+
+    /// Makes sure that the standby's copy is of an older generation. DRBD begins none after it has
+    /// missed the end of a resync, and would let a diskless primary use that standby's old data.
+    fn leave_paired_generation(&mut self) -> Outcome<D> {
+        let Some(paired) = self.saved.paired_generation else { return Ok(()) };
+        if self.driver.position()?.generation == paired {
+            self.act(D::begin_generation)?;
+        }
+        self.save(|saved| saved.paired_generation = None)
     }
 
     fn serve_paired(&mut self) -> Outcome<D> {
         let mirror = self.assignment.mirror;
         // A primary whose disk has failed uses the standby's disk until the roles are exchanged.
-        let can_use_peer =
-            self.device.has_current_peer() && (self.device.primary || mirror.demoting);
+        let is_in_service = self.device.primary && !self.device.suspended;
+        let can_use_peer = self.device.has_current_peer() && (is_in_service || mirror.demoting);
         if !can_use_peer {
             self.attach()?;
         }
@@ -69,14 +82,18 @@ impl<D: Driver> Replica<'_, D> {
         if self.has_every_write() && self.needs_exclusion() {
             return self.request_exclusion();
         }
-        let is_unproven = !self.device.primary && self.is_unproven(&mirror.primary_attachment_id);
-        let is_failing_over = mirror.state() == MirrorState::FailingOver;
-        if self.saved.requests_exclusion || is_failing_over || is_unproven {
+        if self.saved.requests_exclusion || mirror.state() == MirrorState::FailingOver {
             return self.disconnect();
         }
 
-        self.prepare_comparison()?;
-        self.connect()?;
+        if self.device.is_connected() {
+            self.keep_connection()?;
+        } else if self.may_connect() {
+            self.prepare_comparison()?;
+            self.connect()?;
+        } else {
+            return self.disconnect();
+        }
         if mirror.demoting {
             return if self.device.primary { self.act(D::demote) } else { Ok(()) };
         }
@@ -84,10 +101,6 @@ impl<D: Driver> Replica<'_, D> {
         // DRBD does not suspend a primary that loses its peer during a resync, although the peer may
         // already consider itself up to date.
         if !self.device.primary && self.device.is_up_to_date() && self.device.has_current_peer() {
-            // DRBD's handshake may have resynced this copy from the standby, which flushes nothing.
-            if !mirror.checks_copies {
-                self.driver.flush()?;
-            }
             self.act(|driver| driver.promote(Promotion::Connected))?;
         }
         // A verification shows whether a filesystem that cannot be mounted is intact on the standby.
@@ -96,14 +109,21 @@ impl<D: Driver> Replica<'_, D> {
         mounted.and(synced)
     }
 
+    /// Returns whether the resync has yet to get its connection. The record of a restored cluster
+    /// names no attachment, and does not say which blocks to compare.
+    fn may_connect(&self) -> bool {
+        let mirror = self.assignment.mirror;
+        let is_named = mirror.standby.iter().any(|standby| !standby.attachment_id.is_empty());
+        let is_due = mirror.state() == MirrorState::Syncing && is_named;
+        is_due && self.device.primary && !self.has_connected()
+    }
+
     /// Returns whether the primary's copy is known to have every acknowledged write. The disk state
     /// does not prove that, because a disk may have missed writes while it was detached.
-    fn has_every_write(&self) -> bool {
+    pub(super) fn has_every_write(&self) -> bool {
         let (device, recorded) = (&self.device, &self.assignment.mirror.primary_attachment_id);
         let is_recorded = !recorded.is_empty() && device.attachment_id == *recorded;
-        let is_sync_source =
-            device.is_connected() && device.peer_disk() == MirrorDisk::Inconsistent;
-        device.is_up_to_date() && (device.primary || is_recorded || is_sync_source)
+        device.is_up_to_date() && (device.primary || is_recorded)
     }
 
     /// Returns whether the primary has to continue without its standby.
@@ -115,6 +135,7 @@ impl<D: Driver> Replica<'_, D> {
 
         match mirror.state() {
             MirrorState::FailingOver => true,
+            MirrorState::Syncing if !device.is_connected() => !self.may_connect(),
             MirrorState::Syncing if device.primary => device.peer_disk() == MirrorDisk::Diskless,
             _ => !device.has_current_peer(),
         }

@@ -1,6 +1,6 @@
 //! The steps of the node that the record names as the standby.
 
-use shoal_proto::v1::{MirrorConnection, MirrorStandby, MirrorState};
+use shoal_proto::v1::{MirrorStandby, MirrorState};
 
 use super::{Error, Outcome, Replica};
 use crate::{Contents, Driver};
@@ -22,42 +22,57 @@ impl<D: Driver> Replica<'_, D> {
         }
         self.attach()?;
 
+        let is_recorded = self.device.attachment_id == standby.attachment_id;
         match mirror.state() {
             MirrorState::Standalone => {
                 self.disconnect()?;
-                self.seal(standby)?;
+                if is_recorded {
+                    self.seal(standby)?;
+                }
                 self.grow()
             }
-            MirrorState::FailingOver | MirrorState::Unspecified => self.disconnect(),
-            _ if self.is_unproven(&standby.attachment_id) => self.disconnect(),
-            MirrorState::Syncing => self.catch_up(),
-            MirrorState::Protected | MirrorState::Switching => {
-                self.connect()?;
-                self.stay_in_sync()
+            MirrorState::FailingOver | MirrorState::Unspecified => {
+                self.disconnect()?;
+                // The leader may choose a copy whose resync has only just finished.
+                if is_recorded && standby.unproven {
+                    self.driver.flush()?;
+                }
+                Ok(())
             }
+            _ if self.device.is_connected() => self.replicate(),
+            MirrorState::Syncing if is_recorded && !self.has_connected() => self.begin_resync(),
+            _ => self.disconnect(),
         }
     }
 
     /// Saves the proof that this disk durably has everything that it received before its exclusion.
     fn seal(&mut self, standby: &MirrorStandby) -> Outcome<D> {
-        let is_recorded = self.device.attachment_id == standby.attachment_id;
-        if !standby.sealing || !is_recorded || self.saved.seal == standby.seal {
+        if !standby.sealing || self.saved.seal == standby.seal {
             return Ok(());
         }
         self.driver.flush()?;
         self.save(|saved| saved.seal = standby.seal)
     }
 
-    fn catch_up(&mut self) -> Outcome<D> {
+    fn begin_resync(&mut self) -> Outcome<D> {
         // A resync begins only once the primary has the size of the record.
-        if self.device.connection() == MirrorConnection::Standalone {
+        if self.is_disconnected() {
             let size = self.assignment.mirror.size_bytes;
             self.act(|driver| driver.match_primary_size(size))?;
         }
         self.connect()?;
 
+        // No report shows a connected copy that has not gone through these steps.
+        if self.device.is_connected() { self.replicate() } else { Ok(()) }
+    }
+
+    /// Does the work of a connected standby.
+    fn replicate(&mut self) -> Outcome<D> {
+        self.keep_connection()?;
+
         // The device is not observed again after this, so no report is newer than the flush.
-        if self.device.is_connected() && self.device.is_up_to_date() {
+        let is_syncing = self.assignment.mirror.state() == MirrorState::Syncing;
+        if is_syncing && self.device.is_up_to_date() {
             self.driver.flush()?;
             self.save(|saved| saved.reverted = false)?;
         }

@@ -200,8 +200,9 @@ fn verification_result(record: &ClusterVolume, verification: &MirrorVerification
                     format!("the copy on {target} is being repaired from {source}")
                 }
                 None => format!(
-                    "neither is known to be right, so check the data, and choose the copy to keep \
-                     with \"ctl volume adopt {name} --node NODE\" (primary: {}, standby: {})",
+                    "neither is known to be right, so look at both as \"ctl status\" describes, and \
+                     choose the copy to keep with \"ctl volume adopt {name} --node NODE\" \
+                     (primary: {}, standby: {})",
                     record.node_name,
                     records::standby(record).map_or("none", |standby| &standby.node_name)
                 ),

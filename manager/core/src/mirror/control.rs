@@ -9,7 +9,7 @@ use shoal_proto::v1::{MirrorState, TaskState, VolumeState};
 
 use super::pair::Pair;
 use super::ports::Ports;
-use super::timers::Timers;
+use super::timers::{Stopwatch, Timers};
 use super::verification::Verifications;
 use super::{placement, replication, restored, takeover};
 use crate::clock_random::{Context, Instant};
@@ -20,7 +20,7 @@ use crate::volume::{group, mounts};
 /// The leader's control loop for mirrored volumes.
 #[derive(Debug, Default)]
 pub struct Mirrors {
-    timers: Timers,
+    timers: Stopwatch,
     /// Whether the last run changed nothing, and no commit since then concerns a mirror.
     is_settled: bool,
 }
@@ -46,9 +46,14 @@ impl<'a> Group<'a> {
     /// Returns the members of the group of `volume`, beginning with that volume.
     pub(super) fn members(store: &Store, volume: &Arc<Volume>) -> Vec<Arc<Volume>> {
         let mut members = group::closure(store, slice::from_ref(volume));
-        // A task on another node creates unwritten data again.
-        members.retain(|member| !member.is_unwritten() && !member.storage.shared);
+        members.retain(|member| Self::is_member(member));
         members
+    }
+
+    /// Returns whether `volume` ties its users to its node. A task on another node creates unwritten
+    /// data again.
+    pub(super) fn is_member(volume: &Volume) -> bool {
+        !volume.is_unwritten() && !volume.storage.shared
     }
 
     pub(super) fn all(&self, test: impl FnMut(&Pair<'a>) -> bool) -> bool {
@@ -100,28 +105,7 @@ impl Mirrors {
         changes: &mut Changes,
     ) -> Option<Duration> {
         self.timers.begin_pass(uptime);
-        let mut seen = BTreeSet::new();
-        let mut ports = Ports::default();
-        let mut verifications = Verifications::new(store);
-
-        for volume in store.mirrored_volumes() {
-            let is_foreign = volume.node.is_some_and(|node| store.is_isolated_from(node));
-            if is_foreign || seen.contains(&volume.id) {
-                continue;
-            }
-
-            if volume.mirror.as_ref().is_some_and(|mirror| mirror.restored) {
-                if let Some(new) = restored::recover(store, volume, &mut ports, context) {
-                    changes.update(context, new);
-                }
-            } else if volume.state == VolumeState::Ready {
-                let members = Group::members(store, volume);
-                let mut group = Group::new(store, &members);
-                group.pairs.retain(|pair| !pair.mirror.restored && seen.insert(pair.volume.id));
-                self.advance(&group, &mut ports, &mut verifications, context, changes);
-            }
-        }
-
+        advance(store, &mut self.timers, context, changes);
         self.wake_after(uptime)
     }
 
@@ -129,40 +113,69 @@ impl Mirrors {
     fn wake_after(&self, uptime: Instant) -> Option<Duration> {
         self.timers.due.map(|due| due.saturating_sub(uptime))
     }
+}
 
-    /// Advances the mirrors of one group. A takeover step replaces all other steps in this pass.
-    fn advance(
-        &mut self,
-        group: &Group<'_>,
-        ports: &mut Ports,
-        verifications: &mut Verifications,
-        context: &mut Context<'_>,
-        changes: &mut Changes,
-    ) {
-        let timers = &mut self.timers;
-        let volumes = takeover::advance(group, timers, context).unwrap_or_else(|| {
-            let standby = placement::choose(group, timers, context.now);
-            let advance = |pair| {
-                let mut new = replication::advance(pair, standby, timers, context);
-                placement::apply(group, pair, standby, &mut new, ports, context);
-                verifications.advance(pair, &mut new, timers, context);
-                new
-            };
-            group.pairs.iter().map(advance).collect()
-        });
+/// Makes at most one transition for each mirror. It has no state but `store` and `timers`.
+pub fn advance(
+    store: &Store,
+    timers: &mut dyn Timers,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) {
+    let mut seen = BTreeSet::new();
+    let mut ports = Ports::default();
+    let mut verifications = Verifications::new(store);
 
-        for (pair, new) in group.pairs.iter().zip(volumes) {
-            if new != *pair.volume {
-                changes.update(context, new);
-            }
+    for volume in store.mirrored_volumes() {
+        let is_foreign = volume.node.is_some_and(|node| store.is_isolated_from(node));
+        if is_foreign || seen.contains(&volume.id) {
+            continue;
         }
 
-        if group.all(|pair| pair.mirror.state() == MirrorState::Switching) {
-            let users = group::users(group.store, group.volumes);
-            for (task, volume) in users.into_values() {
-                let reason = || format!("stopped for the switch of {volume}");
-                stop(task, TaskState::Shutdown, reason, context, changes);
+        if volume.mirror.as_ref().is_some_and(|mirror| mirror.restored) {
+            if let Some(new) = restored::recover(store, volume, &mut ports, context) {
+                changes.update(context, new);
             }
+        } else if volume.state == VolumeState::Ready {
+            let members = Group::members(store, volume);
+            let mut group = Group::new(store, &members);
+            group.pairs.retain(|pair| !pair.mirror.restored && seen.insert(pair.volume.id));
+            advance_group(&group, timers, &mut ports, &mut verifications, context, changes);
+        }
+    }
+}
+
+/// Advances the mirrors of one group. A takeover step replaces all other steps in this pass.
+fn advance_group(
+    group: &Group<'_>,
+    timers: &mut dyn Timers,
+    ports: &mut Ports,
+    verifications: &mut Verifications,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) {
+    let volumes = takeover::advance(group, timers, context).unwrap_or_else(|| {
+        let standby = placement::choose(group, timers, context.now);
+        let advance = |pair| {
+            let mut new = replication::advance(pair, standby, timers, context);
+            placement::apply(group, pair, standby, &mut new, ports, context);
+            verifications.advance(pair, &mut new, timers, context);
+            new
+        };
+        group.pairs.iter().map(advance).collect()
+    });
+
+    for (pair, new) in group.pairs.iter().zip(volumes) {
+        if new != *pair.volume {
+            changes.update(context, new);
+        }
+    }
+
+    if group.all(|pair| pair.mirror.state() == MirrorState::Switching) {
+        let users = group::users(group.store, group.volumes);
+        for (task, volume) in users.into_values() {
+            let reason = || format!("stopped for the switch of {volume}");
+            stop(task, TaskState::Shutdown, reason, context, changes);
         }
     }
 }

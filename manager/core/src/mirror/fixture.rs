@@ -127,6 +127,7 @@ fn protected_mirror() -> VolumeMirror {
         node_id: NodeId::from_bits(STANDBY).to_string(),
         node_name: "node-2".to_owned(),
         attachment_id: "standby".to_owned(),
+        synced_epoch: 5,
         ..MirrorStandby::default()
     };
     VolumeMirror {
@@ -136,7 +137,6 @@ fn protected_mirror() -> VolumeMirror {
         size_bytes: SIZE,
         standby: Some(standby),
         checks_copies: true,
-        trusted_node_id: NodeId::from_bits(PRIMARY).to_string(),
         verification: Some(MirrorVerification {
             // Far enough ahead that no verification is due.
             compared_at: Some(shoal_proto::Timestamp { seconds: u32::MAX.into(), nanos: 0 }),

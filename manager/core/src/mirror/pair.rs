@@ -3,8 +3,8 @@
 use shoal_proto::NodeId;
 use shoal_proto::v1::{MirrorReport, MirrorState, NodeState, VolumeMirror};
 
-use super::verification;
 use crate::store::{Node, Store, Volume};
+use crate::volume::choice::{self, Flaw};
 use crate::volume::difference;
 
 /// One of the two nodes of a mirror.
@@ -76,9 +76,7 @@ impl<'a> Pair<'a> {
     /// Returns whether the standby was admitted without a comparison of the copies, and no
     /// verification has followed.
     pub(super) fn is_unverified(&self) -> bool {
-        let is_compared = verification::compared_at(self.mirror).is_some();
-        let is_checked = self.mirror.checks_copies && is_compared;
-        !is_checked && !self.differs()
+        choice::doubt(self.mirror) == Some(Flaw::Unverified)
     }
 
     /// Returns whether the standby has the blocks that may have to repair the primary's copy.
@@ -86,9 +84,10 @@ impl<'a> Pair<'a> {
         self.differs() && !self.trusts(self.primary)
     }
 
-    /// Returns whether a difference is repaired from the copy on `side`.
+    /// Returns whether an operator has chosen the copy on `side` to repair a difference.
     pub(super) fn trusts(&self, side: Side<'_>) -> bool {
-        side.node.is_some_and(|node| node.id.to_string() == self.mirror.trusted_node_id)
+        self.differs()
+            && side.node.is_some_and(|node| node.id.to_string() == self.mirror.trusted_node_id)
     }
 
     /// Returns whether the primary's disk has stalled. Its agent may have hung since it said so.
@@ -96,15 +95,19 @@ impl<'a> Pair<'a> {
         self.primary.last.is_some_and(|report| report.stalled)
     }
 
-    /// Returns whether only a verification can show that the standby has every write.
-    pub(super) fn is_standby_unproven(&self) -> bool {
-        self.mirror.standby.as_ref().is_some_and(|standby| standby.unproven)
+    /// Returns whether the primary's disk has failed or was attached again, so that it cannot serve
+    /// by itself.
+    pub(super) fn has_primary_restarted(&self) -> bool {
+        self.primary.confirms(|report| {
+            let recorded = &self.mirror.primary_attachment_id;
+            let is_recorded = !recorded.is_empty() && report.attachment_id == *recorded;
+            let has_kept_disk = is_recorded && report.is_attached();
+            !report.primary && !report.is_connected() && !has_kept_disk
+        })
     }
 
-    /// Returns whether nothing speaks against the standby's copy, or an operator has chosen it.
-    pub(super) fn is_standby_intact(&self) -> bool {
-        let is_in_doubt = self.differs() || self.is_standby_unproven();
-        !is_in_doubt || self.trusts(self.standby)
+    pub(super) fn is_primary_behind(&self) -> bool {
+        choice::is_primary_behind(self.mirror, self.primary.last, self.standby.last)
     }
 
     pub(super) fn standby_name(&self) -> &'a str {
@@ -115,44 +118,29 @@ impl<'a> Pair<'a> {
         self.mirror.standby.as_ref().map_or(0, |standby| standby.failures)
     }
 
-    /// Returns whether the standby's `report` is about the recorded attachment. Any other may have
-    /// missed writes, because the primary is not suspended when the standby's disk fails.
     pub(super) fn is_recorded(&self, report: &MirrorReport) -> bool {
-        let recorded = self.mirror.standby.as_ref().map(|standby| &standby.attachment_id);
-        !report.attachment_id.is_empty() && recorded == Some(&report.attachment_id)
+        choice::is_recorded(self.mirror, report)
     }
 
-    /// Returns whether the standby's `report` shows a copy with every acknowledged write.
     pub(super) fn is_promotable(&self, report: &MirrorReport) -> bool {
-        use MirrorState::{FailingOver, Protected, Switching};
-        matches!(self.mirror.state(), Protected | FailingOver | Switching)
-            && !self.mirror.restored
-            && self.is_standby_intact()
-            && report.is_up_to_date()
-            && !report.stalled
-            && self.is_recorded(report)
+        choice::is_promotable(self.mirror, report)
     }
 
     pub(super) fn is_protected(&self) -> bool {
         self.has_promotable_standby() && !self.differs()
     }
 
+    /// Returns whether both copies say that a promotable standby receives the writes. The primary's
+    /// device also works while its agent is down.
     fn has_promotable_standby(&self) -> bool {
         self.mirror.state() == MirrorState::Protected
             && self.standby.seems(|report| self.is_promotable(report) && report.is_connected())
-    }
-
-    /// Returns whether the copies may exchange their roles. A working primary does not give way to
-    /// a standby that may have holes.
-    pub(super) fn can_switch(&self) -> bool {
-        let has_disk_failed = self.primary.seems(|report| !report.is_attached());
-        self.is_replicating() && (has_disk_failed || !self.is_unverified())
+            && self.primary.last.is_some_and(MirrorReport::has_current_peer)
     }
 
     /// Returns whether the primary serves, and its writes reach a promotable standby.
     pub(super) fn is_replicating(&self) -> bool {
-        self.has_promotable_standby()
-            && self.primary.seems(|report| report.mounted && report.has_current_peer())
+        self.has_promotable_standby() && self.primary.seems(|report| report.mounted)
     }
 
     /// Returns whether both nodes confirm that the recorded standby is connected to the primary.

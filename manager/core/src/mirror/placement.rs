@@ -136,7 +136,7 @@ pub(crate) fn unprepared(members: &[Arc<Volume>], standby: &Node) -> Option<Stri
 /// Returns the node that should be the standby of all volumes of the group.
 pub(super) fn choose<'a>(
     group: &Group<'a>,
-    timers: &mut Timers,
+    timers: &mut dyn Timers,
     now: SystemTime,
 ) -> Option<&'a Node> {
     // The standby may have the only intact copy, until an operator has chosen.
@@ -178,7 +178,7 @@ pub(super) fn choose<'a>(
 }
 
 /// Returns whether the standby has been unusable for long enough to be replaced.
-fn is_standby_overdue(pair: &Pair<'_>, timers: &mut Timers, now: SystemTime) -> bool {
+fn is_standby_overdue(pair: &Pair<'_>, timers: &mut dyn Timers, now: SystemTime) -> bool {
     let away_since = pair.mirror.standby.as_ref().and_then(|standby| standby.away_since);
     if away_since.is_some_and(|since| timers.is_older(&since, REPLACEMENT_TIMEOUT, now)) {
         return true;

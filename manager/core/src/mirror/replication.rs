@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use shoal_proto::v1::MirrorState::{Protected, Standalone, Syncing};
+use shoal_proto::v1::MirrorState::{FailingOver, Protected, Standalone, Syncing};
 use shoal_proto::v1::{MirrorConnection, MirrorDisk, MirrorReport, VolumeMirror};
 
 use super::pair::Pair;
 use super::timers::{Timer, Timers};
-use super::transition::{edited, enter};
+use super::transition::{edited, enter, exclude_standby};
 use super::verification;
 use crate::clock_random::Context;
 use crate::rules::node_shutdown::RETURN_TIMEOUT;
 use crate::store::{Node, Volume};
+use crate::volume::choice;
 
 /// How long the copies may stay disconnected during a resync. Until the standby is excluded, the
 /// primary cannot start again by itself after a reboot.
@@ -27,18 +28,19 @@ const MAX_BACKOFF: Duration = Duration::from_secs(120);
 pub(super) fn advance(
     pair: &Pair<'_>,
     wanted: Option<&Node>,
-    timers: &mut Timers,
+    timers: &mut dyn Timers,
     context: &Context<'_>,
 ) -> Volume {
     let is_replaced = wanted.map(|node| node.id) != pair.volume.standby();
     let planned_reason = planned_exclusion(pair, is_replaced);
     edited(pair, |mirror| match pair.mirror.state() {
         Standalone => advance_standalone(pair, is_replaced, mirror, timers, context),
+        FailingOver => {}
         _ if pair.primary.confirms(|report| report.requests_exclusion) => {
             exclude(pair, planned_reason, mirror, context);
         }
         Syncing | Protected => {
-            advance_paired(pair, is_replaced || planned_reason.is_some(), mirror, timers, context);
+            advance_paired(pair, is_replaced || planned_reason.is_some(), mirror, timers);
         }
         _ => {}
     })
@@ -49,7 +51,7 @@ fn advance_standalone(
     pair: &Pair<'_>,
     is_replaced: bool,
     mirror: &mut VolumeMirror,
-    timers: &mut Timers,
+    timers: &mut dyn Timers,
     context: &Context<'_>,
 ) {
     if pair.primary.confirms(|report| report.mounted) {
@@ -61,7 +63,9 @@ fn advance_standalone(
         mirror.trusted_node_id.clear();
     }
 
-    if pair.can_grow() {
+    if let Some(kib) = received_beyond_primary(pair) {
+        verification::note_standby_ahead(mirror, kib, context);
+    } else if pair.can_grow() {
         mirror.size_bytes = pair.volume.mirror_bytes;
     } else if is_standby_unreadable(pair) {
         // A new count makes the standby recreate its copy. That avoids the bad sectors, because the
@@ -75,28 +79,28 @@ fn advance_standalone(
     }
 }
 
+/// Returns how much more an excluded standby has received than the primary had sent by then.
+fn received_beyond_primary(pair: &Pair<'_>) -> Option<u64> {
+    let primary_kib = pair.mirror.standby.as_ref()?.primary_kib?;
+    choice::received_beyond(pair.mirror, pair.standby.current?, primary_kib)
+}
+
 /// Advances a syncing or protected mirror: restarts its resync, admits the standby, or prepares the
 /// standby's exclusion.
 fn advance_paired(
     pair: &Pair<'_>,
     is_exclusion_planned: bool,
     mirror: &mut VolumeMirror,
-    timers: &mut Timers,
-    context: &Context<'_>,
+    timers: &mut dyn Timers,
 ) {
     let state = pair.mirror.state();
     // Once the standby is connected, the primary's next report is about this attachment.
     let connected =
         pair.standby.current.filter(|report| report.is_connected() && report.is_attached());
 
-    // This happens after a cluster restore, and with nodes that do not check copies.
-    if let Some(report) = connected.filter(|report| !pair.is_recorded(report)) {
-        begin_sync(mirror, report);
-        if state == Protected {
-            mirror.reason = format!("the copy on {} was interrupted", pair.standby_name());
-            mirror.degraded_at = Some(context.stamp());
-        }
-        return;
+    // The record of a restored cluster names no attachment.
+    if let Some(report) = connected.filter(|report| state == Syncing && !pair.is_recorded(report)) {
+        return begin_sync(mirror, report);
     }
 
     // A standby that reports an error may have failed to flush its disk.
@@ -109,14 +113,14 @@ fn advance_paired(
 
     let is_stuck = state == Syncing && is_stuck(pair, timers);
     mirror.excluding = is_stuck || (is_exclusion_planned && !awaits_seal(pair, timers));
-    if pair.is_connected() {
+    if state == Protected && pair.is_connected() {
         offer_seal(mirror, is_exclusion_planned);
     }
 }
 
 /// Returns whether a planned exclusion waits for the reports that allow the offer of a seal. They
 /// are missing just after a switch, and after an agent has restarted.
-fn awaits_seal(pair: &Pair<'_>, timers: &mut Timers) -> bool {
+fn awaits_seal(pair: &Pair<'_>, timers: &mut dyn Timers) -> bool {
     pair.mirror.state() == Protected
         && !pair.mirror.excluding
         && !pair.is_connected()
@@ -164,7 +168,7 @@ fn planned_exclusion(pair: &Pair<'_>, is_replaced: bool) -> Option<String> {
         Some("the volume is growing".to_owned())
     } else if pair.mirror.state() != Protected {
         None
-    } else if pair.differs() && pair.trusts(pair.primary) {
+    } else if pair.trusts(pair.primary) {
         Some(format!("the copy on {name} differed, and is being repaired"))
     } else if !pair.mirror.checks_copies {
         Some("the copies reconnect for their verification".to_owned())
@@ -174,14 +178,14 @@ fn planned_exclusion(pair: &Pair<'_>, is_replaced: bool) -> Option<String> {
 }
 
 /// Returns whether a planned loss of protection is still expected to end by itself.
-fn is_on_schedule(pair: &Pair<'_>, timers: &mut Timers, context: &Context<'_>) -> bool {
+fn is_on_schedule(pair: &Pair<'_>, timers: &mut dyn Timers, context: &Context<'_>) -> bool {
     let since = pair.mirror.degraded_at;
     (pair.standby.is_ready() || pair.standby.is_shutting_down())
         && !since.is_some_and(|since| timers.is_older(&since, RETURN_TIMEOUT, context.now))
 }
 
 /// Returns the standby's report if both copies are prepared for a resync.
-fn syncable_standby<'a>(pair: &Pair<'a>, timers: &mut Timers) -> Option<&'a MirrorReport> {
+fn syncable_standby<'a>(pair: &Pair<'a>, timers: &mut dyn Timers) -> Option<&'a MirrorReport> {
     let is_prepared = |report: &MirrorReport| {
         report.is_attached()
             && !report.stalled
@@ -207,6 +211,7 @@ fn begin_sync(mirror: &mut VolumeMirror, report: &MirrorReport) {
     enter(mirror, Syncing, reason);
     if let Some(standby) = &mut mirror.standby {
         (standby.attachment_id, standby.first) = (report.attachment_id.clone(), false);
+        standby.synced_epoch = mirror.epoch;
     }
 }
 
@@ -224,23 +229,17 @@ fn choose_extent(
         return;
     }
 
-    // A comparison would overwrite the standby's blocks with any holes that the primary has. There
-    // is no other way for a standby whose disk fails the verification again.
-    let is_unverifiable = excluded.unproven && has_disk_just_failed(report);
-    let is_from_older_release = verification::compared_at(mirror).is_none()
-        && !pair.differs()
+    // Copies that have never been compared may both have holes, so a verification follows instead.
+    // There is no other way for a standby that is incomplete, or whose disk fails.
+    let awaits_verification = pair.is_unverified()
         && !excluded.first
-        && !is_unverifiable
+        && !has_disk_just_failed(report)
         && report.disk() != MirrorDisk::Inconsistent;
-    let Some(standby) = &mut mirror.standby else { return };
-    if is_from_older_release {
-        standby.unproven = true;
-        return;
-    }
+    let Some(standby) = mirror.standby.as_mut().filter(|_| !awaits_verification) else { return };
 
     // A copy that has never been connected has nothing that it could have lost.
     standby.comparing = !excluded.first || pair.differs();
-    verification::note_equal_copies(pair, mirror, context);
+    verification::note_equal_copies(mirror, context);
 }
 
 fn is_refused(pair: &Pair<'_>) -> bool {
@@ -248,9 +247,8 @@ fn is_refused(pair: &Pair<'_>) -> bool {
 }
 
 /// Returns whether the primary is disconnected and there is no point in waiting for the standby.
-fn is_stuck(pair: &Pair<'_>, timers: &mut Timers) -> bool {
-    let has_restarted =
-        pair.mirror.checks_copies && pair.standby.confirms(|report| !pair.is_recorded(report));
+fn is_stuck(pair: &Pair<'_>, timers: &mut dyn Timers) -> bool {
+    let has_restarted = pair.standby.confirms(|report| !pair.is_recorded(report));
     pair.primary.confirms(|report| report.primary && !report.is_connected())
         && (!pair.standby.is_ready()
             || has_restarted
@@ -291,7 +289,7 @@ fn exclude(
         mirror.degraded_at = Some(context.stamp());
         format!("the standby {name} lost its connection or its disk")
     };
-    enter(mirror, Standalone, planned_reason.unwrap_or(failure));
+    exclude_standby(pair, mirror, planned_reason.unwrap_or(failure));
 
     // Only this transition keeps the offer of a seal.
     if let Some((standby, offered)) = mirror.standby.as_mut().zip(pair.mirror.standby.as_ref()) {

@@ -148,13 +148,8 @@ mod tests {
 
     #[test]
     fn repair_waits_until_the_primary_is_known_to_have_the_better_copy() {
-        let cases: [Edit; 2] = [
-            |fixture| fixture.mirror().trusted_node_id.clear(),
-            |fixture| {
-                fixture.primary.filesystem_problem = "the filesystem has errors".to_owned();
-                fixture.verification().compared_at = None;
-            },
-        ];
+        let cases: [Edit; 2] =
+            [|fixture| fixture.differ(None), |fixture| fixture.verification().compared_at = None];
         for edit in cases {
             assert_eq!(refusal(edit, true), Some(VerifyRefusal::StandbyMayBeIntact));
         }

@@ -74,6 +74,9 @@ fn resume(pair: &Pair<'_>, mirror: &mut VolumeMirror, is_mutual: bool) {
     // The standby must prove again that it is up to date.
     let is_alone = mirror.state() == MirrorState::Standalone;
     let state = if is_alone { MirrorState::Standalone } else { MirrorState::Syncing };
+    if let Some(standby) = &mut mirror.standby {
+        standby.synced_epoch = mirror.epoch;
+    }
     mirror.epoch += EPOCH_GAP;
     enter(mirror, state, "the cluster was restored");
     mirror.restored = false;

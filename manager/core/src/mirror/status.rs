@@ -13,7 +13,7 @@ use super::pair::Pair;
 use super::placement::{failover_refusal, obstacle, standby_refusal};
 use super::ports::free_ports;
 use crate::store::{Node, Store, Volume};
-use crate::volume::device::{incapability, wait_reason};
+use crate::volume::device::{incapability, is_failing_over, wait_reason};
 use crate::volume::node_names;
 
 /// Maximum number of unsuitable nodes that a message explains.
@@ -96,7 +96,8 @@ fn outage(store: &Store, pair: &Pair<'_>) -> Option<(Protection, String)> {
 
     let protection = match state {
         _ if pair.mirror.restored => Protection::Waiting,
-        MirrorState::FailingOver => Protection::FailingOver,
+        MirrorState::FailingOver if is_failing_over(store, pair.volume) => Protection::FailingOver,
+        MirrorState::FailingOver => Protection::Waiting,
         _ if pair.is_stalled() => Protection::Waiting,
         MirrorState::Switching => Protection::Switching,
         _ if is_running || is_starting => return None,
@@ -145,8 +146,7 @@ fn protection(store: &Store, pair: &Pair<'_>) -> (Protection, String) {
         return (Protection::Degraded, refusal);
     }
 
-    let (protection, doubt) = integrity::never_compared(pair).unzip();
-    (protection.unwrap_or(Protection::Protected), join([reported_error(pair, "reports"), doubt]))
+    (Protection::Protected, reported_error(pair, "reports").unwrap_or_default())
 }
 
 /// Returns the state of a volume without a usable standby, which depends on whether it had one.
@@ -196,8 +196,11 @@ fn unusable_standby(
         let is_chosen = pair.trusts(pair.standby);
         let refusal = failover_refusal(store, members, standby).filter(|_| is_chosen);
         (lacking, refusal.unwrap_or_default())
-    } else if is_connected && !is_resync_due && pair.is_standby_unproven() {
-        (Protection::Syncing, format!("the standby {name} is being verified"))
+    } else if is_connected && !is_resync_due && pair.is_unverified() {
+        let reason = format!(
+            "the standby {name} may lack writes, and takes over only after its first verification"
+        );
+        (Protection::Syncing, reason)
     } else if !is_connected && pair.failures() > 0 {
         let reason = format!(
             "the resync to {name} failed and is retried; check its disk, and the network between \

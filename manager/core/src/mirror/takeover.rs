@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use shoal_proto::v1::MirrorState::{FailingOver, Protected, Standalone, Switching};
-use shoal_proto::v1::{MirrorConnection, MirrorReport, MirrorState, NodeAvailability};
+use shoal_proto::v1::{MirrorReport, MirrorState, NodeAvailability};
 use shoal_proto::volume::mirror::{FAILOVER_DELAY, PING_INTERVAL, PING_TIMEOUT};
 
 use super::control::Group;
 use super::pair::Pair;
 use super::placement::{failover_refusal, standby_refusal};
-use super::reunion;
 use super::timers::{Timer, Timers};
 use super::transition::{edited, enter, exchange_roles};
+use super::{gathering, reunion};
 use crate::clock_random::Context;
 use crate::rules::node_shutdown;
 use crate::store::{Node, Volume};
-use crate::volume::group;
+use crate::volume::{choice, group};
 
 /// How long a disconnected primary whose node is ready has to request the standby's exclusion.
 const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,36 +31,37 @@ const DEMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Returns the group's new records if a failover or switch begins, advances or ends.
 pub(super) fn advance(
     group: &Group<'_>,
-    timers: &mut Timers,
+    timers: &mut dyn Timers,
     context: &mut Context<'_>,
 ) -> Option<Vec<Volume>> {
     let first = group.pairs.first()?;
     let state = first.mirror.state();
     let demoting = first.mirror.demoting;
-    let standby = first.standby.node.filter(|_| can_follow(group, first));
-    let is_primary_unfit = group.any(|pair| pair.is_stalled() || is_primary_behind(pair));
+    let Some(standby) = first.standby.node.filter(|standby| can_follow(group, first, standby))
+    else {
+        return abandon_switch(group, "the standby cannot take over")
+            .or_else(|| reunion::advance(group, context));
+    };
 
+    let is_primary_unfit = group.any(|pair| pair.is_stalled() || pair.is_primary_behind());
     let requests_exclusion =
-        group.any(|pair| pair.primary.confirms(|report| report.requests_exclusion));
-    // The exclusion of one volume would end a failover that another volume of the group needs.
-    let needs_failover = is_primary_unfit || group.any(has_primary_restarted);
-    let must_fail_over = standby.is_some() && needs_failover;
-    if requests_exclusion && !must_fail_over {
+        |pair: &Pair<'_>| pair.primary.confirms(|report| report.requests_exclusion);
+    if state == FailingOver {
+        let can_primary_continue = !is_primary_unfit && group.all(requests_exclusion);
+        if can_primary_continue {
+            return reunion::advance(group, context);
+        }
+        return promote(group, standby, timers, context);
+    }
+
+    // The exclusion of one volume would prevent a failover that another volume of the group needs.
+    let needs_failover = is_primary_unfit || group.any(Pair::has_primary_restarted);
+    if !needs_failover && group.any(requests_exclusion) {
         // `count` rather than `any`, so that the timers of all volumes start at the same time.
         let waiting = group.pairs.iter().filter(|pair| awaits_standby_report(pair, timers)).count();
-        let must_wait = standby.is_some() && waiting > 0;
-        return must_wait.then(|| unchanged(group));
+        return (waiting > 0).then(|| unchanged(group));
     }
-
-    let Some(standby) = standby else {
-        return abandon(group, "the standby cannot take over")
-            .or_else(|| reunion::advance(group, timers, context));
-    };
-    if state == FailingOver {
-        let promoted = promote(group, standby, timers, context);
-        return promoted.or_else(|| requests_exclusion.then(|| unchanged(group)));
-    }
-    if is_primary_unfit || group.any(|pair| has_lost_primary(group, pair, timers)) {
+    if needs_failover || group.any(|pair| has_lost_primary(group, pair, timers)) {
         let name = &first.volume.node_name;
         let reason = match group.any(Pair::is_stalled) {
             true => format!("the disk of {name} has stalled"),
@@ -70,19 +71,25 @@ pub(super) fn advance(
     }
 
     match (state, demoting) {
-        (Switching, _) if standby.is_shutting_down() => abandon(group, "the standby shuts down"),
+        (Switching, _) if standby.is_shutting_down() => {
+            abandon_switch(group, "the standby shuts down")
+        }
         (Switching, true) => finish_switch(group, standby, timers, context),
         (Switching, false) => demote(group),
         _ => Some(enter_all(group, Switching, &switch_reason(group, standby, timers)?)),
     }
 }
 
-/// Returns whether the standby of `first` could take over all volumes of the group.
-fn can_follow(group: &Group<'_>, first: &Pair<'_>) -> bool {
+/// Returns whether `standby`, that of `first`, could take over all volumes of the group.
+fn can_follow(group: &Group<'_>, first: &Pair<'_>, standby: &Node) -> bool {
     let phase = |pair: &Pair<'_>| (pair.mirror.state(), pair.mirror.demoting);
     let has_begun = first.mirror.state() != Protected;
+    let leaves_data_behind = || {
+        super::image_volumes::refusal(group.store, group.volumes).is_some()
+            && gathering::awaited(group, standby).is_none()
+    };
     group.pairs.len() == group.volumes.len()
-        && (has_begun || super::image_volumes::refusal(group.store, group.volumes).is_none())
+        && (has_begun || !leaves_data_behind())
         && group.all(|pair| {
             phase(pair) == phase(first)
                 && pair.volume.standby() == first.volume.standby()
@@ -90,37 +97,14 @@ fn can_follow(group: &Group<'_>, first: &Pair<'_>) -> bool {
         })
 }
 
-/// Returns whether the primary's disk was attached again, so that it cannot serve by itself.
-fn has_primary_restarted(pair: &Pair<'_>) -> bool {
-    pair.mirror.checks_copies
-        && pair.primary.confirms(|report| {
-            !report.primary
-                && !report.is_connected()
-                && report.attachment_id != pair.mirror.primary_attachment_id
-        })
-}
-
-/// Returns whether the standby has received more than the suspended primary remembers having sent.
-/// That primary is a virtual machine that was restored from a snapshot, together with its memory.
-fn is_primary_behind(pair: &Pair<'_>) -> bool {
-    let Some((primary, standby)) = pair.primary.last.zip(pair.standby.last) else { return false };
-    is_unplanned_loss(pair)
-        && primary.requests_exclusion
-        && !standby.is_connected()
-        && reunion::transfer_lead(standby.transferred_kib, primary.transferred_kib) > 0
-}
-
-/// Returns whether the standby has yet to report the count that [`is_primary_behind`] needs.
-fn awaits_standby_report(pair: &Pair<'_>, timers: &mut Timers) -> bool {
-    is_unplanned_loss(pair)
+/// Returns whether the standby has yet to report the count that [`Pair::is_primary_behind`] needs.
+fn awaits_standby_report(pair: &Pair<'_>, timers: &mut dyn Timers) -> bool {
+    let is_sealing = pair.mirror.standby.as_ref().is_some_and(|standby| standby.sealing);
+    let is_planned = pair.mirror.excluding || is_sealing;
+    !is_planned
         && pair.primary.confirms(|report| report.requests_exclusion)
         && pair.standby.seems(MirrorReport::is_connected)
         && !timers.exceeds(pair.mirror, Timer::StandbyReport, STANDBY_REPORT_TIMEOUT)
-}
-
-fn is_unplanned_loss(pair: &Pair<'_>) -> bool {
-    let is_sealing = pair.mirror.standby.as_ref().is_some_and(|standby| standby.sealing);
-    pair.mirror.checks_copies && !pair.mirror.excluding && !is_sealing
 }
 
 /// Returns the present records, which keeps the other transitions from happening.
@@ -132,9 +116,9 @@ fn enter_all(group: &Group<'_>, state: MirrorState, reason: &str) -> Vec<Volume>
     group.pairs.iter().map(|pair| edited(pair, |mirror| enter(mirror, state, reason))).collect()
 }
 
-/// Lets the copies connect again with their old roles.
-fn abandon(group: &Group<'_>, reason: &str) -> Option<Vec<Volume>> {
-    let is_running = |pair: &Pair<'_>| matches!(pair.mirror.state(), FailingOver | Switching);
+/// Ends a switch with the old roles.
+fn abandon_switch(group: &Group<'_>, reason: &str) -> Option<Vec<Volume>> {
+    let is_running = |pair: &Pair<'_>| pair.mirror.state() == Switching;
     let abandoned = group.pairs.iter().map(|pair| match is_running(pair) {
         true => edited(pair, |mirror| enter(mirror, Protected, reason)),
         false => pair.volume.clone(),
@@ -143,7 +127,7 @@ fn abandon(group: &Group<'_>, reason: &str) -> Option<Vec<Volume>> {
 }
 
 /// Decides whether to begin a failover. A wrong decision costs availability, but never data.
-fn has_lost_primary(group: &Group<'_>, pair: &Pair<'_>, timers: &mut Timers) -> bool {
+fn has_lost_primary(group: &Group<'_>, pair: &Pair<'_>, timers: &mut dyn Timers) -> bool {
     if pair.standby.confirms(|report| !report.is_connected()) {
         let has_restarted =
             pair.primary.confirms(|report| !report.primary && !report.is_connected());
@@ -172,14 +156,11 @@ fn awaits_first_user(group: &Group<'_>) -> bool {
 fn promote(
     group: &Group<'_>,
     standby: &Node,
-    timers: &mut Timers,
+    timers: &mut dyn Timers,
     context: &mut Context<'_>,
 ) -> Option<Vec<Volume>> {
     let expired = group.pairs.iter().filter(|pair| {
-        let is_isolated = |report: &MirrorReport| {
-            report.connection() == MirrorConnection::Standalone && pair.is_promotable(report)
-        };
-        pair.standby.confirms(is_isolated)
+        pair.standby.confirms(|report| choice::can_take_over(pair.mirror, report))
             && timers.exceeds(pair.mirror, Timer::Isolated, FAILOVER_DELAY)
     });
     if expired.count() < group.pairs.len() {
@@ -199,12 +180,20 @@ fn promote(
 }
 
 /// Returns why the volumes should leave their primary, if they can.
-fn switch_reason(group: &Group<'_>, standby: &Node, timers: &mut Timers) -> Option<String> {
+fn switch_reason(group: &Group<'_>, standby: &Node, timers: &mut dyn Timers) -> Option<String> {
     let primary = group.pairs.first()?.primary.node?;
+    if !standby.is_connected() || !group.all(Pair::is_replicating) {
+        return None;
+    }
+    // The services can start on neither node before this switch.
+    if let Some(other) = gathering::awaited(group, standby) {
+        return Some(format!("it is used together with {other}, on {}", standby.spec.name));
+    }
+
     let name = &primary.spec.name;
     let reason = if group.any(|pair| pair.primary.confirms(|report| !report.is_attached())) {
         format!("the disk of {name} has failed")
-    } else if group.any(|pair| pair.differs() && pair.trusts(pair.standby)) {
+    } else if group.any(|pair| pair.trusts(pair.standby)) {
         format!("an operator chose the copy on {}", standby.spec.name)
     } else if group.any(|pair| !pair.mirror.next_standby_id.is_empty()) {
         // The standby is about to be replaced.
@@ -228,9 +217,7 @@ fn switch_reason(group: &Group<'_>, standby: &Node, timers: &mut Timers) -> Opti
         return None;
     };
 
-    let is_suitable =
-        standby.is_connected() && failover_refusal(group.store, group.volumes, standby).is_none();
-    (is_suitable && group.all(Pair::can_switch)).then_some(reason)
+    failover_refusal(group.store, group.volumes, standby).is_none().then_some(reason)
 }
 
 fn has_unscheduled_user(group: &Group<'_>) -> bool {
@@ -264,7 +251,7 @@ fn demote(group: &Group<'_>) -> Option<Vec<Volume>> {
 fn finish_switch(
     group: &Group<'_>,
     standby: &Node,
-    timers: &mut Timers,
+    timers: &mut dyn Timers,
     context: &mut Context<'_>,
 ) -> Option<Vec<Volume>> {
     let is_demoted = |pair: &Pair<'_>| {
@@ -277,7 +264,7 @@ fn finish_switch(
         if !is_late {
             return None;
         }
-        return abandon(group, "the primary did not release the volume");
+        return abandon_switch(group, "the primary did not release the volume");
     }
 
     let switched = group.pairs.iter().map(|pair| {

@@ -2,11 +2,12 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use shoal_proto::v1::{MirrorState, NodeAvailability, VolumeMirror};
+use shoal_proto::v1::{MirrorReport, MirrorState, NodeAvailability, VolumeMirror};
 
 use super::pair::Pair;
 use crate::clock_random::Context;
 use crate::store::{Node, Volume};
+use crate::volume::choice;
 
 /// Starts a new epoch in `state`.
 pub(super) fn enter(mirror: &mut VolumeMirror, state: MirrorState, reason: impl Into<String>) {
@@ -20,10 +21,20 @@ pub(super) fn enter(mirror: &mut VolumeMirror, state: MirrorState, reason: impl 
         standby.seal = 0;
         standby.sealing = false;
         standby.comparing = false;
+        standby.primary_kib.take_if(|_| state != MirrorState::FailingOver);
+        standby.unproven &= state != MirrorState::Standalone;
     }
     if let Some(verification) = &mut mirror.verification {
         verification.running = false;
         verification.suspect_blocks.clear();
+    }
+}
+
+/// Lets the primary continue without its standby, and keeps the count of their traffic.
+pub(super) fn exclude_standby(pair: &Pair<'_>, mirror: &mut VolumeMirror, reason: String) {
+    enter(mirror, MirrorState::Standalone, reason);
+    if let Some((standby, report)) = mirror.standby.as_mut().zip(pair.primary.current) {
+        standby.primary_kib = choice::final_traffic(pair.mirror, report);
     }
 }
 
@@ -47,7 +58,7 @@ pub(super) fn exchange_roles(volume: &mut Volume, node: &Node, context: &mut Con
     mirror.next_standby_id.clear();
     mirror.last_resort = node.spec.availability() != NodeAvailability::Active;
     mirror.primary_unreadable = false;
-    // No service has read the new primary's copy, so it may have damage that the other copy lacks.
+    // The chosen copy may now lack writes.
     if mirror.trusted_node_id != node.id.to_string() {
         mirror.trusted_node_id.clear();
     }
@@ -88,7 +99,8 @@ pub fn request_filesystem_repair(volume: &mut Volume, now: SystemTime) {
     mirror.filesystem_repair = next.max(u64::try_from(milliseconds).unwrap_or(0));
 }
 
-/// Records the epochs that the nodes have saved, and the requests that they have carried out.
+/// Records the epochs that the nodes have saved, the requests that they have carried out, and the
+/// count of a primary that is behind.
 fn acknowledge(pair: &Pair<'_>, mirror: &mut VolumeMirror) {
     if let Some(report) = pair.primary.current {
         mirror.primary_saved_epoch = report.epoch;
@@ -98,9 +110,22 @@ fn acknowledge(pair: &Pair<'_>, mirror: &mut VolumeMirror) {
     }
 
     let is_excluded = mirror.state() == MirrorState::Standalone;
+    let is_in_sync = |report: &MirrorReport| {
+        report.is_up_to_date() && report.has_current_peer() && report.error.is_empty()
+    };
+    let have_saved_positions = mirror.state() == MirrorState::Protected
+        && pair.primary.confirms(is_in_sync)
+        && pair.standby.confirms(is_in_sync);
+
     let Some(standby) = &mut mirror.standby else { return };
     if let Some(report) = pair.standby.current {
         standby.saved_epoch = report.epoch;
+    }
+    if have_saved_positions {
+        standby.synced_epoch = mirror.epoch;
+    }
+    if standby.primary_kib.is_none() && pair.is_primary_behind() {
+        standby.primary_kib = pair.primary.last.map(|report| report.transferred_kib);
     }
     // A node that seals later could have been restored from a snapshot of its memory meanwhile.
     let has_had_its_turn =

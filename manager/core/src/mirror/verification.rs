@@ -17,6 +17,7 @@ use super::pair::{Pair, Side};
 use super::timers::Timers;
 use crate::clock_random::Context;
 use crate::store::{Store, Volume};
+use crate::volume::difference::compared_at;
 
 /// Time from one comparison of all blocks to the next scheduled verification.
 const VERIFICATION_INTERVAL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -24,6 +25,8 @@ const VERIFICATION_INTERVAL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 const REPAIRED_VERIFICATION_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// For how long a comparison is taken to cover the errors that a filesystem shows.
 const MAX_RECENT_AGE: Duration = Duration::from_secs(60 * 60);
+/// Number of differing blocks that the record names.
+const MAX_NAMED_BLOCKS: usize = 8;
 
 /// Asks for a verification that begins now, and allows another resync from an unreadable primary.
 pub fn request_verification(volume: &mut Volume) {
@@ -37,29 +40,30 @@ pub fn request_verification(volume: &mut Volume) {
     verification.suspect_blocks.clear();
 }
 
-/// Returns when the copies were last known to be equal. Those from release 0.2 never were.
-pub(super) fn compared_at(mirror: &VolumeMirror) -> Option<Timestamp> {
-    mirror.verification.as_ref()?.compared_at
-}
-
 pub(super) fn is_recent(mirror: &VolumeMirror, now: SystemTime) -> bool {
     let age = |time: Timestamp| now.duration_since(system_time(&time)).unwrap_or_default();
     compared_at(mirror).is_some_and(|time| age(time) < MAX_RECENT_AGE)
 }
 
 /// Records that the standby has the primary's blocks, or will have them before its admission.
-pub(super) fn note_equal_copies(pair: &Pair<'_>, mirror: &mut VolumeMirror, context: &Context<'_>) {
-    mirror.trusted_node_id = pair.volume.node.map(|id| id.to_string()).unwrap_or_default();
+pub(super) fn note_equal_copies(mirror: &mut VolumeMirror, context: &Context<'_>) {
     mirror.verification.get_or_insert_default().compared_at = Some(context.stamp());
     if let Some(standby) = &mut mirror.standby {
         standby.unproven = false;
     }
 }
 
-/// Records that a resync begins without any check, so that a verification must follow it.
-pub(super) fn forget_comparison(mirror: &mut VolumeMirror) {
-    if let Some(verification) = &mut mirror.verification {
-        verification.compared_at = None;
+/// Records that the excluded standby has `kib` of writes that the primary lacks. Like any difference,
+/// that keeps both copies until an operator has chosen one.
+pub(super) fn note_standby_ahead(mirror: &mut VolumeMirror, kib: u64, context: &Context<'_>) {
+    let verification = mirror.verification.get_or_insert_default();
+    finish(verification, kib.saturating_mul(1024), context);
+    verification.differing_blocks.clear();
+    verification.standby_ahead = true;
+
+    mirror.trusted_node_id.clear();
+    if let Some(standby) = &mut mirror.standby {
+        standby.primary_kib = None;
     }
 }
 
@@ -68,6 +72,7 @@ pub(super) fn note_repair(mirror: &mut VolumeMirror) {
     let unrepaired = mirror.verification.as_mut().filter(|last| last.result() == Different);
     if let Some(verification) = unrepaired {
         verification.set_result(Repaired);
+        mirror.trusted_node_id.clear();
     }
 }
 
@@ -98,7 +103,7 @@ impl Verifications {
         &mut self,
         pair: &Pair<'_>,
         new: &mut Volume,
-        timers: &mut Timers,
+        timers: &mut dyn Timers,
         context: &Context<'_>,
     ) {
         let Some(mirror) = &mut new.mirror else { return };
@@ -120,11 +125,10 @@ impl Verifications {
         } else if let Some(differing_bytes) = process_reports(pair, verification) {
             finish(verification, differing_bytes, context);
             if differing_bytes == 0 {
-                note_equal_copies(pair, mirror, context);
-            } else {
-                // Two copies cannot show which is damaged: the services may never read the block.
-                mirror.trusted_node_id.clear();
+                note_equal_copies(mirror, context);
             }
+            // Two copies cannot show which is damaged: the services may never read the block.
+            mirror.trusted_node_id.clear();
         }
     }
 }
@@ -135,7 +139,11 @@ fn nodes(volume: &Volume) -> impl Iterator<Item = NodeId> + use<> {
 
 /// Returns whether the schedule calls for a verification. Copies from before protocol version 11
 /// have never been compared.
-fn is_due(verification: &MirrorVerification, timers: &mut Timers, context: &Context<'_>) -> bool {
+fn is_due(
+    verification: &MirrorVerification,
+    timers: &mut dyn Timers,
+    context: &Context<'_>,
+) -> bool {
     let interval = match verification.result() {
         Different => return false,
         Repaired => REPAIRED_VERIFICATION_INTERVAL,
@@ -150,7 +158,11 @@ fn process_reports(pair: &Pair<'_>, verification: &mut MirrorVerification) -> Op
     let primary = finished_report(pair.primary, verification)?;
     if !primary.rechecking {
         verification.suspect_blocks.clone_from(&primary.suspect_blocks);
-        return primary.suspect_blocks.is_empty().then_some(primary.differing_bytes);
+        if !primary.suspect_blocks.is_empty() {
+            return None;
+        }
+        verification.differing_blocks.clear();
+        return Some(primary.differing_bytes);
     }
 
     // A block that a node has left out was written meanwhile, and so is equal again.
@@ -159,7 +171,11 @@ fn process_reports(pair: &Pair<'_>, verification: &mut MirrorVerification) -> Op
         let checksums = primary.checksums.get(block).zip(standby.checksums.get(block));
         checksums.is_some_and(|(primary, standby)| primary != standby)
     });
-    Some(confirmed.count() as u64 * BLOCK_BYTES)
+    let mut confirmed: Vec<u64> = confirmed.copied().collect();
+    let differing_bytes = confirmed.len() as u64 * BLOCK_BYTES;
+    confirmed.truncate(MAX_NAMED_BLOCKS);
+    verification.differing_blocks = confirmed;
+    Some(differing_bytes)
 }
 
 /// Returns a node's report once it has finished the present phase of the verification.
@@ -176,6 +192,7 @@ fn finished_report<'a>(
 fn finish(verification: &mut MirrorVerification, differing_bytes: u64, context: &Context<'_>) {
     verification.set_result(if differing_bytes == 0 { Equal } else { Different });
     verification.differing_bytes = differing_bytes;
+    verification.standby_ahead = false;
     verification.finished_at = Some(context.stamp());
 
     verification.running = false;

@@ -3,7 +3,8 @@
 use shoal_proto::v1::{MirrorReport, MirrorState, NodeState, VolumeMirror, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
-use super::{advice, offline};
+use super::choice::{self, Choice, Flaw};
+use super::{advice, difference, offline};
 use crate::clock_random::Context;
 use crate::store::{Node, Store, Volume};
 
@@ -45,6 +46,18 @@ impl Volume {
     }
 }
 
+/// Returns whether the copies are separated, and the standby can take over.
+pub(crate) fn is_failing_over(store: &Store, volume: &Volume) -> bool {
+    if volume.choice(store).is_none() {
+        return false;
+    }
+    let standby = volume.standby().and_then(|id| store.node(id));
+    let is_ready = standby.is_some_and(|node| node.status.state() == NodeState::Ready);
+    let is_promotable = (volume.mirror.as_ref().zip(volume.mirror_report(store, volume.standby())))
+        .is_some_and(|(mirror, report)| choice::is_promotable(mirror, report));
+    is_ready && is_promotable
+}
+
 /// The cause of a mirror's outage, and how an operator can end it without choosing a copy.
 struct Outage {
     cause: String,
@@ -73,13 +86,14 @@ pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
     let primary = &volume.node_name;
     let standby = standby_name(mirror);
     let stall = || format!("the disk of {primary} has stalled");
+    let is_failing_over = is_failing_over(store, volume);
     // The first matching arm wins. Arms that return directly need no action from an operator.
     let outage = match (mirror.state(), last_report.filter(|_| is_ready)) {
         _ if mirror.restored => after_restore(store, volume, mirror),
-        (MirrorState::FailingOver, _) if is_stalled => {
+        _ if is_failing_over && is_stalled => {
             return Some(format!("failing over from {primary} to {standby}, because {}", stall()));
         }
-        (MirrorState::FailingOver, _) => {
+        _ if is_failing_over => {
             return Some(format!("failing over from {primary} to {standby}"));
         }
         _ if is_stalled => Outage::new(stall(), "repair it or restart the node"),
@@ -93,6 +107,7 @@ pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
             Outage::new(format!("the primary {primary} has left the cluster"), REJOIN)
         }
         _ if !is_ready => Outage::new(format!("the primary {primary} is down"), "bring it back"),
+        (MirrorState::FailingOver, report) => separated(store, volume, mirror, report),
         (_, Some(report)) if report.reverted => reverted(store, volume, mirror),
         (_, Some(report)) if is_repairing(mirror, report) => {
             let separator = if report.error.is_empty() { "" } else { ": " };
@@ -108,7 +123,7 @@ pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
         (state, Some(report))
             if state != MirrorState::Standalone && !report.primary && !report.is_connected() =>
         {
-            interrupted(store, volume, mirror, report)
+            interrupted(store, volume, mirror)
         }
         _ => return Some(format!("waiting for {primary} to mount its copy")),
     };
@@ -172,13 +187,32 @@ fn reverted(store: &Store, volume: &Volume, mirror: &VolumeMirror) -> Outage {
     }
 }
 
-/// Describes a primary whose disk was attached again, and which cannot start without the standby.
-fn interrupted(
+/// Describes copies that are separated until one of them is chosen. `report` is the primary's.
+fn separated(
     store: &Store,
     volume: &Volume,
     mirror: &VolumeMirror,
-    report: &MirrorReport,
+    report: Option<&MirrorReport>,
 ) -> Outage {
+    let Some(Choice::Ask { primary, standby }) = volume.choice(store) else {
+        return match report.filter(|report| !report.is_attached() && !report.error.is_empty()) {
+            Some(report) => failed_copy(&volume.node_name, report),
+            None => interrupted(store, volume, mirror),
+        };
+    };
+
+    let describe = |name: &str, flaw: Option<Flaw>| Some(format!("the copy on {name} {}", flaw?));
+    let flaws = [describe(&volume.node_name, primary), describe(standby_name(mirror), standby)];
+    let flaws: Vec<String> = flaws.into_iter().flatten().collect();
+    Outage::without_remedy(format!(
+        "neither copy is known to be complete: {}; {}",
+        flaws.join(", and "),
+        difference::inspection(mirror)
+    ))
+}
+
+/// Describes a primary whose disk was attached again, and which cannot start without the standby.
+fn interrupted(store: &Store, volume: &Volume, mirror: &VolumeMirror) -> Outage {
     let primary = &volume.node_name;
     let standby = standby_name(mirror);
     let cause =
@@ -187,26 +221,15 @@ fn interrupted(
         return Outage::new(format!("{cause}, but {standby} has left the cluster"), REJOIN);
     };
 
-    let has_position =
-        |report: &MirrorReport| report.epoch == mirror.epoch && report.position.is_some();
     if node.status.state() != NodeState::Ready {
         return Outage::new(cause, format!("bring back {standby}"));
     }
     match node.status.mirrors.get(&mirror.id) {
-        Some(other) if has_position(report) && has_position(other) => {
-            Outage::without_remedy(format!(
-                "the copies on {primary} and {standby} were interrupted, and neither is known to \
-                 be complete"
-            ))
-        }
         Some(other) if !other.error.is_empty() => {
             let failure = failed_copy(standby, other);
             Outage { cause: format!("{cause}, but {}", failure.cause), ..failure }
         }
-        _ if mirror.checks_copies => {
-            Outage::new(cause, format!("wait for {standby} to report its copy"))
-        }
-        _ => Outage::new(cause, format!("reconnect {standby}")),
+        _ => Outage::new(cause, format!("wait for {standby} to report its copy")),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The state of a mirror whose copies differ, and the reasons to refuse a verification or a repair.
 
+use shoal_proto::Timestamp;
 use shoal_proto::v1::MirrorVerificationResult::Different;
 use shoal_proto::v1::VolumeMirror;
 
@@ -50,4 +51,18 @@ pub fn trust(volume: &mut Volume, node: &Node) {
 /// Returns whether a verification has found a difference that is not repaired yet.
 pub(crate) fn differs(mirror: &VolumeMirror) -> bool {
     mirror.verification.as_ref().is_some_and(|verification| verification.result() == Different)
+}
+
+/// Returns when the copies were last known to be equal. Those from release 0.2 never were.
+pub(crate) fn compared_at(mirror: &VolumeMirror) -> Option<Timestamp> {
+    mirror.verification.as_ref()?.compared_at
+}
+
+/// Describes how an operator can read either copy without changing it.
+pub(crate) fn inspection(mirror: &VolumeMirror) -> String {
+    format!(
+        "to look at a copy, run \"mount -o loop,ro,noload \
+         /var/lib/shoal/volumes/.mirrors/{}/data.img /mnt\" on its node",
+        mirror.id
+    )
 }

@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 
 use super::device::MAX_EPOCH;
 use super::diverged_copy::MIN_ADOPTED_EPOCH;
-use super::{VolumeError, copy_id, data_time, difference, group};
+use super::{VolumeError, choice, copy_id, data_time, difference, group};
 use crate::clock_random::Context;
 use crate::rules::lookup;
 use crate::store::{Changes, Node, Store, Volume};
@@ -160,6 +160,10 @@ fn standalone_mirror(
     let random_31_bits = context.bits() as u32 >> 1;
     let standby_count = random_31_bits.max(1);
 
+    let has_failed_in_resync = volume.node == Some(node.id)
+        && !choice::is_admitted(device)
+        && report.is_some_and(|report| report.detached);
+
     VolumeMirror {
         id: device.id.clone(),
         state: MirrorState::Standalone.into(),
@@ -167,6 +171,7 @@ fn standalone_mirror(
         size_bytes: device.size_bytes.max(report.map_or(0, |report| report.size_bytes)),
         standby_count,
         forced: true,
+        primary_unreadable: has_failed_in_resync,
         degraded_at: volume.standby().map(|_| context.stamp()),
         reason: format!("an operator adopted the copy on {}", node.spec.name),
         ..VolumeMirror::default()

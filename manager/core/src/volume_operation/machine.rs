@@ -69,7 +69,7 @@ pub(super) fn poll(
     }
     check_not_interrupted(store, volumes, operation)?;
 
-    if switch::is_exchanging(volumes, operation)
+    if switch::is_exchanging(store, volumes, operation)
         && ready_node(store, &operation.target_node_id).is_some()
     {
         return Ok(false);

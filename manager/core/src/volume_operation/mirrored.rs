@@ -127,7 +127,8 @@ pub(super) fn is_changing_primary(store: &Store, volume: &Volume) -> bool {
     let standby = volume.standby().and_then(|id| store.node(id));
     standby.is_some_and(|node| node.is_connected())
         && match state(volume) {
-            MirrorState::FailingOver | MirrorState::Switching => true,
+            MirrorState::Switching => true,
+            MirrorState::FailingOver => crate::volume::device::is_failing_over(store, volume),
             MirrorState::Protected => reachable_node(store, volume).is_none(),
             MirrorState::Unspecified | MirrorState::Standalone | MirrorState::Syncing => false,
         }

@@ -10,6 +10,7 @@ use shoal_proto::v1::{MirrorState, VolumeOperation, VolumeOperationKind, VolumeP
 use super::{OperationError, mirrored};
 use crate::mirror;
 use crate::store::{Node, Store, Volume};
+use crate::volume::device::is_failing_over;
 
 /// Returns the records with which a switch to `target` starts, or `None` if the files must be copied.
 pub(super) fn prepare(
@@ -86,10 +87,14 @@ pub(super) fn has_arrived(volumes: &[Arc<Volume>], operation: &VolumeOperation) 
 }
 
 /// Returns whether `operation` is a switch whose volumes are exchanging their roles.
-pub(super) fn is_exchanging(volumes: &[Arc<Volume>], operation: &VolumeOperation) -> bool {
+pub(super) fn is_exchanging(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+) -> bool {
     operation.kind() == VolumeOperationKind::Switch
         && volumes.iter().any(|volume| {
-            matches!(mirrored::state(volume), MirrorState::Switching | MirrorState::FailingOver)
+            mirrored::state(volume) == MirrorState::Switching || is_failing_over(store, volume)
         })
 }
 
@@ -115,7 +120,8 @@ pub(super) fn is_ready(
             VolumePhase::Stopping => can_switch,
             _ => false,
         };
-        if !may_continue || mirror::awaits_choice(volume) {
+        let is_separated = mirrored::state(volume) == MirrorState::FailingOver;
+        if !may_continue || is_separated || mirror::awaits_choice(volume) {
             return Err(mirrored::not_ready(store, volume));
         }
         is_ready &= can_switch;

@@ -57,7 +57,6 @@ impl Supervisor {
 /// Returns why a primary's copy must not be taken for the volume's data.
 fn refusal(record: &ClusterVolume, report: &MirrorReport) -> Option<&'static str> {
     let mirror = record.mirror.as_ref()?;
-    let has_disk_failed = report.disk_failure_epoch == mirror.epoch;
 
     match (report.disk(), mirror.state()) {
         (MirrorDisk::Inconsistent, _) => Some("it is incomplete"),
@@ -68,7 +67,7 @@ fn refusal(record: &ClusterVolume, report: &MirrorReport) -> Option<&'static str
             Some("it is outdated; choose a copy with \"ctl volume adopt\"")
         }
         (_, MirrorState::Standalone) => None,
-        (_, MirrorState::Syncing | MirrorState::Protected) => has_disk_failed.then_some(
+        (_, MirrorState::Syncing | MirrorState::Protected) => report.detached.then_some(
             "its disk failed while the standby was in use; choose a copy with \"ctl volume adopt\"",
         ),
         _ => Some("the standby is taking over"),
@@ -87,7 +86,7 @@ mod tests {
     fn copy_that_is_known_to_lack_writes_is_not_read() {
         let disk = |disk: MirrorDisk| MirrorReport { disk: disk.into(), ..MirrorReport::default() };
         let reverted = MirrorReport { reverted: true, ..disk(Consistent) };
-        let failed = MirrorReport { disk_failure_epoch: 7, ..disk(Consistent) };
+        let failed = MirrorReport { detached: true, ..disk(Consistent) };
 
         for (state, forced, report, is_readable) in [
             (Standalone, false, disk(Consistent), true),

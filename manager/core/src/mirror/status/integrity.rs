@@ -1,10 +1,11 @@
 //! Describes failing disks, differing copies, verifications and damaged filesystems.
 
 use shoal_proto::ByteSize;
-use shoal_proto::v1::{MirrorVerification, VolumeProtection};
+use shoal_proto::v1::MirrorVerification;
 
 use crate::mirror::pair::Pair;
 use crate::store::Store;
+use crate::volume::difference::inspection;
 use crate::volume::is_choice;
 
 /// Describes a disk that fails or has stalled, although the primary still serves.
@@ -32,30 +33,28 @@ pub(super) fn difference(store: &Store, pair: &Pair<'_>) -> Option<String> {
         return None;
     }
     let (primary, standby) = (&pair.volume.node_name, pair.standby_name());
-    let found = format!("the copies differ in {}", ByteSize(verification.differing_bytes));
+    let size = ByteSize(verification.differing_bytes);
+    let found = if verification.standby_ahead {
+        format!("the copy on {standby} has {size} of writes that {primary} does not remember")
+    } else {
+        format!("the copies differ in {size}")
+    };
 
     Some(if pair.trusts(pair.primary) {
         format!("{found}, and the standby is repaired from {primary}")
     } else if pair.trusts(pair.standby) {
         format!("{found}, and are repaired from {standby} once the volume has switched to it")
     } else {
-        format!("{found}, and neither is known to be right; {}", choice(store, pair))
+        let blocks: Vec<String> =
+            verification.differing_blocks.iter().map(u64::to_string).collect();
+        let blocks = if blocks.is_empty() {
+            String::new()
+        } else {
+            format!(" (first ext4 blocks: {})", blocks.join(", "))
+        };
+        let (inspection, choice) = (inspection(pair.mirror), choice(store, pair));
+        format!("{found}{blocks}, and neither is known to be right; {inspection}; {choice}")
     })
-}
-
-/// Describes a standby that release 0.2 admitted without a comparison. It would take over, but is
-/// not known to have every write.
-pub(super) fn never_compared(pair: &Pair<'_>) -> Option<(VolumeProtection, String)> {
-    if !pair.is_unverified() {
-        return None;
-    }
-
-    let reason = format!(
-        "the standby {} may lack writes; the volume fails over, but does not move until its first \
-         verification has finished",
-        pair.standby_name()
-    );
-    Some((VolumeProtection::Syncing, reason))
 }
 
 /// Lists the commands that choose between differing copies.
@@ -68,7 +67,7 @@ fn choice(store: &Store, pair: &Pair<'_>) -> String {
 
     let is_behind = pair.standby.node.is_some_and(|node| !is_choice(store, pair.volume, node));
     let caveat = if is_behind { ", which is not in sync and may lack later writes" } else { "" };
-    format!("check the data, and choose the copy to keep with {}{caveat}", commands.join(" or "))
+    format!("choose the copy to keep with {}{caveat}", commands.join(" or "))
 }
 
 /// Returns the progress of a verification, unless something keeps it from advancing.

@@ -70,6 +70,14 @@ fn differing_copies_name_the_source_of_the_repair_or_the_choices() {
         ("--node node-1\" or \"ctl volume adopt data --node node-2", |fixture| {
             fixture.differ(None);
         }),
+        ("(first ext4 blocks: 7, 9), and neither is known to be right; to look at", |fixture| {
+            fixture.differ(None);
+            fixture.verification().differing_blocks = vec![7, 9];
+        }),
+        ("of writes that node-1 does not remember", |fixture| {
+            fixture.differ(None);
+            fixture.verification().standby_ahead = true;
+        }),
         ("the standby node-2 is down", |fixture| {
             fixture.differ(None);
             fixture.stop_node(STANDBY);
@@ -88,10 +96,8 @@ fn differing_copies_name_the_source_of_the_repair_or_the_choices() {
 
 #[test]
 fn standby_from_an_older_release_protects_only_after_its_verification() {
-    let upgraded: &[(&str, Edit)] = &[
-        ("its first verification", |fixture| fixture.mirror().checks_copies = false),
-        ("its first verification", |fixture| fixture.mirror().verification = None),
-    ];
+    let upgraded: &[(&str, Edit)] =
+        &[("its first verification", |fixture| fixture.mirror().verification = None)];
     assert_all(Protection::Syncing, upgraded);
 }
 
@@ -155,13 +161,36 @@ fn primary_that_may_be_old_says_what_it_waits_for() {
             fixture.interrupt(Protected);
             fixture.standby.error = "no DRBD".into();
         }),
-        ("neither is known to be complete; accept the loss", |fixture| {
-            fixture.interrupt(Syncing);
-            fixture.primary.position = Some(MirrorPosition::default());
-            fixture.standby.position = Some(MirrorPosition::default());
-        }),
+        (
+            "node-1 may have missed writes when its disk failed, and the copy on node-2 may",
+            doubtful,
+        ),
+        ("/.mirrors/device/data.img /mnt\" on its node; accept the loss", doubtful),
     ];
     assert_all(Protection::Waiting, cases);
+}
+
+/// Separates the copies after the primary's disk has failed during a resync.
+fn doubtful(fixture: &mut MirrorFixture) {
+    fixture.interrupt(FailingOver);
+    fixture.mirror().standby.as_mut().unwrap().unproven = true;
+    fixture.primary.detached = true;
+    fixture.standby.set_disk(MirrorDisk::Inconsistent);
+    fixture.primary.position = Some(MirrorPosition::default());
+    fixture.standby.position = Some(MirrorPosition::default());
+}
+
+#[test]
+fn protection_needs_the_reports_of_both_copies() {
+    let cases: &[(&str, Edit)] = &[
+        ("lost its connection or its disk", |fixture| {
+            fixture.primary.set_peer_disk(MirrorDisk::Diskless);
+        }),
+        ("lost its connection or its disk", |fixture| {
+            fixture.standby.set_disk(MirrorDisk::Diskless);
+        }),
+    ];
+    assert_all(Protection::Degraded, cases);
 }
 
 #[test]

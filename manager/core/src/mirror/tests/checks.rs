@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use shoal_proto::v1::MirrorState::{Protected, Standalone, Syncing};
+use shoal_proto::v1::MirrorState::{FailingOver, Standalone, Syncing};
 use shoal_proto::v1::MirrorVerificationResult::{Different, Equal, Repaired, Unspecified};
+use shoal_proto::v1::VolumeMirror;
 use shoal_proto::v1::{MirrorDisk, MirrorPosition, MirrorStandby, MirrorVerificationReport};
-use shoal_proto::v1::{MirrorState, VolumeMirror};
 
 use crate::mirror::Mirrors;
 use crate::mirror::fixture::{Edit, MirrorFixture, PRIMARY, STANDBY};
@@ -71,25 +71,16 @@ fn standby_from_an_older_release_is_neither_overwritten_nor_promoted() {
         fixture.mirror().verification = None;
     });
     let returned = next_mirror(&fixture).standby.unwrap();
-    assert!(returned.unproven && !returned.comparing);
+    assert!(!returned.comparing && returned.synced_epoch == 6);
 
-    fixture = MirrorFixture::new(|fixture| standby(fixture).unproven = true);
+    fixture = MirrorFixture::new(|fixture| fixture.mirror().verification = None);
     assert!(!crate::mirror::is_protected(&fixture.cluster().store, &fixture.volume));
 }
 
 #[test]
 fn volume_keeps_its_roles_while_the_standby_may_have_holes_or_the_better_copy() {
-    let cases: [(&str, Edit, bool); 6] = [
+    let cases: [(&str, Edit, bool); 4] = [
         ("compared", |_| {}, true),
-        ("old node", |fixture| fixture.mirror().checks_copies = false, false),
-        (
-            "old node and failed disk",
-            |fixture| {
-                fixture.mirror().checks_copies = false;
-                fixture.primary.set_disk(MirrorDisk::Diskless);
-            },
-            true,
-        ),
         ("never compared", |fixture| fixture.mirror().verification = None, false),
         ("no trusted copy", |fixture| fixture.differ(None), false),
         ("chosen standby", |fixture| fixture.differ(Some(STANDBY)), true),
@@ -128,9 +119,9 @@ fn standby_whose_disk_keeps_failing_the_comparison_starts_over() {
     }
 }
 
-/// Cuts the power of both nodes, which have saved the same position.
+/// Separates the copies after a power cut of both nodes, which have saved the same position.
 fn blackout(fixture: &mut MirrorFixture) {
-    fixture.interrupt(Protected);
+    fixture.interrupt(FailingOver);
     fixture.standby.attachment_id = "new".to_owned();
     for report in [&mut fixture.primary, &mut fixture.standby] {
         report.set_disk(MirrorDisk::Consistent);
@@ -139,7 +130,6 @@ fn blackout(fixture: &mut MirrorFixture) {
             base_generation: 0,
             epoch: 5,
             transferred_kib: 40,
-            saved_at_seconds: 100,
         });
     }
 }
@@ -154,95 +144,103 @@ fn continue_alone(fixture: &mut MirrorFixture, node: u128) {
     (position.base_generation, position.generation) = (position.generation, 10);
 }
 
+#[derive(Debug, PartialEq)]
+enum Outcome {
+    Runs(u128),
+    Waits,
+    Asks,
+}
+
 #[test]
-fn newer_of_two_interrupted_copies_continues() {
-    // In each row, the standby has saved the later position. `None` means that both copies wait.
-    let cases: [(&str, MirrorState, Edit, Option<u128>); 14] = [
-        ("standby ahead", Protected, |_| {}, Some(STANDBY)),
+fn only_a_copy_with_every_write_continues() {
+    use Outcome::{Asks, Runs, Waits};
+    let cases: [(&str, Edit, Outcome); 21] = [
+        ("equal", |_| {}, Runs(PRIMARY)),
+        ("standby ahead", |own| position(own, STANDBY).transferred_kib = 44, Runs(STANDBY)),
+        ("primary ahead", |own| position(own, PRIMARY).transferred_kib = 44, Runs(PRIMARY)),
         (
-            "never compared",
-            Protected,
-            |fixture| fixture.mirror().verification = None,
-            Some(PRIMARY),
+            "wrapped counter",
+            |own| position(own, PRIMARY).transferred_kib = (1 << 31) - 4,
+            Runs(STANDBY),
+        ),
+        ("primary continued", |own| continue_alone(own, PRIMARY), Runs(PRIMARY)),
+        ("standby continued", |own| continue_alone(own, STANDBY), Runs(STANDBY)),
+        ("primary's disk failed", |own| own.primary.detached = true, Runs(STANDBY)),
+        ("standby's disk failed", |own| own.standby.detached = true, Runs(PRIMARY)),
+        ("both failed", |own| (own.primary.detached, own.standby.detached) = (true, true), Asks),
+        ("absent standby", |own| own.stop_node(STANDBY), Waits),
+        ("report from before the separation", |own| own.standby.epoch = 4, Waits),
+        ("missing copy", |own| own.standby.missing = true, Asks),
+        ("primary lacks the mark", |own| position(own, PRIMARY).epoch = 4, Asks),
+        ("reverted primary", |own| own.primary.reverted = true, Asks),
+        ("reverted standby", |own| own.standby.reverted = true, Asks),
+        ("never compared", |own| own.mirror().verification = None, Runs(PRIMARY)),
+        (
+            "never compared, and the primary's disk failed",
+            |own| (own.mirror().verification, own.primary.detached) = (None, true),
+            Asks,
         ),
         (
-            "restored primary after a cluster restore",
-            Syncing,
-            |fixture| {
-                position(fixture, PRIMARY).saved_at_seconds = 40;
-                (position(fixture, PRIMARY).epoch, position(fixture, STANDBY).epoch) = (3, 3);
-                standby(fixture).attachment_id.clear();
+            "damaged standby that is ahead",
+            |own| {
+                own.differ(None);
+                position(own, STANDBY).transferred_kib = 44;
             },
-            Some(STANDBY),
-        ),
-        (
-            "restored primary and damaged standby",
-            Protected,
-            |fixture| {
-                position(fixture, PRIMARY).saved_at_seconds = 40;
-                fixture.differ(None);
-            },
-            None,
-        ),
-        (
-            "equal",
-            Protected,
-            |fixture| position(fixture, PRIMARY).transferred_kib = 44,
-            Some(PRIMARY),
-        ),
-        ("earlier epoch", Protected, |fixture| position(fixture, STANDBY).epoch = 4, Some(PRIMARY)),
-        ("primary continued", Protected, |fixture| continue_alone(fixture, PRIMARY), Some(PRIMARY)),
-        ("reverted standby", Protected, |fixture| fixture.standby.reverted = true, Some(PRIMARY)),
-        ("damaged standby", Protected, |fixture| fixture.differ(Some(PRIMARY)), Some(PRIMARY)),
-        ("absent standby", Protected, |fixture| fixture.stop_node(STANDBY), None),
-        (
-            "standby continued",
-            Protected,
-            |fixture| {
-                continue_alone(fixture, STANDBY);
-                position(fixture, PRIMARY).transferred_kib = 48;
-            },
-            Some(STANDBY),
+            Asks,
         ),
         (
             "standby continued before its flush",
-            Syncing,
-            |fixture| {
-                continue_alone(fixture, STANDBY);
-                position(fixture, STANDBY).epoch = 3;
+            |own| {
+                standby(own).unproven = true;
+                continue_alone(own, STANDBY);
+                position(own, STANDBY).epoch = 3;
             },
-            None,
+            Asks,
         ),
         (
             "source missed the end of the resync",
-            Syncing,
-            |fixture| position(fixture, PRIMARY).base_generation = 6,
-            Some(PRIMARY),
+            |own| {
+                standby(own).unproven = true;
+                position(own, PRIMARY).base_generation = 6;
+                position(own, STANDBY).transferred_kib = 44;
+            },
+            Runs(PRIMARY),
         ),
         (
-            "reverted source",
-            Syncing,
-            |fixture| (fixture.primary.reverted, position(fixture, STANDBY).epoch) = (true, 3),
-            None,
+            "disk failed during the resync",
+            |own| {
+                standby(own).unproven = true;
+                own.standby.set_disk(MirrorDisk::Inconsistent);
+                own.primary.detached = true;
+            },
+            Asks,
         ),
     ];
 
-    for (name, state, edit, expected) in cases {
+    for (name, edit, expected) in cases {
         let mut fixture = MirrorFixture::new(blackout);
-        fixture.mirror().set_state(state);
-        position(&mut fixture, STANDBY).transferred_kib = 44;
         edit(&mut fixture);
 
-        let (mut cluster, mut mirrors) = (fixture.cluster(), Mirrors::default());
-        let mut chosen_after = |seconds| {
-            let uptime = Duration::from_secs(seconds);
-            cluster.commit(|store, context, changes| mirrors.run(store, uptime, context, changes));
-            let volume = cluster.store.volume_by_name("data").unwrap();
-            let is_chosen = volume.mirror.as_ref().unwrap().state() == Standalone;
-            volume.node.filter(|_| is_chosen).map(|id| id.bits())
+        let volume = next_volume(fixture.cluster());
+        let outcome = match volume.mirror.as_ref().unwrap().state() {
+            Standalone => Runs(volume.node.unwrap().bits()),
+            _ if crate::mirror::awaits_adoption(&fixture.cluster().store, &fixture.volume) => Asks,
+            _ => Waits,
         };
-        assert_ne!(chosen_after(0), Some(PRIMARY), "{name}: the standby's report may be outdated");
-        assert_eq!(chosen_after(7), expected, "{name}");
+        assert_eq!(outcome, expected, "{name}");
+    }
+}
+
+#[test]
+fn excluded_standby_with_more_traffic_is_kept() {
+    for (standby_kib, is_kept) in [(36, false), (40, false), (44, true)] {
+        let mut fixture = MirrorFixture::new(|fixture| fixture.disconnect(Standalone));
+        standby(&mut fixture).primary_kib = Some(40);
+        fixture.standby.transferred_kib = standby_kib;
+
+        let volume = next_volume(fixture.cluster());
+        assert_eq!(crate::mirror::awaits_choice(&volume), is_kept, "{standby_kib} KiB");
+        assert_eq!(volume.mirror.unwrap().state() == Syncing, !is_kept, "{standby_kib} KiB");
     }
 }
 
@@ -259,8 +257,6 @@ fn verification_follows_its_schedule_unless_it_is_requested() {
         (Different, Some(0), true, true),
     ] {
         let (mut cluster, mut fixture) = (Cluster::default(), MirrorFixture::new(|_| {}));
-        // With a trusted copy, a difference would be repaired instead.
-        fixture.mirror().trusted_node_id.clear();
         let verification = fixture.verification();
         verification.set_result(result);
         verification.requested = requested;

@@ -106,7 +106,7 @@ impl World {
 fn device_report(store: &Store, volume: &Volume, node: NodeId) -> Option<(String, MirrorReport)> {
     let mirror = volume.mirror.as_ref()?;
     if mirror::incapability(store.node(node)?).is_some() {
-        return Some((mirror.id.clone(), offline_report(mirror.epoch)));
+        return Some((mirror.id.clone(), offline_report(mirror)));
     }
 
     let is_up = |id: Option<NodeId>| {
@@ -146,11 +146,12 @@ fn is_standby_new(mirror: &VolumeMirror) -> bool {
 }
 
 /// Returns the report of a node that has a complete copy, but no DRBD.
-fn offline_report(epoch: u64) -> MirrorReport {
+fn offline_report(mirror: &VolumeMirror) -> MirrorReport {
+    let epoch = mirror.standby.as_ref().map_or(0, |standby| standby.synced_epoch);
     MirrorReport {
-        epoch,
+        epoch: mirror.epoch,
         disk: MirrorDisk::Consistent.into(),
-        position: Some(MirrorPosition::default()),
+        position: Some(MirrorPosition { epoch, ..MirrorPosition::default() }),
         error: "the kernel has no drbd module".to_owned(),
         ..MirrorReport::default()
     }

@@ -123,11 +123,10 @@ fn standby_takes_over_from_a_primary_without_drbd() {
 #[test]
 fn standby_replaces_a_primary_that_has_gone_back_even_without_drbd() {
     let mut world = World::mirrored(3);
+    world.edit_mirrors(|mirror| mirror.set_state(MirrorState::FailingOver));
     world.remove_drbd(&[SOURCE, TARGET]);
     world.edit_reports(TARGET, |report| {
-        let position = report.position.get_or_insert_default();
-        position.epoch += 1;
-        position.saved_at_seconds += 3600;
+        report.position.get_or_insert_default().transferred_kib += 4;
     });
     world.settle();
 

@@ -47,6 +47,11 @@ fn protect(leader: &mut Leader, standby: u128) {
             port: 700,
             ..MirrorStandby::default()
         }),
+        checks_copies: true,
+        verification: Some(shoal_proto::v1::MirrorVerification {
+            compared_at: Some(leader.cluster.with(|_, context| context.stamp())),
+            ..Default::default()
+        }),
         ..VolumeMirror::default()
     });
     let primary = volume.node.unwrap().bits();
