@@ -1,5 +1,6 @@
 //! Mirrored volumes.
 
 mod drbd;
+mod exhaustive;
 mod simulation;
 mod single_node;

@@ -9,6 +9,7 @@ mod agent;
 pub mod availability;
 pub mod disks;
 mod drbd;
+pub mod exhaustive;
 pub mod hazards;
 mod ledger;
 mod managers;
@@ -17,6 +18,7 @@ pub mod random;
 pub mod recovery;
 pub mod returns;
 mod snapshot;
+mod timed;
 mod world;
 
 use std::time::Duration;
@@ -24,13 +26,13 @@ use std::time::Duration;
 use shoal_core::mirror;
 use shoal_core::store::{Store, Volume};
 use shoal_proto::NodeId;
-use shoal_proto::v1::{Inventory, MirrorVerificationResult, VolumeMirror, VolumeProtection};
+use shoal_proto::v1::{Inventory, VolumeMirror, VolumeProtection};
 
 use super::{Rng, Time};
 use agent::Agent;
-use drbd::Resource;
+use drbd::Roles;
 use managers::Leader;
-pub use world::Check;
+use timed::TimedResource;
 use world::{Fault, World};
 
 const HOSTS: usize = 4;
@@ -46,7 +48,7 @@ struct Simulation {
     leader: Leader,
     has_leader: bool,
     agents: [Agent; HOSTS],
-    resources: Vec<Resource>,
+    resources: Vec<TimedResource>,
     /// Every inventory that a host has sent.
     old_reports: Vec<(usize, Inventory)>,
     /// When a volume's record last changed.
@@ -66,22 +68,18 @@ fn flags(flags: &[(bool, &str)]) -> String {
     flags.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| *name).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns whether the record calls for no further step. A pair with an old node never switches.
-fn is_settled(store: &Store, volume: &Volume) -> bool {
-    match volume.mirror.as_ref().is_some_and(|mirror| mirror.checks_copies) {
-        true => mirror::can_switch(store, volume),
-        false => mirror::is_replicating(store, volume),
-    }
+fn roles(volume: &Volume) -> Option<Roles<'_>> {
+    let (mirror, primary) = (volume.mirror.as_ref()?, host_of(volume.node?));
+    Some(Roles { mirror, primary, standby: volume.standby().map(host_of) })
 }
 
 fn has_known_difference(volume: &Volume) -> bool {
-    let mut verification = volume.mirror.iter().flat_map(|mirror| &mirror.verification);
-    verification.any(|last| last.result() == MirrorVerificationResult::Different)
+    volume.mirror.as_ref().is_some_and(drbd::differs)
 }
 
 impl Simulation {
     /// Returns a cluster whose stack has just been deployed. With an odd seed, it has two volumes.
-    fn deployed(seed: u64, defeated: Option<Check>) -> Self {
+    fn deployed(seed: u64) -> Self {
         let (names, store) = (&["data", "wal"][..=(seed % 2) as usize], Store::default());
         let mut sim = Self {
             world: World::new(seed),
@@ -89,11 +87,10 @@ impl Simulation {
             store,
             has_leader: true,
             agents: std::array::from_fn(Agent::new),
-            resources: names.iter().copied().map(Resource::new).collect(),
+            resources: names.iter().copied().map(TimedResource::new).collect(),
             old_reports: Vec::new(),
             last_transition: Time::ZERO,
         };
-        sim.world.defeated = defeated;
         sim.create_cluster();
         sim.run_for(4 * TICK);
         sim.deploy(names);
@@ -101,7 +98,7 @@ impl Simulation {
     }
 
     fn protected(seed: u64) -> Self {
-        let mut sim = Self::deployed(seed, None);
+        let mut sim = Self::deployed(seed);
         sim.heal();
         sim
     }
@@ -124,15 +121,16 @@ impl Simulation {
 
     /// Checks the guarantee of a protected volume. It covers the recorded attachment: no status can
     /// show the loss of the standby's disk or power before a report has arrived.
-    fn check_standby(&self, resource: &Resource) {
+    fn check_standby(&self, resource: &TimedResource) {
         let Some(volume) = self.store.volume_by_name(resource.name) else { return };
         let Some(host) = volume.standby().map(host_of) else { return };
-        if resource.is_durable(host) {
+        if resource.drbd.is_durable(host) {
             return;
         }
 
         let mut standby = volume.mirror.iter().flat_map(|mirror| &mirror.standby);
-        let is_recorded = standby.any(|standby| resource.is_attached(host, &standby.attachment_id));
+        let is_recorded =
+            standby.any(|standby| resource.drbd.is_attached(host, &standby.attachment_id));
         self.world.require(
             !is_recorded || !mirror::is_protected(&self.store, volume),
             format_args!("the protected standby host-{host} lacks acknowledged writes"),
@@ -140,13 +138,6 @@ impl Simulation {
     }
 
     fn check_records(&self) {
-        let is_open = |volume: &Volume| {
-            volume.is_unwritten() || volume.mirror.iter().any(|mirror| mirror.restored)
-        };
-        let is_together = self.store.volumes().any(|volume| is_open(volume))
-            || self.store.volumes().all(|volume| volume.node == self.volume().node);
-        self.world.require(is_together, "the volumes have different primaries");
-
         for resource in self.resources.iter().filter(|resource| !resource.has_differed) {
             let volume = self.store.volume_by_name(resource.name);
             let is_alarmed = volume.is_some_and(|volume| has_known_difference(volume));
@@ -195,16 +186,17 @@ impl Simulation {
         self.pause().is_zero()
             && self.resources.iter().all(|resource| {
                 self.store.volume_by_name(resource.name).is_some_and(|volume| {
-                    is_settled(&self.store, volume)
+                    mirror::can_switch(&self.store, volume)
                         && volume.running_operation().is_none()
-                        && resource.is_replicated(self.primary(), volume.mirror_bytes, &self.world)
+                        && resource.reaches_peer(self.primary(), &self.world)
+                        && resource.drbd.is_replicated(self.primary(), volume.mirror_bytes)
                 })
             })
     }
 
     /// Returns the longest time since a volume has responded to the service.
     fn pause(&self) -> Duration {
-        let oldest = self.resources.iter().map(|resource| resource.ledger.last_response).min();
+        let oldest = self.resources.iter().map(|resource| resource.last_response).min();
         self.world.now.saturating_sub(oldest.unwrap_or_default())
     }
 

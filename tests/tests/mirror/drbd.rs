@@ -49,6 +49,12 @@ fn partly_protected_group_survives_a_failed_disk() {
 
 #[test]
 #[ignore = "make acceptance"]
+fn copy_that_only_looks_current_is_not_chosen() {
+    run("choices");
+}
+
+#[test]
+#[ignore = "make acceptance"]
 fn volumes_grow_and_outlive_drbd_and_the_quorum() {
     run("recovery");
 }

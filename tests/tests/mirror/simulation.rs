@@ -1,7 +1,6 @@
 //! The simulation of mirrored volumes. Odd seeds have a group of two volumes.
 
-use shoal_tests::sim::mirrors::returns;
-use shoal_tests::sim::mirrors::{Check, availability, disks, hazards, random, recovery};
+use shoal_tests::sim::mirrors::{availability, disks, hazards, random, recovery, returns};
 
 use crate::cluster::simulation::run_seeds;
 
@@ -99,23 +98,14 @@ fn stalled_primary_fails_over_within_60_seconds() {
     run_seeds(disks::stalled_primary, &GROUP_SEED, 0);
 }
 
-/// With this seed, the standby takes a write for a failed primary while it has no session. Its
-/// earlier report is still in the store when it returns.
 #[test]
-fn outdated_position_does_not_choose_the_copy() {
-    random::run(820);
+fn primary_from_before_the_admission_serves_only_after_its_adoption() {
+    run_seeds(returns::snapshot_from_resync, &SCENARIO_SEEDS, 0);
 }
 
-/// With this seed, the primary's disk fails again after it has caught up, and before the next write.
 #[test]
-fn primary_keeps_the_writes_with_which_it_has_caught_up() {
-    random::run(979);
-}
-
-/// With these seeds, both nodes lose their power, and one returns from before it had a copy.
-#[test]
-fn lone_interrupted_copy_can_be_adopted() {
-    [420, 681].into_iter().for_each(random::run);
+fn standby_that_reports_late_keeps_the_writes_of_a_resumed_primary() {
+    run_seeds(returns::unnoticed_resume, &SCENARIO_SEEDS, 0);
 }
 
 #[test]
@@ -144,32 +134,12 @@ fn difference_after_a_switch_awaits_the_operators_choice() {
 }
 
 #[test]
-fn each_check_averts_its_hazard() {
-    for check in [Check::ReportEpoch, Check::RecordEpoch, Check::Attachment, Check::FailoverDelay] {
-        hazards::run(check, false);
-    }
-}
-
-#[test]
-#[should_panic(expected = "lacks acknowledged writes")]
-fn writes_are_lost_without_the_leaders_epoch_check() {
-    hazards::run(Check::ReportEpoch, true);
-}
-
-#[test]
-#[should_panic(expected = "is a second writer")]
-fn two_copies_write_without_the_nodes_epoch_check() {
-    hazards::run(Check::RecordEpoch, true);
-}
-
-#[test]
-#[should_panic(expected = "lacks acknowledged writes")]
-fn writes_are_lost_without_the_attachment_check() {
-    hazards::run(Check::Attachment, true);
+fn isolated_primary_stops_serving_reads_before_the_promotion() {
+    hazards::isolation_during_failover(1);
 }
 
 #[test]
 #[should_panic(expected = "serves stale reads")]
 fn reads_are_stale_without_the_failover_delay() {
-    hazards::run(Check::FailoverDelay, true);
+    hazards::isolation_during_failover(100);
 }

@@ -9,13 +9,15 @@ use shoal_core::store::Task;
 use shoal_mirror::{Assignment, Driver, reconcile};
 use shoal_proto::TaskId;
 use shoal_proto::v1::{
-    ClusterVolume, Inventory, MirrorCapability, MirrorPosition, MirrorReport, MirrorState,
-    NodeCondition, TaskState, UnschedulableReason, VolumeCopy, VolumeMirror, VolumeState,
+    ClusterVolume, Inventory, MirrorCapability, MirrorDisk, MirrorPosition, MirrorReport,
+    MirrorState, NodeCondition, TaskState, UnschedulableReason, VolumeCopy, VolumeMirror,
+    VolumeState,
 };
 use shoal_proto::volume::mirror::STALL_TIMEOUT;
 
-use super::drbd::{Resource, overlay_address};
-use super::world::{Check, Fault, World};
+use super::drbd::overlay_address;
+use super::timed::TimedResource;
+use super::world::{Fault, World};
 use super::{HOSTS, Time, node_id};
 
 /// How often a device is reconciled although neither it nor its record has changed.
@@ -44,6 +46,14 @@ pub(super) struct Status {
 pub(super) struct SavedFiles {
     records: Vec<ClusterVolume>,
     copies: BTreeMap<String, VolumeCopy>,
+}
+
+impl SavedFiles {
+    /// Returns the epoch of the record of the volume `name`, or 0 if there is none.
+    pub(super) fn epoch(&self, name: &str) -> u64 {
+        let record = self.records.iter().find(|record| record.name == name);
+        record.and_then(|record| record.mirror.as_ref()).map_or(0, |mirror| mirror.epoch)
+    }
 }
 
 impl fmt::Display for SavedFiles {
@@ -105,7 +115,7 @@ impl Agent {
         self.status.inventory.volumes = files.copies;
     }
 
-    pub(super) fn step(&mut self, resources: &mut [Resource], world: &mut World) {
+    pub(super) fn step(&mut self, resources: &mut [TimedResource], world: &mut World) {
         if world.has(self.host, Fault::PowerCut) || world.has(self.host, Fault::AgentCrash) {
             self.status.inventory.mirrors.clear();
             (self.status.inventory.unschedulable_reason, self.shutdown_deadline) = (None, None);
@@ -160,21 +170,23 @@ impl Agent {
         (self.shutdown_deadline, self.has_news) = (Some(world.now + SHUTDOWN_TIMEOUT), true);
     }
 
-    fn finish_shutdown(&self, resources: &mut [Resource], world: &mut World) {
+    fn finish_shutdown(&self, resources: &mut [TimedResource], world: &mut World) {
         let Some(deadline) = self.shutdown_deadline else { return };
         let mut mirrors = self.assignments.records.iter().flat_map(|record| &record.mirror);
         if world.now >= deadline || mirrors.all(|mirror| mirror.state() == MirrorState::Standalone)
         {
             for resource in resources {
                 // The host goes down even if this fails.
-                let _ = resource.driver(self.host, world).tear_down();
+                if resource.drbd.disk(self.host) != MirrorDisk::Diskless {
+                    let _ = resource.driver(self.host, world).tear_down();
+                }
             }
             let duration = world.random_duration();
             world.inject(self.host, Fault::PowerCut, duration);
         }
     }
 
-    fn supervise(&mut self, resource: &mut Resource, world: &mut World) {
+    fn supervise(&mut self, resource: &mut TimedResource, world: &mut World) {
         let inventory = &mut self.status.inventory;
         let record = self.assignments.records.iter().find(|record| record.name == resource.name);
         let assignment = record.and_then(|record| Assignment::new(record, &self.id));
@@ -185,9 +197,6 @@ impl Agent {
             return;
         };
         resource.select(self.host, &assignment.mirror.id);
-        if world.defeated == Some(Check::RecordEpoch) {
-            resource.forget_epochs_after(self.host, assignment.mirror.epoch);
-        }
 
         let peer =
             (0..HOSTS).find(|host| assignment.peer_id() == Some(&node_id(*host).to_string()));
@@ -199,7 +208,7 @@ impl Agent {
         }
 
         let mirror = assignment.mirror;
-        if resource.is_connected(self.host) {
+        if resource.drbd.is_connected(self.host) {
             self.reconcile_at = self.reconcile_at.min(world.now + CONNECTED_INTERVAL);
         } else if !report.error.is_empty() || record.mirror_bytes > mirror.size_bytes {
             self.reconcile_at = self.reconcile_at.min(world.now + RETRY_INTERVAL);
@@ -222,12 +231,12 @@ impl Agent {
         }
     }
 
-    fn run_tasks(&mut self, resources: &mut [Resource], world: &mut World) {
+    fn run_tasks(&mut self, resources: &mut [TimedResource], world: &mut World) {
         let (host, tasks) = (self.host, &self.assignments.tasks);
-        let stop = |resources: &mut [Resource]| {
+        let stop = |resources: &mut [TimedResource]| {
             resources
                 .iter_mut()
-                .map(|resource| resource.stop_container(host))
+                .map(|resource| resource.drbd.stop_container(host))
                 .filter(|done| !done)
                 .count()
                 == 0
@@ -242,7 +251,8 @@ impl Agent {
             let next = match state {
                 _ if state.is_terminal() => continue,
                 TaskState::Running => {
-                    let is_alive = resources.iter().all(|resource| resource.has_container(host));
+                    let is_alive =
+                        resources.iter().all(|resource| resource.drbd.has_container(host));
                     if is_wanted && is_alive || !stop(resources) {
                         continue;
                     }
@@ -260,7 +270,7 @@ impl Agent {
     }
 
     /// Tries to start a task, and returns its next state.
-    fn start(&self, task: &Task, resources: &mut [Resource], world: &World) -> TaskState {
+    fn start(&self, task: &Task, resources: &mut [TimedResource], world: &World) -> TaskState {
         let records = &self.assignments.records;
         let mut claims = task.volume_claims.iter();
         if !claims.all(|claim| records.iter().any(|record| record.copy_id == claim.copy_id)) {
@@ -274,13 +284,13 @@ impl Agent {
             return TaskState::Starting;
         }
         for resource in resources {
-            resource.start_container(self.host, world);
+            resource.start_container(self.host);
         }
         TaskState::Running
     }
 }
 
-fn describe(report: &MirrorReport) -> String {
+pub(super) fn describe(report: &MirrorReport) -> String {
     let flags = super::flags(&[
         (report.primary, "primary"),
         (report.mounted, "mounted"),
@@ -288,11 +298,12 @@ fn describe(report: &MirrorReport) -> String {
         (report.requests_exclusion, "requests_exclusion"),
         (report.refused, "refused"),
         (report.reverted, "reverted"),
+        (report.detached, "detached"),
         (report.seal != 0 && report.seal + 1 == report.epoch, "sealed"),
     ]);
     let (connection, disk, peer_disk) = (report.connection(), report.disk(), report.peer_disk());
     let position = report.position.map(|position| {
-        let MirrorPosition { generation, base_generation, epoch, transferred_kib, .. } = position;
+        let MirrorPosition { generation, base_generation, epoch, transferred_kib } = position;
         format!("at {epoch}+{transferred_kib} of {generation:x}/{base_generation:x}")
     });
     let position = position.unwrap_or_default();

@@ -82,7 +82,7 @@ pub fn replaced_disks(seed: u64) {
     for host in [standby, primary] {
         let duration = sim.world.random_duration();
         sim.world.inject(host, Fault::PowerCut, duration);
-        sim.resources.iter_mut().for_each(|resource| resource.erase(host));
+        sim.resources.iter_mut().for_each(|resource| resource.drbd.erase(host));
         sim.keep_writing(2 * MAX_FAILOVER, MAX_FAILOVER);
         sim.heal();
     }
@@ -122,7 +122,7 @@ impl Simulation {
     /// Injects one fault into a protected cluster, and checks its effect on the service.
     pub(super) fn survive(&mut self, fault: Fault, is_primary: bool, duration: Duration) {
         use Fault::{DiskFailure, Partition, Pause, PowerCut, ReplicationCut, Stall};
-        let ((primary, standby), starts) = (self.roles(), self.resources[0].ledger.starts);
+        let ((primary, standby), starts) = (self.roles(), self.resources[0].starts);
         let host = if is_primary { primary } else { standby };
         let max_pause = match fault {
             Stall if is_primary => MAX_STALL,
@@ -141,7 +141,7 @@ impl Simulation {
             sim.check_pause(max_pause);
             sim.is_healthy()
         });
-        let has_restarted = self.resources[0].ledger.starts != starts;
+        let has_restarted = self.resources[0].starts != starts;
         let may_restart = is_primary && max_pause >= MAX_FAILOVER;
         self.world.require(may_restart || !has_restarted, "the service restarted");
     }

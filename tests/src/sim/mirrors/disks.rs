@@ -8,6 +8,7 @@ use shoal_proto::v1::{MirrorState, MirrorVerificationResult, VolumeProtection};
 
 use super::Simulation;
 use super::availability::{MAX_FAILOVER, MAX_PAUSE, MAX_STALL};
+use super::ledger::COLD_BLOCK;
 use super::world::Fault;
 
 /// Long enough for several retries of a failed resync.
@@ -24,7 +25,7 @@ pub fn stalled_primary(seed: u64) {
 }
 
 /// Fails the primary's disk while only the second volume of a group has its standby, so that neither
-/// node has every write. The group heals by itself, and the copy that has caught up is verified.
+/// node has every write. Each volume continues on its newer copy, and the group gathers by itself.
 pub fn failed_disk_of_partly_protected_group(seed: u64) {
     // Only an odd seed has a second volume.
     let mut sim = Simulation::protected(seed | 1);
@@ -34,31 +35,29 @@ pub fn failed_disk_of_partly_protected_group(seed: u64) {
 
     sim.fail(primary, Fault::DiskFailure);
     sim.run_for(MAX_PAUSE);
-    sim.heal();
-
-    sim.run_until("the verification", |sim| {
-        let volume = sim.store.volume_by_name(sim.resources[1].name);
-        let verification = volume.and_then(|volume| volume.mirror.as_ref()?.verification.as_ref());
-        verification.is_some_and(|last| last.result() == MirrorVerificationResult::Equal)
-    });
+    sim.world.repair_all();
+    sim.run_until("the split", |sim| sim.store.volumes().any(|own| own.node != sim.volume().node));
     sim.heal();
 }
 
-/// Lets a resync read a bad sector of the primary. That kills the service once, and no further
-/// resync begins until the operator asks for it.
+/// Lets a resync read a bad sector of the primary. That looks like a failed write, which only the
+/// incomplete standby has, so the service waits for the operator. No further resync begins until the
+/// operator asks for it.
 pub fn bad_sector(seed: u64) {
     let mut sim = Simulation::protected(seed);
-    let ((primary, standby), starts) = (sim.roles(), sim.resources[0].ledger.starts);
-    sim.resources[0].set_bad_sector(primary, true);
+    let (primary, standby) = sim.roles();
+    sim.resources[0].drbd.set_bad_sector(primary, true);
     sim.world.inject(standby, Fault::PowerCut, MAX_PAUSE);
-    sim.keep_writing(RETRY_DURATION, MAX_FAILOVER);
+    sim.run_until("the question", |sim| mirror::awaits_adoption(&sim.store, sim.volume()));
+    sim.expect_protection(VolumeProtection::Waiting);
 
-    let restarts = sim.resources[0].ledger.starts - starts;
-    sim.world.require(restarts == 1, format_args!("the service restarted {restarts} times"));
+    sim.adopt(primary);
+    sim.run_until("the service", |sim| sim.pause().is_zero());
+    sim.keep_writing(RETRY_DURATION, MAX_PAUSE);
     sim.world.require(sim.mirror().primary_unreadable, "the record does not blame the primary");
     sim.expect_protection(VolumeProtection::Degraded);
 
-    sim.resources[0].set_bad_sector(primary, false);
+    sim.resources[0].drbd.set_bad_sector(primary, false);
     sim.verify();
     sim.heal();
 }
@@ -67,7 +66,7 @@ pub fn bad_sector(seed: u64) {
 pub fn unreadable_standby(seed: u64) {
     let mut sim = Simulation::protected(seed);
     let (primary, standby) = sim.roles();
-    sim.resources[0].set_bad_sector(standby, true);
+    sim.resources[0].drbd.set_bad_sector(standby, true);
     sim.survive(Fault::PowerCut, false, MAX_PAUSE);
     sim.world.require(sim.roles() == (primary, standby), "the roles have changed");
 }
@@ -94,9 +93,10 @@ fn expect_choice(protected: impl Fn() -> Simulation) {
         let mut sim = protected();
         let (primary, standby) = sim.roles();
         let (chosen, other) = if chooses_primary { (primary, standby) } else { (standby, primary) };
-        sim.resources[0].damage(other);
-        let contents =
-            |sim: &Simulation| [chosen, other].map(|host| sim.resources[0].cold_block(host));
+        sim.resources[0].drbd.damage(other);
+        let contents = |sim: &Simulation| {
+            [chosen, other].map(|host| sim.resources[0].drbd.block(host, COLD_BLOCK))
+        };
         let before = contents(&sim);
         sim.verify();
         sim.run_until("the difference", |sim| mirror::awaits_choice(sim.volume()));
@@ -115,9 +115,9 @@ fn expect_choice(protected: impl Fn() -> Simulation) {
 }
 
 impl Simulation {
-    fn expect_repair(&mut self, intact: u64) {
+    fn expect_repair(&mut self, intact: u16) {
         self.heal();
-        let is_intact = self.resources[0].cold_block(self.primary()) == intact;
+        let is_intact = self.resources[0].drbd.block(self.primary(), COLD_BLOCK) == intact;
         self.world.require(is_intact, "the damaged copy has overwritten the other");
 
         let result = self.mirror().verification.as_ref().map(|last| last.result());

@@ -1,89 +1,83 @@
 //! A model of DRBD 8.4 with protocol C, `resource-and-stonith` fencing without a fence-peer handler,
-//! and `on-io-error detach`. It includes the behavior that endangers data:
+//! and `on-io-error detach`. It has no clock and no randomness: the [simulation](super::timed)
+//! schedules its steps, and the [check](super::exhaustive) tries them in every order. It includes
+//! the behavior that endangers data:
 //!
 //! - A disconnected secondary stays `UpToDate`.
 //! - A primary is not suspended when either disk fails, or when it loses an inconsistent peer.
+//! - A write succeeds if either disk has taken it, even an inconsistent one.
 //! - A suspended primary resumes by itself when it reconnects.
 //! - Each side notices a lost connection, and the end of a resync, at a different time.
+//! - The survivor of a disk failure begins its new generation late, or never.
 //! - A handshake with a diskless peer makes a consistent disk `UpToDate` without a comparison.
 //! - A resync clears its bitmap durably, but does not flush the blocks that it has written.
 //! - A read error detaches even the last good disk.
 
 mod accidents;
+mod calls;
 mod connection;
 mod driver;
 mod generations;
 mod storage;
-mod verification;
 
 use shoal_mirror::SavedState;
 use shoal_proto::v1::{MirrorConnection, MirrorDisk};
-use shoal_proto::volume::mirror::{BLOCK_BYTES, FAILOVER_DELAY, FREEZE_DELAY};
 
 use super::ledger::{Blocks, Ledger, Write};
-use super::world::{Fault, World};
-use super::{HOSTS, Time};
-pub(super) use accidents::Image;
-pub(super) use driver::overlay_address;
+pub(super) use accidents::{Image, Roles, differs};
+pub(super) use calls::{Call, Observation, Outcome, Reply};
+pub(super) use connection::Event;
+pub(super) use driver::{Backend, ModelDriver, overlay_address};
 use storage::Storage;
-use verification::{Recheck, Scan};
 
-const BLOCK_KIB: u64 = BLOCK_BYTES / 1024;
-
-/// One replicated device on all hosts.
-#[derive(Default)]
-pub(super) struct Resource {
-    pub(super) name: &'static str,
+/// One replicated device on `N` hosts.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Resource<const N: usize> {
     pub(super) ledger: Ledger,
-    /// Number of times that a resync has covered the cold block.
-    pub(super) comparisons: u64,
-    /// Whether a verification has ever read different blocks that were not being written.
-    pub(super) has_differed: bool,
-    replicas: [Replica; HOSTS],
+    replicas: [Replica; N],
+    /// Number of attachments on each host.
+    attachments: [u32; N],
+    /// Number of generations that each host has begun.
+    generations: [u32; N],
 }
 
-#[derive(Default, Clone)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, Hash)]
 struct Replica {
-    mirror_id: String,
     saved: SavedState,
     storage: Storage,
     device: Device,
+    /// The host to which the device last began to connect.
+    peer: usize,
+    /// Whether a power cut has erased the only sign of a disk failure. No node knows this.
+    has_lost_note: bool,
 }
 
 /// The kernel's state. The default stands for a device that does not exist.
-#[derive(Default, Clone)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, Hash)]
 struct Device {
-    attachment: u64,
+    attachment: u32,
     is_primary: bool,
     disk: MirrorDisk,
     peer_disk: MirrorDisk,
     connection: MirrorConnection,
-    peer: usize,
-    /// The port and the secret, on which both sides must agree.
-    credentials: (u16, String),
-    has_checksums: bool,
-    /// DRBD's `ns` and `nr`. Only `drbdsetup connect` resets them, and no automatic reconnection.
-    transferred_kib: u64,
-    /// Identifies the TCP connection.
-    socket: u64,
-    /// When the connection times out unless the peer responds.
-    timeout_at: Time,
+    port: u16,
+    /// A digest of the shared secret. `None` is a random secret.
+    secret: Option<u64>,
+    is_resync_paused: bool,
+    /// Whether the other end of the connection is gone.
+    is_broken: bool,
+    /// Whether the attached disk has been connected.
+    was_paired: bool,
+    /// DRBD's `ns` and `nr`, in blocks. Only `drbdsetup connect` resets them.
+    traffic: u16,
     is_sync_source: bool,
-    suspended_at: Option<Time>,
+    is_suspended: bool,
     /// The generation that a diskless primary has last seen.
-    exposed_generation: u64,
+    exposed_generation: u32,
     /// The write that awaits the peer's confirmation.
     pending: Option<Write>,
-    pending_since: Time,
     is_mounted: bool,
     has_container: bool,
-    /// Until when stale reads are excused, because no watchdog runs in a paused virtual machine.
-    excused_until: Time,
-    /// Whether the state has changed since the agent was last notified.
-    has_event: bool,
-    /// The agent's progress in a verification, which ends with the agent or the connection.
-    scan: Option<Scan>,
-    recheck: Option<Recheck>,
 }
 
 impl Device {
@@ -95,12 +89,22 @@ impl Device {
         matches!(self.connection, MirrorConnection::Connected)
     }
 
+    /// Returns whether both ends have the same connection.
+    fn is_linked(&self) -> bool {
+        self.is_connected() && !self.is_broken
+    }
+
     fn is_peer_outdated(&self) -> bool {
         matches!(self.peer_disk, MirrorDisk::Inconsistent | MirrorDisk::Outdated)
     }
 
     fn has_data(&self) -> bool {
         self.disk == MirrorDisk::UpToDate || self.peer_disk == MirrorDisk::UpToDate
+    }
+
+    /// Returns whether I/O waits, for the agent or for a peer that is gone.
+    fn is_blocked(&self) -> bool {
+        self.is_suspended || self.is_broken
     }
 }
 
@@ -115,103 +119,74 @@ impl Replica {
             storage.bitmap |= storage.activity_log;
         }
         storage.is_peer_outdated = device.is_peer_outdated();
-        device.exposed_generation = storage.generations.current;
-        (device.disk, device.is_sync_source, device.has_event) =
-            (MirrorDisk::Diskless, false, true);
-    }
 
-    fn remove_device(&mut self) {
-        self.detach();
-        self.device = Device::default();
+        device.exposed_generation = if device.is_primary { storage.generations.current } else { 0 };
+        device.disk = MirrorDisk::Diskless;
+        device.is_sync_source = false;
+        device.was_paired = false;
     }
 
     fn lose_power(&mut self) {
-        self.remove_device();
+        self.detach();
+        self.device = Device::default();
         self.storage.lose_cache();
     }
 }
 
-impl Resource {
-    pub(super) fn new(name: &'static str) -> Self {
-        Self { name, ..Self::default() }
-    }
-
-    /// Runs the kernel, the container and its watchdog on every host.
-    pub(super) fn step(&mut self, world: &mut World) {
-        for (host, replica) in self.replicas.iter_mut().enumerate() {
-            if world.has(host, Fault::AgentCrash) {
-                (replica.device.scan, replica.device.recheck) = (None, None);
-            }
-            if world.has(host, Fault::PowerCut) {
-                replica.lose_power();
-            } else if world.has(host, Fault::Pause) {
-                replica.device.excused_until = world.now + FAILOVER_DELAY;
-            } else if world.has(host, Fault::DiskFailure) {
-                replica.detach();
-                replica.storage.lose_cache();
-            }
-        }
-        for host in 0..HOSTS {
-            if self.replicas[host].device.attachment != 0 && world.is_running(host) {
-                self.step_connection(host, world);
-                self.step_container(host, world);
-            }
-        }
-        (0..HOSTS).for_each(|host| self.step_resync(host, world));
-    }
-
-    fn step_container(&mut self, host: usize, world: &mut World) {
-        let device = &mut self.replicas[host].device;
-        device.has_container &= device.has_data();
-        let is_frozen = device.suspended_at.is_some_and(|at| world.now >= at + FREEZE_DELAY);
-        if device.has_container && !is_frozen && world.now >= device.excused_until {
-            self.ledger.check_read(host, world);
-        }
-        if device.suspended_at.is_some() {
-            return;
-        }
-
-        if device.has_container && device.pending.is_none() {
-            if world.rng.chance(world.write_rate) {
-                self.issue_write(host, world);
-            } else if self.is_responsive(host, world) {
-                self.ledger.last_response = world.now;
-            }
-        }
-        if self.is_responsive(host, world) {
-            self.complete_write(host, world);
+impl<const N: usize> Resource<N> {
+    pub(super) fn new() -> Self {
+        Self {
+            ledger: Ledger::default(),
+            replicas: std::array::from_fn(|_| Replica::default()),
+            attachments: [0; N],
+            generations: [0; N],
         }
     }
 
-    fn issue_write(&mut self, host: usize, world: &mut World) {
-        let write = self.ledger.issue(world);
+    pub(super) fn lose_power(&mut self, host: usize) {
+        let replica = &mut self.replicas[host];
+        let has_failed = replica.device.disk == MirrorDisk::Diskless;
+        replica.has_lost_note |= has_failed && !replica.saved.detached;
+
+        self.break_link(host);
+        self.replicas[host].lose_power();
+        self.excuse_lost_evidence();
+    }
+
+    /// Fails all I/O of the disk, which later returns with the contents that it had flushed.
+    pub(super) fn fail_disk(&mut self, host: usize) {
+        let replica = &mut self.replicas[host];
+        replica.detach();
+        replica.storage.lose_cache();
+        replica.storage.has_failed = true;
+        self.excuse_lost_evidence();
+    }
+
+    pub(super) fn repair_disk(&mut self, host: usize) {
+        self.replicas[host].storage.has_failed = false;
+    }
+
+    /// Writes to the local disk's cache, and sends the write to the peer.
+    pub(super) fn issue_write(&mut self, host: usize, block: usize) {
+        let write = self.ledger.issue(block);
         let Replica { storage, device, .. } = &mut self.replicas[host];
-        (device.pending, device.pending_since) = (Some(write), world.now);
+        device.pending = Some(write);
         if device.has_disk() {
-            storage.write(write);
+            storage.blocks[write.block] = write.sequence;
             storage.activity_log = 1 << write.block;
         }
-        if device.is_connected() {
-            device.transferred_kib += BLOCK_KIB;
-        }
+        device.traffic += u16::from(device.is_connected());
     }
 
-    /// Returns whether no stalled disk and no silent peer holds up the device's I/O.
-    fn is_responsive(&self, host: usize, world: &World) -> bool {
-        match self.replicas[host].device.is_connected() {
-            true => self.can_transfer(host, world),
-            false => !world.has(host, Fault::Stall),
-        }
-    }
-
-    /// Completes and flushes the pending write, on the peer too if the device is connected.
-    fn complete_write(&mut self, host: usize, world: &World) {
-        let device = &mut self.replicas[host].device;
-        let Some(write) = device.pending.take() else { return };
-        let (peer, is_connected, is_local) =
-            (device.peer, device.is_connected(), device.has_disk());
+    /// Completes and flushes the pending write, on the peer too if the device is connected. Returns
+    /// whether the container has received an acknowledgement.
+    pub(super) fn complete_write(&mut self, host: usize) -> bool {
+        let Replica { device, peer, .. } = &mut self.replicas[host];
+        let is_blocked = device.is_blocked();
+        let Some(write) = device.pending.take_if(|_| !is_blocked) else { return false };
+        let (peer, is_connected, is_local) = (*peer, device.is_connected(), device.has_disk());
         if is_connected {
-            self.replicas[peer].device.transferred_kib += BLOCK_KIB;
+            self.replicas[peer].device.traffic += 1;
         }
         if is_local {
             self.replicas[host].storage.flush();
@@ -225,57 +200,63 @@ impl Resource {
         } else if is_local {
             self.replicas[host].storage.bitmap |= 1 << write.block;
         } else {
-            return;
+            return false;
         }
-        if self.has_container(host) {
-            self.ledger.acknowledge(host, write, world);
-            self.ledger.check_complete(host, &self.visible_blocks(host), world);
+
+        if !self.has_container(host) {
+            return false;
         }
+        self.ledger.acknowledge(write);
+        if self.has_data(host) {
+            self.ledger.check_serving(host, &self.visible_blocks(host));
+        }
+        true
+    }
+
+    /// Returns whether the device has a good disk on either node, as far as it knows.
+    pub(super) fn has_data(&self, host: usize) -> bool {
+        self.replicas[host].device.has_data()
     }
 
     /// Returns the blocks that the device reads, which a diskless device fetches from its peer.
     pub(super) fn visible_blocks(&self, host: usize) -> Blocks {
-        let device = &self.replicas[host].device;
+        let Replica { device, peer, .. } = &self.replicas[host];
         let is_remote = device.is_connected() && device.disk != MirrorDisk::UpToDate;
-        self.replicas[if is_remote { device.peer } else { host }].storage.blocks
+        self.replicas[if is_remote { *peer } else { host }].storage.blocks
     }
 
     /// Returns whether the filesystem is mounted and responds, as starting a container requires.
-    pub(super) fn is_usable(&self, host: usize, world: &World) -> bool {
-        let device = &self.replicas[host].device;
-        let is_blocked = !self.is_responsive(host, world);
-        device.is_mounted && device.has_data() && device.suspended_at.is_none() && !is_blocked
+    pub(super) fn is_usable(&self, host: usize) -> bool {
+        let Replica { device, peer, .. } = &self.replicas[host];
+        let can_read = device.has_disk() || self.replicas[*peer].device.has_disk();
+        device.is_mounted && device.has_data() && !device.is_blocked() && can_read
     }
 
-    pub(super) fn start_container(&mut self, host: usize, world: &World) {
+    pub(super) fn start_container(&mut self, host: usize) {
         self.replicas[host].device.has_container = true;
-        self.ledger.start(host, &self.visible_blocks(host), world);
+        self.ledger.check_serving(host, &self.visible_blocks(host));
     }
 
     /// Kills the container. Returns whether it has exited, which a pending write prevents.
     pub(super) fn stop_container(&mut self, host: usize) -> bool {
-        let device = &mut self.replicas[host].device;
-        device.has_container = false;
-        device.pending.is_none()
+        self.replicas[host].device.has_container = false;
+        !self.has_pending_write(host)
     }
 
     pub(super) fn has_container(&self, host: usize) -> bool {
         self.replicas[host].device.has_container
     }
 
-    pub(super) fn take_event(&mut self, host: usize) -> bool {
-        std::mem::take(&mut self.replicas[host].device.has_event)
+    pub(super) fn has_pending_write(&self, host: usize) -> bool {
+        self.replicas[host].device.pending.is_some()
     }
 
-    /// Starts from nothing if an unwritten volume has been given another device.
-    pub(super) fn select(&mut self, host: usize, mirror_id: &str) {
-        if self.replicas[host].mirror_id != mirror_id {
-            self.replicas[host] = Replica { mirror_id: mirror_id.to_owned(), ..Replica::default() };
-        }
+    pub(super) fn saved(&self, host: usize) -> &SavedState {
+        &self.replicas[host].saved
     }
 
-    pub(super) fn mirror_id(&self, host: usize) -> &str {
-        &self.replicas[host].mirror_id
+    pub(super) fn peer(&self, host: usize) -> usize {
+        self.replicas[host].peer
     }
 
     pub(super) fn disk(&self, host: usize) -> MirrorDisk {
@@ -284,6 +265,14 @@ impl Resource {
 
     pub(super) fn is_connected(&self, host: usize) -> bool {
         self.replicas[host].device.is_connected()
+    }
+
+    pub(super) fn is_linked(&self, host: usize) -> bool {
+        self.replicas[host].device.is_linked()
+    }
+
+    pub(super) fn is_suspended(&self, host: usize) -> bool {
+        self.replicas[host].device.is_suspended
     }
 
     /// Returns whether `host` has a working disk with the given attachment ID.
@@ -302,14 +291,31 @@ impl Resource {
         storage.blocks != storage.durable
     }
 
+    /// Returns whether `host` is connected, and both disks are up to date.
+    pub(super) fn is_in_sync(&self, host: usize) -> bool {
+        let disks = [host, self.peer(host)].map(|member| self.disk(member));
+        self.is_linked(host) && disks == [MirrorDisk::UpToDate; 2]
+    }
+
     /// Returns whether `host` is connected to an identical copy, and both have the given size.
-    pub(super) fn is_replicated(&self, host: usize, size_bytes: u64, world: &World) -> bool {
-        let own = &self.replicas[host];
-        self.reaches_peer(host, world)
-            && [own, &self.replicas[own.device.peer]].iter().all(|replica| {
-                replica.device.disk == MirrorDisk::UpToDate
-                    && replica.storage.blocks == own.storage.blocks
-                    && replica.storage.device_bytes >= size_bytes
-            })
+    pub(super) fn is_replicated(&self, host: usize, size_bytes: u64) -> bool {
+        let [own, other] = [host, self.peer(host)].map(|member| &self.replicas[member].storage);
+        self.is_in_sync(host)
+            && own.blocks == other.blocks
+            && own.device_bytes.min(other.device_bytes) >= size_bytes
+    }
+
+    /// Returns a generation UUID that no copy has had. Resyncs derive others by counting up.
+    fn new_generation(&mut self, host: usize) -> u32 {
+        self.generations[host] += 1;
+        (self.generations[host] * N as u32 + host as u32) << 8
+    }
+
+    /// Begins a generation that the peer lacks, unless the bitmap already tracks one.
+    fn diverge(&mut self, host: usize) {
+        if self.replicas[host].storage.generations.bitmap == 0 {
+            let uuid = self.new_generation(host);
+            self.replicas[host].storage.generations.rotate(uuid);
+        }
     }
 }

@@ -19,8 +19,8 @@ use shoal_proto::v1::{
 };
 
 use super::agent::{Assignments, Status};
-use super::world::{Check, Fault};
-use super::{HOSTS, Simulation, Time, flags, has_known_difference, host_of, node_id};
+use super::world::Fault;
+use super::{HOSTS, Simulation, Time, flags, has_known_difference, host_of, node_id, roles};
 
 /// The state that is lost when the leader changes.
 pub(super) struct Leader {
@@ -28,6 +28,8 @@ pub(super) struct Leader {
     wake_at: Option<SystemTime>,
     /// The changes of the last pass, and when they commit.
     proposal: Option<(Time, Vec<Change>)>,
+    /// The store from which that proposal was made.
+    proposal_basis: Store,
     liveness: Liveness,
     reports: Reports,
     sessions: [Option<Session>; HOSTS],
@@ -47,6 +49,7 @@ impl Leader {
             control: Control::new(store),
             wake_at: Some(SystemTime::UNIX_EPOCH),
             proposal: None,
+            proposal_basis: store.clone(),
             liveness: Liveness::default(),
             reports: Reports::default(),
             sessions: Default::default(),
@@ -84,9 +87,10 @@ impl Simulation {
     }
 
     fn run_control_loops(&mut self) {
-        let (leader, now, mut uptime) = (&mut self.leader, self.world.clock(), self.world.now);
-        if self.world.defeated == Some(Check::FailoverDelay) {
-            (uptime, leader.wake_at) = (uptime * 100, Some(now));
+        let (leader, now) = (&mut self.leader, self.world.clock());
+        let uptime = self.world.now * self.world.leader_speed;
+        if self.world.leader_speed > 1 {
+            leader.wake_at = Some(now);
         }
         if leader.proposal.is_some() || leader.wake_at.is_none_or(|at| at > now) {
             return;
@@ -96,6 +100,7 @@ impl Simulation {
         leader.wake_at = pass.wake_at;
         if !pass.changes.is_empty() {
             let delay = if self.world.has_anywhere(Fault::Congestion) { 4_000 } else { 100 };
+            leader.proposal_basis = self.store.clone();
             leader.proposal =
                 Some((self.world.now + self.world.rng.millis(0, delay), pass.changes));
         }
@@ -119,12 +124,25 @@ impl Simulation {
         let events = self.store.apply(self.store.version() + 1, changes)?;
         self.leader.control.observe(&self.store, &events);
         for event in &events {
-            if let Event::Put { new: Object::Volume(volume), .. } = event {
+            if let Event::Put { old, new: Object::Volume(volume) } = event {
                 self.world.log(describe(volume));
                 self.last_transition = self.world.now;
+                if let Some(Object::Volume(old)) = old {
+                    self.apply_assumptions(old, volume);
+                }
             }
         }
         Ok(())
+    }
+
+    fn apply_assumptions(&mut self, old: &Volume, new: &Volume) {
+        let resource = self.resources.iter_mut().find(|resource| resource.name == new.name);
+        let Some((resource, (old, roles))) = resource.zip(roles(old).zip(roles(new))) else {
+            return;
+        };
+        let standby = new.standby().and_then(|id| self.leader.proposal_basis.node(id));
+        let report = standby.and_then(|node| node.status.mirrors.get(&roles.mirror.id));
+        resource.drbd.apply_assumptions(old.mirror, roles, report);
     }
 
     /// Commits the changes of `decide`.
@@ -174,15 +192,7 @@ impl Simulation {
         Assignments { records: records.collect(), tasks: tasks.cloned().collect() }
     }
 
-    pub(super) fn ingest(&mut self, host: usize, mut inventory: Inventory) {
-        if self.world.defeated == Some(Check::ReportEpoch) {
-            for mirror in self.store.volumes().filter_map(|volume| volume.mirror.as_ref()) {
-                inventory
-                    .mirrors
-                    .entry(mirror.id.clone())
-                    .and_modify(|reported| reported.epoch = mirror.epoch);
-            }
-        }
+    pub(super) fn ingest(&mut self, host: usize, inventory: Inventory) {
         self.leader.reports.queue_inventory(node_id(host), inventory);
     }
 
@@ -215,7 +225,7 @@ impl Simulation {
         };
         let Some(id) = operation.acting_node().and_then(|id| id.parse().ok()) else { return };
         let is_in_use = operation.phase() == VolumePhase::Stopping
-            && self.resources[0].has_container(host_of(id));
+            && self.resources[0].drbd.has_container(host_of(id));
         if is_in_use || !self.world.reaches_managers(host_of(id)) || self.world.rng.chance(50) {
             return;
         }
@@ -248,14 +258,14 @@ impl Simulation {
     }
 }
 
-fn describe(volume: &Volume) -> String {
+pub(super) fn describe(volume: &Volume) -> String {
     let mirror = volume.mirror.clone().unwrap_or_default();
     let standby = mirror.standby.as_ref().map_or("none", |standby| &standby.node_name);
     let flags = flags(&[
         (mirror.excluding, "excluding"),
         (mirror.demoting, "demoting"),
         (mirror.restored, "restored"),
-        (!mirror.checks_copies, "unchecked"),
+        (mirror.standby.as_ref().is_some_and(|standby| standby.unproven), "unproven"),
         (mirror.standby.as_ref().is_some_and(|standby| standby.sealing), "sealing"),
         (mirror.standby.as_ref().is_some_and(|standby| standby.comparing), "comparing"),
         (mirror.verification.as_ref().is_some_and(|last| last.running), "verifying"),

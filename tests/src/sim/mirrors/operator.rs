@@ -5,13 +5,15 @@ use std::num::NonZeroU64;
 use shoal_core::node::{self, NodeUpdate};
 use shoal_core::rules::encryption;
 use shoal_core::store::{Changes, Cluster, Meta, Node, Store, Volume};
+use shoal_core::volume::VolumeError;
 use shoal_core::{deploy, mirror, volume, volume_operation};
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     ClusterState, ContainerSpec, EncryptionMode, Mount, MountType, MoveVolumeRequest,
     NodeAvailability, NodeDescription, NodeRole, NodeSpec, NodeStatus, ReplicatedMode, ServiceMode,
-    ServiceSpec, StackService, StackSpec, StackVolume, StoreSnapshot, TaskSpec, WireguardKind,
+    ServiceSpec, StackService, StackSpec, StackVolume, StoreSnapshot, TaskSpec, VolumeState,
+    WireguardKind,
 };
 
 use super::managers::Leader;
@@ -103,15 +105,33 @@ impl Simulation {
 
     /// Adopts the copies on `host`, and accepts the loss of the writes that they lack.
     pub(super) fn adopt(&mut self, host: usize) {
-        self.world.log(format_args!("operator: adopt the copies on host-{host}"));
-        let name = self.resources[0].name;
+        let waiting =
+            self.store.volumes().find(|volume| mirror::awaits_adoption(&self.store, volume));
+        let name = waiting.map_or(self.resources[0].name, |volume| &volume.name).to_owned();
+        self.try_adopt(&name, host).expect("the copy should be usable");
+    }
+
+    pub(super) fn try_adopt(&mut self, name: &str, host: usize) -> Result<(), VolumeError> {
+        self.world.log(format_args!("operator: adopt the copy of {name} on host-{host}"));
+        let mut result = Ok(());
         self.change(|store, context, changes| {
             let node = store.node(node_id(host)).expect("the node should exist");
-            volume::adopt(store, name, node, context, changes).expect("the copy should be usable");
+            result = volume::adopt(store, name, node, context, changes).map(drop);
+            if result.is_err() {
+                *changes = Changes::default();
+            }
         });
+
         for resource in &mut self.resources {
-            resource.ledger.accept(resource.visible_blocks(host));
+            let volume = self.store.volume_by_name(resource.name);
+            let is_adopted = volume.is_some_and(|volume| volume.state == VolumeState::Adopting);
+            if result.is_ok() && is_adopted {
+                let blocks = resource.drbd.visible_blocks(host);
+                resource.drbd.ledger.accept(&blocks);
+                resource.drbd.ledger.last_intact = None;
+            }
         }
+        result
     }
 
     pub(super) fn remove_node(&mut self, host: usize) {
@@ -147,6 +167,7 @@ impl Simulation {
                 mirror::trust(volume, &node);
             }
         });
+        self.resources.iter_mut().for_each(|resource| resource.drbd.ledger.last_intact = None);
     }
 
     fn edit_volumes(&mut self, command: &str, edit: impl Fn(&mut Volume)) {

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use shoal_core::mirror;
 use shoal_core::store::Volume;
-use shoal_proto::NodeId;
-use shoal_proto::v1::{MirrorDisk, MirrorState, NodeAvailability, NodeState, StoreSnapshot};
+use shoal_proto::v1::{MirrorState, NodeAvailability, StoreSnapshot};
 
 use super::availability::{MAX_FAILOVER, MAX_PAUSE};
+use super::ledger::COLD_BLOCK;
 use super::snapshot::Snapshot;
 use super::world::Fault;
-use super::{HOSTS, Simulation, TICK};
+use super::{HOSTS, Simulation, TICK, roles};
 
 /// Number of bursts of faults. The cluster must heal after each.
 const ROUNDS: usize = 3;
@@ -18,9 +18,7 @@ const ROUND_DURATION: Duration = Duration::from_secs(60);
 /// How long faults interrupt the creation of the volumes.
 const CREATION_DURATION: Duration = Duration::from_secs(10);
 /// Number of commands with which the operator may help the cluster to heal.
-const MAX_COMMANDS: usize = 4;
-/// The documented age of a position beyond which a primary counts as restored from a snapshot.
-const MAX_LAG_SECONDS: u64 = 10;
+const MAX_COMMANDS: usize = 6;
 
 /// An event that destroys information. A round has only one kind, because a second could destroy the
 /// evidence of the first.
@@ -28,6 +26,7 @@ const MAX_LAG_SECONDS: u64 = 10;
 enum Accident {
     ClusterRestore,
     DiskRevert,
+    MemoryRevert,
     SilentDamage,
 }
 
@@ -43,14 +42,17 @@ struct Archive {
 ///
 /// Panics if an invariant is violated, or the volumes do not become protected again.
 pub fn run(seed: u64) {
-    let mut sim = Simulation::deployed(seed, None);
+    let mut sim = Simulation::deployed(seed);
 
     sim.world.interruption_rate = sim.world.pick(&[0, 15]);
     sim.run_for(CREATION_DURATION);
     sim.world.repair_all();
-    sim.run_until("the first write", |sim| sim.pause().is_zero());
+    sim.run_until("the first write", |sim| sim.pause().is_zero() || sim.needs_operator());
 
     let mut archive = Archive { backup: sim.store.snapshot(), snapshots: Vec::new() };
+    if sim.needs_operator() {
+        sim.heal_with_operator(&mut archive);
+    }
     for _ in 0..ROUNDS {
         sim.run_round(&mut archive);
         (0..HOSTS).for_each(|host| sim.set_availability(host, NodeAvailability::Active));
@@ -67,14 +69,19 @@ pub fn run(seed: u64) {
 
 impl Simulation {
     fn run_round(&mut self, archive: &mut Archive) {
-        use Accident::{ClusterRestore, DiskRevert, SilentDamage};
+        use Accident::{ClusterRestore, DiskRevert, MemoryRevert, SilentDamage};
         // A low rate lets long transitions finish, and a high rate makes faults overlap.
         let rate = self.world.pick(&[1, 2, 4]);
         self.world.interruption_rate = self.world.pick(&[0, 2, 8]);
         // Every write flushes the disks, and replaces a block that a copy may have lost.
         self.world.write_rate = self.world.pick(&[100, 100, 20, 2]);
-        let mut accident =
-            Some(self.world.pick(&[ClusterRestore, DiskRevert, DiskRevert, SilentDamage]));
+        let mut accident = Some(self.world.pick(&[
+            ClusterRestore,
+            DiskRevert,
+            DiskRevert,
+            MemoryRevert,
+            SilentDamage,
+        ]));
 
         let end = self.world.now + ROUND_DURATION;
         while self.world.now < end {
@@ -95,9 +102,10 @@ impl Simulation {
 
         match accident {
             Some(Accident::DiskRevert) if self.revert_any(&archive.snapshots) => *accident = None,
+            Some(Accident::MemoryRevert) if self.resume_any(&archive.snapshots) => *accident = None,
             Some(Accident::SilentDamage) if self.world.rng.chance(30) => {
                 self.world.log(format_args!("host-{host}: a block is damaged"));
-                self.resources[0].damage(host);
+                self.resources[0].drbd.damage(host);
                 self.verify();
                 *accident = None;
             }
@@ -116,21 +124,21 @@ impl Simulation {
             38..41 if may_restore => self.restore(archive.backup.clone()),
             41 => self.has_leader = false,
             42..44 => self.agents[host].begin_shutdown(&mut self.world),
-            44 if self.mirror().checks_copies => self.verify(),
-            45 if self.mirror().checks_copies => self.repair_filesystems(),
+            44 => self.verify(),
+            45 => self.repair_filesystems(),
             _ => self.repeat_old_report(),
         }
     }
 
-    /// Boots a host from one of the `snapshots`, unless that must lose writes. Returns whether it did.
+    /// Boots a host from one of the `snapshots`, unless that leaves no evidence. Returns whether it did.
     fn revert_any(&mut self, snapshots: &[Snapshot]) -> bool {
-        let survivable: Vec<_> =
-            snapshots.iter().filter(|snapshot| self.can_survive(snapshot)).collect();
-        if survivable.is_empty() || self.world.rng.chance(50) {
+        let noticeable: Vec<_> =
+            snapshots.iter().filter(|snapshot| self.would_notice_boot(snapshot)).collect();
+        if noticeable.is_empty() || self.world.rng.chance(50) {
             return false;
         }
 
-        let (snapshot, downtime) = (self.world.pick(&survivable), self.world.random_duration());
+        let (snapshot, downtime) = (self.world.pick(&noticeable), self.world.random_duration());
         self.boot_from(snapshot, downtime);
         if self.world.rng.chance(30) {
             let (primary, standby) = self.roles();
@@ -138,6 +146,13 @@ impl Simulation {
             self.world.inject(standby, Fault::PowerCut, downtime);
         }
         true
+    }
+
+    /// Continues the primary from one of the `snapshots`, unless that leaves no evidence. Returns
+    /// whether it did.
+    fn resume_any(&mut self, snapshots: &[Snapshot]) -> bool {
+        let snapshot = snapshots.iter().find(|snapshot| self.would_notice_resume(snapshot));
+        snapshot.map(|snapshot| self.resume_from(snapshot)).is_some()
     }
 
     /// Delivers a report from an earlier epoch again. The node's present report follows.
@@ -155,76 +170,47 @@ impl Simulation {
         self.agents[host].has_news = true;
     }
 
-    /// Ends all faults. The operator acts only where the protocol asks for that: on differing
-    /// copies, an unreadable primary, and positions that prove neither copy complete.
+    /// Ends all faults. The operator acts only on the questions that the product asks.
     fn heal_with_operator(&mut self, archive: &mut Archive) {
         self.step();
         self.world.repair_all();
         for _ in 0..MAX_COMMANDS {
             self.run_until("protection", |sim| sim.is_healthy() || sim.needs_operator());
-            if self.is_healthy() {
-                return;
-            }
+            // Reports from before the repair may still be on their way.
+            self.run_for(MAX_PAUSE);
 
-            let (primary, standby) = self.roles();
-            if self.needs_adoption() {
-                let is_complete =
-                    self.resources.iter().all(|resource| resource.is_durable(primary));
-                self.adopt(if is_complete { primary } else { standby });
+            if let Some(volume) = self.awaiting_adoption().cloned() {
+                self.adopt_best_copy(&volume);
                 self.run_for(MAX_PAUSE);
                 *archive = Archive { backup: self.store.snapshot(), snapshots: Vec::new() };
             } else if self.needs_verification() {
                 self.verify();
-            } else {
-                let has_disk = self.resources[0].disk(primary) == MirrorDisk::UpToDate;
-                self.choose(if has_disk { primary } else { standby });
+            } else if self.needs_choice() {
+                self.choose(self.primary());
+            } else if self.is_healthy() {
+                return;
             }
             self.run_for(MAX_PAUSE);
         }
         self.heal();
     }
 
+    /// Adopts a complete copy if there is one, and otherwise any that the product accepts.
+    fn adopt_best_copy(&mut self, volume: &Volume) {
+        let roles = roles(volume).expect("the volume should have a mirror");
+        let mut hosts = Vec::from_iter([Some(roles.primary), roles.standby].into_iter().flatten());
+        hosts.sort_by_key(|host| !self.resources.iter().all(|own| own.drbd.is_durable(*host)));
+        let is_adopted = hosts.into_iter().any(|host| self.try_adopt(&volume.name, host).is_ok());
+        self.world.require(is_adopted, "no copy can be adopted");
+    }
+
     fn needs_operator(&self) -> bool {
-        self.needs_adoption() || self.needs_verification() || self.needs_choice()
+        self.awaiting_adoption().is_some() || self.needs_verification() || self.needs_choice()
     }
 
-    /// Returns whether the leader has stopped at positions that speak against the primary's copy.
-    /// The standby may have continued with an unflushed resync, or the primary's agent was down. The
-    /// leader also stops if it has no second position to compare.
-    fn needs_adoption(&self) -> bool {
-        let is_stuck = self.world.now >= self.last_transition + MAX_FAILOVER;
-        let is_in_doubt =
-            |volume: &Volume| self.has_doubtful_positions(volume) || self.has_lone_position(volume);
-        is_stuck && self.store.volumes().any(|volume| is_in_doubt(volume))
-    }
-
-    /// Returns whether one copy was interrupted, and the other node has returned without a copy.
-    fn has_lone_position(&self, volume: &Volume) -> bool {
-        let Some(mirror) = &volume.mirror else { return false };
-        let ids = volume.node.into_iter().chain(volume.standby());
-        let reports: Vec<_> = ids
-            .filter_map(|id| self.store.node(id))
-            .filter(|node| node.status.state() == NodeState::Ready)
-            .filter_map(|node| node.status.mirrors.get(&mirror.id))
-            .collect();
-
-        mirror.state() != MirrorState::Standalone
-            && reports.iter().any(|report| report.position.is_some())
-            && reports.iter().any(|report| report.error.contains("copy is missing"))
-    }
-
-    fn has_doubtful_positions(&self, volume: &Volume) -> bool {
-        let Some(mirror) = &volume.mirror else { return false };
-        let position =
-            |id: Option<NodeId>| self.store.node(id?)?.status.mirrors.get(&mirror.id)?.position;
-        let Some((primary, standby)) = position(volume.node).zip(position(volume.standby())) else {
-            return false;
-        };
-
-        let is_unflushed = mirror.state() == MirrorState::Syncing && standby.epoch != mirror.epoch;
-        let has_continued = standby.base_generation == primary.generation;
-        let is_lagging = standby.saved_at_seconds > primary.saved_at_seconds + MAX_LAG_SECONDS;
-        is_lagging || (has_continued && is_unflushed)
+    fn awaiting_adoption(&self) -> Option<&Volume> {
+        let mut volumes = self.store.volumes().map(|volume| &**volume);
+        volumes.find(|volume| mirror::awaits_adoption(&self.store, volume))
     }
 
     fn needs_choice(&self) -> bool {
@@ -236,14 +222,15 @@ impl Simulation {
         mirrors.any(|mirror| mirror.primary_unreadable) || self.has_hidden_damage()
     }
 
+    /// Returns whether the copies differ, so that the weekly verification would find that.
     fn has_hidden_damage(&self) -> bool {
-        let (mirror, resource) = (self.mirror(), &self.resources[0]);
+        let (mirror, drbd) = (self.mirror(), &self.resources[0].drbd);
         let is_requested = mirror.verification.as_ref().is_some_and(|last| last.requested);
         if mirror.state() != MirrorState::Protected || is_requested || self.has_known_difference() {
             return false;
         }
 
         let (primary, standby) = self.roles();
-        resource.cold_block(primary) != resource.cold_block(standby)
+        drbd.block(primary, COLD_BLOCK) != drbd.block(standby, COLD_BLOCK)
     }
 }

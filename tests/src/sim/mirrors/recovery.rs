@@ -53,9 +53,12 @@ pub fn restore_during_reboot(seed: u64) {
     sim.fail(primary, Fault::PowerCut);
     sim.restore(backup);
     sim.expect_outage();
-    sim.heal();
+    sim.world.repair_all();
+    sim.run_until("the roles", |sim| !sim.mirror().restored);
+
     let is_current = (sim.primary(), sim.volume().mirror_bytes) == (primary, size_bytes);
     sim.world.require(is_current, "the record has its former primary or size");
+    sim.heal();
 }
 
 /// Restores a cluster backup from before a growth that only the standby has carried out.

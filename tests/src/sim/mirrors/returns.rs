@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use shoal_proto::v1::{MirrorDisk, VolumeProtection};
+use shoal_core::mirror;
+use shoal_proto::v1::{MirrorDisk, MirrorState, VolumeProtection};
 
 use super::Simulation;
 use super::availability::MAX_PAUSE;
@@ -90,6 +91,43 @@ pub fn unflushed_successor(seed: u64) {
     sim.expect_protection(VolumeProtection::Waiting);
 
     sim.adopt(primary);
+    sim.run_for(MAX_PAUSE);
+    sim.verify();
+    sim.heal();
+}
+
+/// Cuts the power of both nodes just after an admission, and boots the primary from a snapshot of the
+/// resync. The record does not know a later epoch of that node, so only its position shows that.
+pub fn snapshot_from_resync(seed: u64) {
+    let mut sim = Simulation::protected(seed);
+    let (primary, standby) = sim.roles();
+    sim.begin_unflushed_resync(standby);
+    let snapshot = sim.snapshot(primary);
+    sim.world.write_rate = 100;
+    sim.run_until("the admission", |sim| sim.mirror().state() == MirrorState::Protected);
+
+    sim.boot_from(&snapshot, REBOOT_DURATION);
+    sim.world.inject(standby, Fault::PowerCut, REBOOT_DURATION);
+    sim.expect_outage();
+    sim.expect_protection(VolumeProtection::Waiting);
+    sim.adopt(standby);
+    sim.heal();
+}
+
+/// Continues the primary from a snapshot while the standby cannot report. The primary runs alone,
+/// but the standby keeps the lost writes until the operator has chosen.
+pub fn unnoticed_resume(seed: u64) {
+    let mut sim = Simulation::protected(seed);
+    let (primary, standby) = sim.roles();
+    sim.fail(standby, Fault::SessionCut);
+    sim.revert_memory(primary, Duration::ZERO);
+    sim.keep_writing(MAX_PAUSE, MAX_PAUSE);
+
+    sim.world.repair_all();
+    sim.run_until("the question", |sim| mirror::awaits_choice(sim.volume()));
+    sim.keep_writing(MAX_PAUSE, MAX_PAUSE);
+    sim.expect_protection(VolumeProtection::Degraded);
+    sim.choose(primary);
     sim.heal();
 }
 
@@ -113,7 +151,10 @@ impl Simulation {
                 self.world.inject(standby, Fault::PowerCut, REBOOT_DURATION);
             }
             Loss::StandbyMemory => self.revert_memory(standby, MAX_PAUSE),
-            Loss::PrimaryMemory => self.revert_memory(primary, Duration::ZERO),
+            Loss::PrimaryMemory => {
+                self.revert_memory(primary, Duration::ZERO);
+                self.run_until("the failover", |sim| sim.primary() == standby);
+            }
         }
 
         self.world.write_rate = 0;
@@ -129,19 +170,20 @@ impl Simulation {
         self.world.repair(standby, Fault::Partition);
 
         self.run_until("the resync", |sim| {
-            let resource = &sim.resources[0];
+            let resource = &sim.resources[0].drbd;
             resource.disk(standby) == MirrorDisk::Inconsistent && resource.is_unflushed(standby)
         });
     }
 
+    /// Boots `host` from a snapshot of the present epoch. An older one would be a question.
     fn revert_disk(&mut self, host: usize) {
+        self.run_for(SNAPSHOT_AGE);
         let snapshot = self.snapshot(host);
         self.run_for(SNAPSHOT_AGE);
         self.boot_from(&snapshot, REBOOT_DURATION);
     }
 
-    /// Continues `host` from a snapshot after `downtime`. Nothing would notice that if DRBD
-    /// reconnected before the primary's agent has seen the lost connection.
+    /// Continues `host` from a snapshot after `downtime`.
     fn revert_memory(&mut self, host: usize, downtime: Duration) {
         // A snapshot from the middle of a transition would also need the agent's memory.
         self.run_for(SNAPSHOT_AGE);
@@ -151,7 +193,6 @@ impl Simulation {
         self.world.inject(host, Fault::Pause, downtime);
         self.run_for(downtime);
         self.resume_from(&snapshot);
-        self.world.inject(host, Fault::ReplicationCut, MAX_PAUSE);
         self.run_for(MAX_PAUSE);
     }
 }

@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-use shoal_core::store::Volume;
-use shoal_proto::v1::MirrorState;
-
 use super::agent::SavedFiles;
-use super::drbd::Image;
+use super::drbd::{Image, Resource, Roles};
 use super::world::Fault;
-use super::{Simulation, host_of, node_id};
+use super::{HOSTS, Simulation, roles};
 
 pub(super) struct Snapshot {
     host: usize,
@@ -24,7 +21,7 @@ impl Simulation {
         Snapshot {
             host,
             files: self.agents[host].saved_files(),
-            images: self.resources.iter().map(|resource| resource.image(host)).collect(),
+            images: self.resources.iter().map(|resource| resource.drbd.image(host)).collect(),
             standby_counts: self.standby_counts(),
         }
     }
@@ -37,7 +34,7 @@ impl Simulation {
 
         self.agents[host].restore_files(snapshot.files.clone());
         for (resource, image) in self.resources.iter_mut().zip(&snapshot.images) {
-            resource.restore_disk(host, image);
+            resource.drbd.restore(&image.clone().without_memory());
         }
     }
 
@@ -45,32 +42,36 @@ impl Simulation {
     pub(super) fn resume_from(&mut self, snapshot: &Snapshot) {
         self.world.log(format_args!("operator: resume host-{} from its snapshot", snapshot.host));
         for (resource, image) in self.resources.iter_mut().zip(&snapshot.images) {
-            resource.restore_memory(snapshot.host, image, &mut self.world);
+            resource.drbd.restore(image);
+            resource.has_differed = true;
         }
     }
 
-    /// Returns whether any protocol could lose nothing if the host booted from `snapshot` now. The
-    /// other copy must have every acknowledged write, and evidence that it is the newer one.
-    pub(super) fn can_survive(&self, snapshot: &Snapshot) -> bool {
+    /// Returns whether booting from `snapshot` now leaves evidence, even if no copy has every write.
+    pub(super) fn would_notice_boot(&self, snapshot: &Snapshot) -> bool {
+        self.holds_for_all(snapshot, |name, drbd, image, roles| {
+            drbd.would_notice_boot(&image.clone().with_record(snapshot.files.epoch(name)), roles)
+        })
+    }
+
+    /// Returns whether continuing from `snapshot` now, with its memory, leaves evidence.
+    pub(super) fn would_notice_resume(&self, snapshot: &Snapshot) -> bool {
+        self.world.is_running(snapshot.host)
+            && self.holds_for_all(snapshot, |_, drbd, image, roles| {
+                drbd.would_notice_resume(image, roles, 1)
+            })
+    }
+
+    fn holds_for_all(
+        &self,
+        snapshot: &Snapshot,
+        test: impl Fn(&str, &Resource<HOSTS>, &Image, Roles<'_>) -> bool,
+    ) -> bool {
         let mut copies = self.resources.iter().zip(&snapshot.images);
         snapshot.standby_counts == self.standby_counts()
             && copies.all(|(resource, image)| {
-                let volume = self.store.volume_by_name(resource.name);
-                let Some(volume) = volume else { return false };
-                let Some(other) = partner(volume, snapshot.host) else { return false };
-
-                let is_newer = resource.has_position_after(other, image);
-                let is_primary = volume.node == Some(node_id(snapshot.host));
-                // The leader may already be about to let the host run alone in the other cases.
-                let is_noticed = match volume.mirror.as_ref().map(|mirror| mirror.state()) {
-                    Some(MirrorState::Protected) if is_primary => {
-                        is_newer && resource.is_replicated(snapshot.host, 0, &self.world)
-                    }
-                    Some(MirrorState::Protected | MirrorState::Syncing) => is_newer && !is_primary,
-                    Some(MirrorState::Standalone) => !is_primary,
-                    _ => false,
-                };
-                is_noticed && resource.is_durable(other)
+                let roles = self.store.volume_by_name(resource.name).and_then(|own| roles(own));
+                roles.is_some_and(|roles| test(resource.name, &resource.drbd, image, roles))
             })
     }
 
@@ -78,10 +79,4 @@ impl Simulation {
         let mirrors = self.store.volumes().flat_map(|volume| &volume.mirror);
         mirrors.map(|mirror| mirror.standby_count).collect()
     }
-}
-
-/// Returns the other host of the pair, if `host` belongs to it.
-fn partner(volume: &Volume, host: usize) -> Option<usize> {
-    let pair = [host_of(volume.node?), host_of(volume.standby()?)];
-    pair.iter().position(|member| *member == host).map(|index| pair[1 - index])
 }

@@ -47,23 +47,11 @@ impl Fault {
     ];
 }
 
-/// A safety check that the simulation can defeat by falsifying the check's input.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Check {
-    /// The leader ignores reports from other epochs.
-    ReportEpoch,
-    /// A node ignores records from earlier epochs.
-    RecordEpoch,
-    /// Only the recorded attachment of the standby is promoted.
-    Attachment,
-    /// The standby waits until the primary has stopped serving reads.
-    FailoverDelay,
-}
-
 pub(super) struct World {
     pub(super) now: Time,
     pub(super) rng: Rng,
-    pub(super) defeated: Option<Check>,
+    /// The factor by which the leader's timers run fast.
+    pub(super) leader_speed: u32,
     /// Probability in percent of a fault before each driver call that changes something.
     pub(super) interruption_rate: u64,
     /// Probability in percent that the service writes in a step.
@@ -79,7 +67,7 @@ impl World {
         Self {
             now: Time::ZERO,
             rng: Rng(seed),
-            defeated: None,
+            leader_speed: 1,
             interruption_rate: 0,
             write_rate: 100,
             active: [0; HOSTS],

@@ -76,6 +76,12 @@ class DoubleLedger(Ledger):
     MOUNTS = {"left": "/left", "right": "/right"}
 
 
+class LongLedger(DoubleLedger):
+    """A double ledger with room for about 40 minutes of writes."""
+
+    SIZE = "48m"
+
+
 class Database(Connection):
     def prepare(self):
         """Creates the table, and returns the first unused row."""

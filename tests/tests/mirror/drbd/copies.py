@@ -1,24 +1,29 @@
 """The copies of a mirror. The host reads them from the guests' disks, without DRBD or emulation."""
 
 import contextlib
+import json
 import os
 import re
 import time
 
-from nodes import BLOCK_BYTES
+from nodes import BLOCK_BYTES, Guest
 
 VOLUMES = "/var/lib/shoal/volumes"
 # A line of `filefrag -e`: the first block in the file and on the disk, the length, and the flags.
 EXTENT = re.compile(r"^ *\d+: *(\d+)\.\. *\d+: *(\d+)\.\. *\d+: *(\d+):(.*)", re.MULTILINE)
 # Seconds within which a write reaches both disks.
 WRITE_TIMEOUT = 10
+IN_SYNC = "cs:Connected .*UpToDate/UpToDate"
+
+
+def list_extents(guest: Guest, path: str) -> list[tuple[str, str, str, str]]:
+    return EXTENT.findall(guest.sh(f"filefrag -e -b{BLOCK_BYTES} {path}"))
 
 
 def written_blocks(guest, path):
     """Returns where each written block of a file is on its disk. All other blocks read as zeros."""
-    listed = guest.sh(f"filefrag -e -b{BLOCK_BYTES} {path}")
     blocks = {}
-    for in_file, on_disk, length, flags in EXTENT.findall(listed):
+    for in_file, on_disk, length, flags in list_extents(guest, path):
         if "unwritten" not in flags:
             blocks.update((int(in_file) + index, int(on_disk) + index) for index in range(int(length)))
     return blocks
@@ -29,12 +34,25 @@ class Copy:
         self.guest = guest
         self.dir = f"{VOLUMES}/.mirrors/{record['mirror']['id']}"
         self.image = f"{self.dir}/data.img"
+        self.metadata = f"{self.dir}/metadata.img"
+
+    def status(self) -> str:
+        """Returns the copy's line of /proc/drbd, or an empty string if DRBD has not attached it."""
+        listed = self.guest.sh(f"grep -l {self.image} /sys/block/drbd*/slaves/*/loop/backing_file; cat /proc/drbd",
+                               check=False)
+        found = re.search(r"^/sys/block/drbd(\d+)/.*?^ *\1: (cs:[^\n]*)", listed, re.MULTILINE | re.DOTALL)
+        return found[2] if found else ""
 
     def is_in_sync(self):
         """Returns whether DRBD is connected, and considers both copies up to date."""
-        minors = re.findall(r"(\d+): cs:Connected .*UpToDate/UpToDate", self.guest.sh("cat /proc/drbd", check=False))
-        return any(self.image in self.guest.sh(f"cat /sys/block/drbd{minor}/slaves/*/loop/backing_file", check=False)
-                   for minor in minors)
+        return bool(re.search(IN_SYNC, self.status()))
+
+    def saved_state(self) -> dict:
+        return json.loads(self.guest.sh(f"cat {self.dir}/state"))
+
+    def extents(self) -> list[tuple[int, int]]:
+        """Returns the first block on the disk and the length of each part of the copy, written or not."""
+        return [(int(on_disk), int(length)) for _, on_disk, length, _ in list_extents(self.guest, self.image)]
 
     @contextlib.contextmanager
     def reader(self):

@@ -2,8 +2,8 @@
 
 from copies import written_blocks
 from lab import say
-from nodes import BLOCK_BYTES, DATA_DISKS
-from stack import LEDGER, message, verification, verification_result
+from nodes import BLOCK_BYTES, DATA_DISKS, Guest
+from stack import LEDGER, Stack, message, verification, verification_result
 
 # Seconds within which a service is back after its primary's disk has stalled.
 MAX_STALL_OUTAGE = 60
@@ -11,12 +11,12 @@ MAX_STALL_OUTAGE = 60
 OBSERVATION_SECONDS = 60
 
 
-def damage_standby(stack):
-    """Overwrites an acknowledged block of the ledger in the standby's copy, and returns its number."""
-    primary, standby = stack.roles()
+def damage_row(stack: Stack, guest: Guest) -> int:
+    """Overwrites an acknowledged block of the ledger in a guest's copy, and returns its number."""
+    primary, _ = stack.roles()
     row = min(stack.writers[0].acknowledged.copy())
     block = written_blocks(primary, f"{stack.copy_on(primary).dir}/mnt/_data/ledger")[row]
-    stack.copy_on(standby).overwrite(block)
+    stack.copy_on(guest).overwrite(block)
     return block
 
 
@@ -29,8 +29,8 @@ def equal_copies(_, stack):
 
 
 def damaged_standby(lab, stack):
-    primary, _ = stack.roles()
-    block = damage_standby(stack)
+    primary, standby = stack.roles()
+    block = damage_row(stack, standby)
     assert stack.differences(stack.records()[0]) == [block]
 
     with stack.not_restarted():
@@ -51,7 +51,7 @@ def damaged_standby(lab, stack):
 def damaged_copy_serves(lab, stack):
     """After a move, the damaged copy is the primary. A repair from it would destroy the intact block."""
     intact, damaged = stack.roles()
-    block = damage_standby(stack)
+    block = damage_row(stack, damaged)
     stack.move(damaged)
     stack.wait_for("PROTECTED", on=damaged)
 
@@ -119,6 +119,7 @@ def filesystem_error_and_repair(lab, stack):
     stack.wait_until("the device has grown", lambda record: int(record["mirror"]["sizeBytes"]) == 128 << 20)
     stack.wait_for("PROTECTED")
 
+    # The copies were created within the last hour, which counts as the comparison that a repair needs.
     lab.ctl(f"volume verify --repair-filesystem --force {stack.volumes[0]}")
     expect_repaired_filesystem(lab, stack, 128)
 
@@ -132,7 +133,7 @@ def bad_sector(lab, stack):
     block = int(record["mirror"]["sizeBytes"]) // BLOCK_BYTES - 1
     copy.overwrite(block, source="/dev/zero")
 
-    with primary.bad_block(written_blocks(primary, copy.image)[block]):
+    with primary.bad_extents([(written_blocks(primary, copy.image)[block], 1)]):
         standby.cut_power()
         standby.boot()
         record = stack.wait_until("the resync is abandoned", lambda record: record["mirror"].get("primaryUnreadable"))

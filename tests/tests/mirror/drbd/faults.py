@@ -4,9 +4,9 @@ import os
 import time
 
 from copies import VOLUMES
-from lab import each, say
+from lab import Lab, each, say
 from nodes import Guest, until
-from stack import DATABASES, MAX_OUTAGE, message, scratch_stack
+from stack import DATABASES, MAX_OUTAGE, POLL_INTERVAL, Stack, message, scratch_stack
 
 # Longer than a failover, and than the lease of a fenced task.
 OBSERVATION_SECONDS = 20
@@ -14,7 +14,8 @@ OBSERVATION_SECONDS = 20
 KILLING_DRBDSETUP = """#!/bin/sh
 /usr/lib/drbd/drbdsetup "$@"
 status=$?
-case $1 in new-minor | attach | connect | disconnect | resume-io | primary | secondary | detach)
+case $1 in new-minor | attach | connect | disconnect | resume-io | primary | secondary | detach | \\
+    pause-sync | net-options | resume-sync | new-current-uuid)
     if mkdir /run/kills/$1 2>/dev/null; then
         pid=$(cat /run/agent.pid)
         setsid sh -c "kill -9 $pid; while [ -e /proc/$pid ]; do sleep 0.1; done; sh /run/start-agent" >/dev/null 2>&1
@@ -80,20 +81,38 @@ def expect_waiting(stack, primary):
     return message(record)
 
 
+def adopt(lab: Lab, stack: Stack, chosen: Guest) -> None:
+    """Adopts all copies on a guest, and waits until the services are back."""
+    for volume in stack.leading_volumes:
+        lab.ctl(f"volume adopt {volume} --node {chosen} --force")
+    stack.wait_for_writes()
+
+
+def delete_rejected_copies(lab: Lab, stack: Stack, guest: Guest) -> None:
+    """Deletes the copies that keep a guest from being the standby after an adoption."""
+    def delete() -> list[dict]:
+        records = stack.records()
+        for record in records:
+            if "ctl volume rm" in message(record):
+                lab.ctl(f"volume rm {record['name']}@{guest}", check=False)
+        return records
+
+    until("every volume has a standby", delete,
+          lambda records: all("standby" in record["mirror"] for record in records), interval=POLL_INTERVAL)
+
+
 def adopt_standby(lab, stack, excluded):
     """Gives up the writes since the time of the standby's exclusion, and the copies that have them."""
     primary, standby = stack.roles()
-    for writer, volume in zip(stack.writers, stack.volumes):
+    for writer in stack.writers:
         writer.forget(excluded)
-        lab.ctl(f"volume adopt {volume} --node {standby} --force")
-    stack.wait_for_writes()
+    adopt(lab, stack, standby)
 
     if not primary.pid():
         primary.boot()
     until("the rejected copies are kept", stack.records,
           lambda records: all("ctl volume rm" in message(record) for record in records))
-    for volume in stack.volumes:
-        until("the rejected copy is deleted", lambda: lab.ctl(f"volume rm {volume}@{primary}"))
+    delete_rejected_copies(lab, stack, primary)
 
 
 def excluded_standby(lab, stack):
@@ -163,6 +182,14 @@ def killed_in_transitions(lab, stack):
         stack.wait_for_writes()
         standby.reconnect()
 
+    def interrupt_resync(primary: Guest, standby: Guest) -> None:
+        exclude_and_admit(primary, standby)
+        until("a resync runs", lambda: "cs:SyncSource" in primary.sh("cat /proc/drbd"))
+        standby.isolate()
+        until("the primary has left the standby's generation", lambda: primary.sh("ls /run/kills"),
+              lambda kills: "new-current-uuid" in kills)
+        standby.reconnect()
+
     def promote_and_rejoin(primary, _):
         primary.isolate()
         stack.wait_for_writes()
@@ -175,17 +202,24 @@ def killed_in_transitions(lab, stack):
                   and any(record["name"] == volume and record["nodeName"] == standby.name
                           for record in stack.records()))
 
+    # The commands after which each transition must have killed the primary's agent.
+    transitions = {
+        exclude_and_admit: {"resume-io", "pause-sync", "net-options", "resume-sync"},
+        interrupt_resync: {"new-current-uuid"},
+        promote_and_rejoin: {"detach"},
+        switch: {"secondary"},
+    }
     install = "cd /usr/bin; cp drbdsetup /usr/lib/drbd/; cat >new; chmod +x new; mv new drbdsetup"
     each(lab.guests, lambda guest: guest.sh(install, input=KILLING_DRBDSETUP.encode()))
     try:
-        for transition, expected in (exclude_and_admit, "resume-io"), (promote_and_rejoin, "detach"), (switch, "secondary"):
+        for transition, expected in transitions.items():
             each(lab.guests, lambda guest: guest.sh("rm -rf /run/kills; mkdir /run/kills"))
             roles = stack.roles()
             transition(*roles)
             stack.settle()
             kills = each(roles, lambda guest: guest.sh("ls /run/kills").split())
             say(f"  {transition.__name__}: killed the primary's agent after {kills[0]}, the other after {kills[1]}")
-            assert expected in kills[0]
+            assert expected.issubset(kills[0])
     finally:
         each(lab.guests, lambda guest: guest.sh("mv /usr/lib/drbd/drbdsetup /usr/bin/; busybox sync /usr/bin/drbdsetup /usr/bin"))
 

@@ -1,33 +1,40 @@
 """Scenarios with two volumes that are used together."""
 
 from clients import DoubleLedger
+from lab import Lab
 from nodes import until
-from stack import POLL_INTERVAL, Workload, verification_result
+from stack import Stack, Workload, state
 
 
-def failed_disk_of_partly_protected_group(_, stack):
-    """Only one volume continues on the standby's disk, so neither node has the newer copy of both."""
+def split_group(stack: Stack) -> dict:
+    """Fails the primary's disk while only the second volume has its standby, and returns that volume's record.
+
+    It continues on the standby's disk, so neither node has the newer copy of both volumes.
+    """
     primary, _ = stack.roles()
-    excluded, continued = stack.records()
+    excluded, continued = stack.records()[:2]
 
-    def record(volume):
-        return next(record for record in stack.records() if record["name"] == volume["name"])
-
-    # The node forgets this rule when it reboots.
-    primary.sh(f"""nft 'add table inet cut; add chain inet cut input {{ type filter hook input priority 0; }}
-        add rule inet cut input tcp sport {excluded["mirror"]["standby"]["port"]} drop
-        add rule inet cut input tcp dport {excluded["mirror"]["standby"]["port"]} drop'""")
-    until("one standby is excluded", lambda: record(excluded)["mirror"]["state"] != "MIRROR_STATE_PROTECTED")
+    primary.cut_replication([excluded])
+    stack.wait_until("one standby is excluded", lambda record: state(record) != "PROTECTED")
     stack.wait_for_writes()
 
     primary.remove_disk()
-    primary.sh("for device in /dev/drbd[0-9]*; do dd if=$device of=/dev/null bs=4k count=1 iflag=direct; done", check=False)
+    primary.sh("for device in /dev/drbd[0-9]*; do dd if=$device of=/dev/null bs=4k count=1 iflag=direct; done",
+               check=False)
     primary.cut_power()
     primary.boot()
+    return continued
 
+
+def failed_disk_of_partly_protected_group(_: Lab, stack: Stack) -> None:
+    """Each volume continues on its newer copy. A resync and a switch then bring them to one node."""
+    nodes = [guest.name for guest in stack.roles()]
+    split_group(stack)
+
+    until("each volume is on the node with its newer copy", stack.records,
+          lambda records: [record["nodeName"] for record in records] == nodes, interval=1)
     stack.wait_for_writes()
-    until("the copy that has caught up is verified", lambda: verification_result(record(continued)) == "EQUAL",
-          interval=POLL_INTERVAL)
+    assert len({record["nodeName"] for record in stack.records()}) == 1, "the group is still split"
 
 
 WORKLOAD = Workload([DoubleLedger], is_reused=False)

@@ -177,6 +177,7 @@ class Lab:
         for guest in self.guests:
             if guest.pid():
                 guest.resume()
+                guest.drop()
                 if "vdb" not in guest.sh("ls /sys/block"):
                     guest.cut_power()
         for node in self.nodes.values():

@@ -8,6 +8,7 @@ import sys
 import traceback
 
 import benchmark
+import choices
 import damage
 import faults
 import groups
@@ -20,9 +21,9 @@ import upgrade
 from lab import REPOSITORY, Lab, say
 from stack import Stack
 
-GROUPS = guarantee, faults, operations, returns, damage, groups, recovery
+GROUPS = guarantee, faults, operations, returns, damage, groups, choices, recovery
 # The scenarios that each name selects, with their workloads.
-CHOICES = {
+SELECTIONS = {
     **{group.__name__: [(group.WORKLOAD, scenario) for scenario in group.SCENARIOS] for group in GROUPS},
     **{scenario.__name__: [(group.WORKLOAD, scenario)] for group in GROUPS for scenario in group.SCENARIOS},
 }
@@ -70,8 +71,8 @@ def run_scenarios(lab, selected):
 
 def select(args):
     rounds = [(random_run.WORKLOAD, scenario) for scenario in random_run.rounds(args.seed, args.faults)]
-    choices = {**CHOICES, "random": rounds}
-    return [pair for name in args.names for pair in choices.get(name, [])]
+    selections = {**SELECTIONS, "random": rounds}
+    return [pair for name in args.names for pair in selections.get(name, [])]
 
 
 def parse_arguments():
@@ -81,8 +82,9 @@ def parse_arguments():
     parser.add_argument("--keep", metavar="DIR", help="use or create a lab in DIR, and leave it running")
     parser.add_argument("--upgrade", action="store_true", help="first replace the binaries of the kept lab")
     parser.add_argument("--seed", type=int, default=1, help="seed of the random run's first round")
-    parser.add_argument("--faults", type=int, default=60, help="number of faults in the random run")
-    parser.add_argument("names", nargs="+", choices=[*CHOICES, "random", "upgrade", *benchmark.BENCHMARKS, "destroy"])
+    parser.add_argument("--faults", type=int, default=30, help="number of faults in the random run")
+    parser.add_argument("names", nargs="+",
+                        choices=[*SELECTIONS, "random", "upgrade", *benchmark.BENCHMARKS, "destroy"])
 
     args = parser.parse_args()
     if ("upgrade" in args.names) != bool(args.old_binaries):

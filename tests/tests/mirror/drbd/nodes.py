@@ -205,6 +205,19 @@ class Guest(Node):
             raise Failure(f"{self}: {script}: {reply}")
         return output
 
+    def drop(self, *matches: str) -> None:
+        """Drops the incoming packets that match any of these nftables expressions, until the next call or boot."""
+        rules = "".join(f"{match} drop;" for match in matches)
+        self.sh("nft -f -", input=f"""table inet lab {{}}
+            delete table inet lab
+            table inet lab {{ chain input {{ type filter hook input priority 0; {rules} }}; }}
+            """.encode())
+
+    def cut_replication(self, records: list[dict]) -> None:
+        """Drops the packets between the copies of these volumes. Clients are not affected."""
+        ports = [record["mirror"]["standby"]["port"] for record in records]
+        self.drop(*(f"tcp {side} {port}" for port in ports for side in ("sport", "dport")))
+
     def pause(self):
         os.kill(self.pid(), signal.SIGSTOP)
 
@@ -252,11 +265,26 @@ class Guest(Node):
         self.sh("modprobe dm_delay")
         return self.mapped(f"0 {self.sectors()} delay /dev/vdb 0 {milliseconds}")
 
-    def bad_block(self, block):
-        """Fails the requests for one block of the disk that holds the volumes."""
-        start, end = (number * BLOCK_BYTES // SECTOR_BYTES for number in (block, block + 1))
-        return self.mapped(f"0 {start} linear /dev/vdb 0", f"{start} {end - start} error",
-                           f"{end} {self.sectors() - end} linear /dev/vdb {end}")
+    def bad_extents(self, extents: list[tuple[int, int]]) -> contextlib.AbstractContextManager:
+        """Fails the requests for parts of the disk that holds the volumes: each a first block and a count."""
+        table, end = [], 0
+        for extent in sorted(extents):
+            start, length = (blocks * BLOCK_BYTES // SECTOR_BYTES for blocks in extent)
+            if start > end:
+                table.append(f"{end} {start - end} linear /dev/vdb {end}")
+            table.append(f"{start} {length} error")
+            end = start + length
+        return self.mapped(*table, f"{end} {self.sectors() - end} linear /dev/vdb {end}")
+
+    def read_block(self, block: int) -> bytes:
+        """Reads from the disk that holds the volumes."""
+        with open(self.dir / "volumes", "rb") as disk:
+            return os.pread(disk.fileno(), BLOCK_BYTES, block * BLOCK_BYTES)
+
+    def write_block(self, block: int, contents: bytes) -> None:
+        """Writes to the disk that holds the volumes, while the guest is off."""
+        with open(self.dir / "volumes", "r+b") as disk:
+            os.pwrite(disk.fileno(), contents, block * BLOCK_BYTES)
 
     def sectors(self):
         return (self.dir / "volumes").stat().st_size // SECTOR_BYTES

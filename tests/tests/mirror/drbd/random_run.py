@@ -7,14 +7,14 @@ import collections
 import random
 import time
 
-from clients import DoubleLedger
+from clients import LongLedger, Postgres
 from copies import Copy
 from lab import each, say
 from nodes import Failure, Guest
 from stack import POLL_INTERVAL, Workload, protection
 
 # Each round has its own seed and new volumes, which this many faults do not fill.
-ROUND_FAULTS = 20
+ROUND_FAULTS = 30
 # Seconds from the return of the nodes to the next fault. With zero, not even their return is awaited.
 PAUSES = 0, 0, 2, 5, 10, 20, 40
 # Seconds for which a fault lasts. The short ones end before the cluster reacts.
@@ -74,13 +74,18 @@ class Round:
     def revert(self, victim, _):
         """Reverts a disk whose writes the other copy has too. Reverting the only copy would lose them."""
         self.stack.wait_for_writes()
-        primary, standby = self.stack.roles()
-        if victim is primary and not are_protected(self.stack.records()):
-            victim = standby
+        (other,) = set(self.lab.guests) - {victim}
+        unprotected = {record["nodeName"] for record in self.stack.records() if not are_protected([record])}
+        if victim.name in unprotected:
+            victim, other = other, victim
+        if victim.name in unprotected:
+            return False
 
         victim.revert()
         victim.boot()
-        (standby if victim is primary else primary).snapshot()
+        # If the other copy were interrupted before it continues alone, only an operator could choose.
+        self.stack.wait_for_writes()
+        other.snapshot()
 
     def agent_kill(self, victim, seconds):
         victim.kill_agent()
@@ -104,6 +109,10 @@ class Round:
             raise
 
     def growth(self, *_):
+        left, right = self.stack.records()[:2]
+        if left["nodeName"] != right["nodeName"]:
+            return False
+
         try:
             self.stack.deploy("--detach", size=f"{self.size + GROWTH_MIB}m")
         except Failure as refusal:
@@ -187,4 +196,4 @@ def rounds(seed, faults):
             for index, done in enumerate(range(0, faults, ROUND_FAULTS))]
 
 
-WORKLOAD = Workload([DoubleLedger], is_reused=False)
+WORKLOAD = Workload([LongLedger, Postgres], is_reused=False)

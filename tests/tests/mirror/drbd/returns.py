@@ -5,7 +5,7 @@ import time
 from copies import resyncs
 from faults import adopt_standby, expect_waiting
 from lab import each, say
-from nodes import Guest
+from nodes import Guest, until
 from stack import LEDGER
 
 # Waits until a resync has saved its bitmap, which DRBD does after each 16 MiB. The blocks before
@@ -24,9 +24,14 @@ SNAPSHOT_AGE = 8
 
 def take_snapshot(stack, guest):
     """Takes a snapshot of a guest while the stack is protected, and lets it become outdated."""
-    guest.snapshot()
-    stack.wait_for("PROTECTED")
-    stack.keeps_writing(SNAPSHOT_AGE)
+    def attempt() -> bool:
+        (before,) = stack.wait_for("PROTECTED")
+        guest.snapshot()
+        stack.keeps_writing(SNAPSHOT_AGE)
+        return stack.records()[0]["mirror"]["epoch"] == before["mirror"]["epoch"]
+
+    # A long pause ends the connection. The snapshot would then predate a resync, which makes the leader ask.
+    until("a snapshot is taken without an exclusion", attempt)
 
 
 def power_cut_in_resync(_, stack):

@@ -2,13 +2,14 @@
 
 import contextlib
 import json
+import re
 import time
 from typing import NamedTuple
 
 from clients import Ledger, Postgres, Sqlite, Writer
 from copies import VOLUMES, Copy, differing_blocks
 from lab import each, parse_list, say
-from nodes import until
+from nodes import Guest, until
 
 # Seconds within which a service is back after any single fault, without the database's recovery.
 MAX_OUTAGE = 30
@@ -36,6 +37,15 @@ def message(record):
     return record.get("mirrorStatus", {}).get("message", "")
 
 
+def state(record: dict) -> str:
+    return record["mirror"]["state"].removeprefix("MIRROR_STATE_")
+
+
+def is_question(record: dict) -> bool:
+    """Returns whether both copies have reported, and only an operator can choose between them."""
+    return protection(record) == "WAITING" and "neither copy" in message(record)
+
+
 def verification(record):
     return record["mirror"].get("verification", {})
 
@@ -48,14 +58,18 @@ class Stack:
     def __init__(self, lab, name, kinds, port_offset=0):
         self.lab, self.name = lab, name
         self.writers = [Writer(kind, kind.PORT + port_offset) for kind in kinds]
+        # One volume of each service. The service's other volumes follow it.
+        self.leading_volumes = [f"{name}_{next(iter(kind.MOUNTS))}" for kind in kinds]
         self.volumes = [f"{name}_{volume}" for kind in kinds for volume in kind.MOUNTS]
 
     def deploy(self, flags="", size=None, mirrored=True, **options):
+        """Deploys the stack. `size` applies to the volumes of the first service."""
         file = {"services": {}, "volumes": {}}
         for writer in self.writers:
             self.lab.import_image(writer.kind.SERVICE["image"])
+            wanted = size if size and writer is self.writers[0] else writer.kind.SIZE
             for volume in writer.kind.MOUNTS:
-                file["volumes"][volume] = {"x-shoal-mirror": size or writer.kind.SIZE} if mirrored else {}
+                file["volumes"][volume] = {"x-shoal-mirror": wanted} if mirrored else {}
             file["services"][writer.name] = {
                 **writer.kind.SERVICE,
                 "ports": [f"{writer.port}:{writer.kind.PORT}"],
@@ -104,7 +118,7 @@ class Stack:
 
     def records(self):
         records = parse_list(self.lab.ctl("volume ls --all-nodes --format api"))
-        return [record for record in records if record["name"] in self.volumes]
+        return [record for name in self.volumes for record in records if record["name"] == name]
 
     def wait_for(self, wanted, on=None, timeout=180):
         """Waits until all volumes have a protection state, and optionally a primary."""
@@ -120,8 +134,18 @@ class Stack:
         return until(f"{self.name} is {wanted} on {on or 'any node'}", self.records, holds, timeout, POLL_INTERVAL,
                      synced)
 
+    def wait_for_state(self, wanted: str, timeout: int = 180) -> list[dict]:
+        """Waits until the mirrors of all volumes are in a state of the protocol, and returns the records."""
+        return until(f"the mirrors of {self.name} are {wanted}", self.records,
+                     lambda records: {state(record) for record in records} == {wanted}, timeout, interval=1)
+
+    def wait_for_devices(self, guest: Guest, pattern: str) -> None:
+        """Waits until a guest's /proc/drbd matches a regular expression once for each volume."""
+        until(f"the devices of {guest} show {pattern}", lambda: guest.sh("cat /proc/drbd"),
+              lambda status: len(re.findall(pattern, status)) == len(self.volumes), timeout=300, interval=1)
+
     def wait_until(self, what, holds, **options):
-        """Waits until the record of the stack's only volume satisfies `holds`, and returns it."""
+        """Waits until the record of the stack's first volume satisfies `holds`, and returns it."""
         return until(what, lambda: self.records()[0], holds, interval=POLL_INTERVAL, **options)
 
     def roles(self):
@@ -130,12 +154,15 @@ class Stack:
         return sorted(self.lab.guests, key=lambda guest: guest.name != primary)
 
     def move(self, node):
-        for record in self.records():
-            if record["nodeName"] != node.name:
-                self.lab.ctl(f"volume move {record['name']} --to {node}")
+        # A move takes along the volumes that are used together.
+        for _ in self.volumes:
+            elsewhere = [record["name"] for record in self.records() if record["nodeName"] != node.name]
+            if not elsewhere:
+                return
+            self.lab.ctl(f"volume move {elsewhere[0]} --to {node}")
 
     def verify(self):
-        """Verifies the stack's only volume, and returns its record once it has the result."""
+        """Verifies the stack's first volume, and returns its record once it has the result."""
         previous = verification(self.records()[0]).get("finishedAt")
         self.lab.ctl(f"volume verify --detach {self.volumes[0]}")
         return self.wait_until(

@@ -1,18 +1,23 @@
 //! The replication connection: handshake, resync and loss of the peer.
 
-use std::time::Duration;
-
 use shoal_proto::v1::MirrorConnection::{self, Connected, Connecting, Standalone};
 use shoal_proto::v1::MirrorDisk::{Consistent, Diskless, Inconsistent, Unspecified, UpToDate};
-use shoal_proto::volume::mirror::{PING_INTERVAL, PING_TIMEOUT};
 
 use super::generations::Extent;
-use super::{BLOCK_KIB, Replica, Resource};
+use super::{Replica, Resource};
 use crate::sim::mirrors::ledger::{ALL_BLOCKS, COLD_BLOCK};
-use crate::sim::mirrors::world::{Fault, World};
 
-/// How long a primary waits for a peer that responds to pings, but completes no write (`ko-count`).
-const WRITE_TIMEOUT: Duration = Duration::from_secs(18);
+/// A step that the kernel of one host takes by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Event {
+    Handshake,
+    /// Notices that the other end of the connection is gone.
+    NoticeLoss,
+    /// Learns the state of the peer's disk.
+    ReceiveState,
+    /// Copies one block, or ends the resync on the target. The source notices that later.
+    Resync,
+}
 
 /// The result of comparing two copies.
 #[derive(Debug, Clone, Copy)]
@@ -22,139 +27,136 @@ enum Handshake {
     Refused,
 }
 
-fn has_stall(hosts: [usize; 2], world: &World) -> bool {
-    hosts.iter().any(|host| world.has(*host, Fault::Stall))
-}
-
-impl Resource {
-    /// Returns whether both ends have the same connection, and packets get through.
-    pub(super) fn reaches_peer(&self, host: usize, world: &World) -> bool {
-        let own = &self.replicas[host].device;
-        own.is_connected()
-            && self.replicas[own.peer].device.socket == own.socket
-            && world.can_replicate(host)
-            && world.can_replicate(own.peer)
-    }
-
-    /// Returns whether the peer is reachable, and neither disk has stalled.
-    pub(super) fn can_transfer(&self, host: usize, world: &World) -> bool {
-        let peer = self.replicas[host].device.peer;
-        self.reaches_peer(host, world) && !has_stall([host, peer], world)
-    }
-
-    pub(super) fn step_connection(&mut self, host: usize, world: &mut World) {
-        let own = &self.replicas[host].device;
-        let (peer, other) = (own.peer, &self.replicas[own.peer].device);
-        let has_path = world.can_replicate(host) && world.can_replicate(peer);
-        let is_expected = other.connection == Connecting
-            && other.peer == host
-            && other.credentials == own.credentials
-            && !has_stall([host, peer], world);
-        let is_write_overdue = own.pending.is_some()
-            && world.has(peer, Fault::Stall)
-            && world.now >= own.pending_since + WRITE_TIMEOUT;
-
-        match own.connection {
-            Connected if is_write_overdue => self.close(host, Connecting, world),
-            Connected if self.reaches_peer(host, world) => self.receive_state(host, world),
-            // A reachable peer that has closed its socket resets the connection.
-            Connected if world.now >= own.timeout_at || has_path && world.rng.chance(50) => {
-                self.close(host, Connecting, world);
+impl<const N: usize> Resource<N> {
+    pub(crate) fn is_enabled(&self, host: usize, event: Event) -> bool {
+        let replica = &self.replicas[host];
+        let (own, other) = (&replica.device, &self.replicas[replica.peer]);
+        match event {
+            Event::Handshake => {
+                let is_expected = other.peer == host && other.device.port == own.port;
+                own.connection == Connecting && other.device.connection == Connecting && is_expected
             }
-            Connecting if has_path && is_expected && world.rng.chance(25) => {
-                self.shake_hands(host, peer, world);
+            Event::NoticeLoss => own.is_broken,
+            Event::ReceiveState => own.is_linked(),
+            Event::Resync => {
+                let is_paused = own.is_resync_paused || other.device.is_resync_paused;
+                let is_due = own.is_sync_source && other.device.disk == Inconsistent;
+                own.is_linked() && is_due && !is_paused
             }
-            _ => {}
         }
     }
 
-    fn receive_state(&mut self, host: usize, world: &mut World) {
-        let other = &self.replicas[self.replicas[host].device.peer];
+    /// Takes the step if it is enabled.
+    pub(crate) fn apply(&mut self, host: usize, event: Event) {
+        match event {
+            _ if !self.is_enabled(host, event) => {}
+            Event::Handshake => self.shake_hands(host, self.peer(host)),
+            Event::NoticeLoss => self.time_out(host),
+            Event::ReceiveState => self.receive_state(host),
+            Event::Resync => self.step_resync(host),
+        }
+    }
+
+    /// Gives up the connection, and tries to make another.
+    pub(crate) fn time_out(&mut self, host: usize) {
+        if self.is_connected(host) {
+            self.close(host, Connecting);
+        }
+    }
+
+    /// Returns the block that the next step of the resync covers.
+    pub(crate) fn next_resync_block(&self, host: usize) -> Option<usize> {
+        let bitmap = self.replicas[host].storage.bitmap;
+        (bitmap != 0).then(|| bitmap.trailing_zeros() as usize)
+    }
+
+    fn receive_state(&mut self, host: usize) {
+        let other = &self.replicas[self.peer(host)];
         let (peer_disk, is_peer_primary) = (other.device.disk, other.device.is_primary);
         let has_caught_up = other.storage.is_consistent;
         let peer_generation = other.storage.generations.current;
+
         let Replica { storage, device, .. } = &mut self.replicas[host];
-        device.timeout_at = world.now + PING_TIMEOUT + PING_INTERVAL * world.pick(&[1, 2]);
-        device.has_event |= std::mem::replace(&mut device.peer_disk, peer_disk) != peer_disk;
+        device.peer_disk = peer_disk;
         // Packets arrive in order, so a later failure of the peer's disk does not hide this.
         if device.is_sync_source && has_caught_up {
             storage.generations.retire_bitmap();
-            (storage.bitmap, storage.has_crashed) = (0, false);
-        }
-        match (device.disk, peer_disk) {
-            (UpToDate, Diskless) if device.is_primary || is_peer_primary => {
-                storage.generations.diverge(world.rng.next());
-            }
-            (Diskless, UpToDate) => device.exposed_generation = peer_generation,
-            _ => {}
+            storage.bitmap = 0;
+            storage.has_crashed = false;
         }
         device.is_sync_source &= peer_disk == Inconsistent;
+
+        match (device.disk, peer_disk) {
+            (UpToDate, Diskless) if device.is_primary || is_peer_primary => self.diverge(host),
+            (Diskless, UpToDate) if device.is_primary => {
+                device.exposed_generation = peer_generation
+            }
+            _ => {}
+        }
+    }
+
+    /// Leaves the peer with a connection whose other end is gone.
+    pub(super) fn break_link(&mut self, host: usize) {
+        if self.is_linked(host) {
+            let peer = self.peer(host);
+            self.replicas[peer].device.is_broken = true;
+        }
     }
 
     /// Drops this end of the connection.
-    pub(super) fn close(&mut self, host: usize, next: MirrorConnection, world: &mut World) {
+    pub(super) fn close(&mut self, host: usize, next: MirrorConnection) {
+        self.break_link(host);
         let device = &mut self.replicas[host].device;
         if device.is_connected() && device.peer_disk != Inconsistent {
             device.peer_disk = Unspecified;
             // The fencing policy is an option of the disk.
-            if device.is_primary && device.has_disk() {
-                device.suspended_at = Some(world.now);
-            }
+            device.is_suspended |= device.is_primary && device.has_disk();
         }
-        (device.connection, device.socket) = (next, 0);
-        (device.is_sync_source, device.has_event) = (false, true);
-        device.scan = None;
+
+        device.connection = next;
+        device.is_broken = false;
+        device.is_sync_source = false;
+        if next == Standalone {
+            // The next `connect` sets these again.
+            (device.port, device.secret, device.is_resync_paused) = (0, None, false);
+        }
     }
 
-    /// Starts a new generation, and completes the pending write without the peer.
-    pub(super) fn abandon_peer(&mut self, host: usize, world: &mut World) {
-        let replica = &mut self.replicas[host];
-        if replica.device.has_disk() {
-            replica.storage.generations.diverge(world.rng.next());
-        }
-        self.complete_write(host, world);
-    }
-
-    fn shake_hands(&mut self, a: usize, b: usize, world: &mut World) {
+    fn shake_hands(&mut self, a: usize, b: usize) {
         let handshake = self.compare(a, b);
-        world.log(format_args!("{}: host-{a} meets host-{b}: {handshake:?}", self.name));
         if !matches!(handshake, Handshake::Refused) {
             self.agree_on_size(a);
         }
 
         match handshake {
-            Handshake::Refused => {
-                self.close(a, Standalone, world);
-                // The other side may see only a closed socket, and keep trying.
-                return self.close(b, world.pick(&[Standalone, Connecting]), world);
-            }
-            Handshake::Resync { source, extent } => self.begin_resync(source, extent, world),
+            // The other side may see only a closed socket, and keep trying.
+            Handshake::Refused => return self.close(a, Standalone),
+            Handshake::Resync { source, extent } => self.begin_resync(source, extent),
             Handshake::NoResync => {
                 for (own, other) in [(a, b), (b, a)] {
                     // A peer that has rebooted may have lost writes that it had confirmed.
                     let device = &self.replicas[own].device;
-                    let is_suspended = device.suspended_at.is_some() && device.has_disk();
+                    let is_suspended = device.is_suspended && device.has_disk();
                     if is_suspended && self.disk(other) == Consistent {
-                        return self.abandon_peer(own, world);
+                        return self.diverge(own);
                     }
                 }
             }
         }
-        let socket = world.rng.next();
+
         for host in [a, b] {
             let device = &mut self.replicas[host].device;
-            (device.connection, device.socket) = (Connected, socket);
-            (device.suspended_at, device.has_event) = (None, true);
+            device.connection = Connected;
+            device.is_suspended = false;
+            device.was_paired = device.has_disk();
             if device.disk == Consistent {
                 device.disk = UpToDate;
             }
-            if device.pending.is_some() {
-                device.transferred_kib += BLOCK_KIB;
-                device.pending_since = world.now;
-            }
+            // The pending write is sent again.
+            device.traffic += u16::from(device.pending.is_some());
         }
-        self.receive_state(a, world);
-        self.receive_state(b, world);
+        self.receive_state(a);
+        self.receive_state(b);
     }
 
     /// Grows both devices to the smaller storage. The cold block stands for the new blocks, which
@@ -203,61 +205,64 @@ impl Resource {
         }
     }
 
-    fn begin_resync(&mut self, host: usize, extent: Extent, world: &mut World) {
+    fn begin_resync(&mut self, host: usize, extent: Extent) {
+        let peer = self.peer(host);
+        let [source, target] = [host, peer].map(|member| self.replicas[member].storage.blocks);
+        self.ledger.check_overwrite(peer, &target, &[source]);
+
         let [source, target] = self.pair(host);
         source.storage.bitmap |= match extent {
             Extent::ChangedBlocks => target.storage.bitmap,
             Extent::AllBlocks => ALL_BLOCKS,
         };
         source.device.is_sync_source = true;
+        source.has_lost_note = false;
+
         target.storage.bitmap = source.storage.bitmap;
-        target.storage.generations.current =
-            source.storage.generations.begin_resync(world.rng.next());
-        (target.device.disk, target.storage.is_consistent) = (Inconsistent, false);
+        target.storage.generations.current = source.storage.generations.begin_resync();
+        target.storage.is_consistent = false;
+        target.device.disk = Inconsistent;
+        target.has_lost_note = false;
     }
 
-    /// Copies one block, or ends the resync on the target. The source notices that a step later.
-    pub(super) fn step_resync(&mut self, host: usize, world: &mut World) {
-        if !self.replicas[host].device.is_sync_source || !self.can_transfer(host, world) {
-            return;
-        }
-        let [source, target] = self.pair(host);
-        if target.device.disk != Inconsistent || world.rng.chance(30) {
-            return;
-        }
-        if source.storage.bitmap != 0 {
-            let block = source.storage.bitmap.trailing_zeros() as usize;
+    fn step_resync(&mut self, host: usize) {
+        if let Some(block) = self.next_resync_block(host) {
             return self.resync_block(host, block);
         }
 
+        let [source, target] = self.pair(host);
         target.storage.generations = source.storage.generations;
         target.storage.generations.retire_bitmap();
         (target.storage.is_consistent, target.storage.has_crashed) = (true, false);
-        (target.device.disk, target.device.has_event) = (UpToDate, true);
+        target.device.disk = UpToDate;
     }
 
     fn resync_block(&mut self, host: usize, block: usize) {
-        let has_checksums = self.replicas[host].device.has_checksums;
-        let is_readable =
-            if has_checksums { self.read_on_both(host, block) } else { self.read(host, block) };
-        if !is_readable {
+        if !self.read_on_both(host, block) {
             return;
         }
-        self.comparisons += u64::from(block == COLD_BLOCK);
-
         let [source, target] = self.pair(host);
-        if !has_checksums || target.storage.blocks[block] != source.storage.blocks[block] {
-            target.storage.blocks[block] = source.storage.blocks[block];
-            source.device.transferred_kib += BLOCK_KIB;
-            target.device.transferred_kib += BLOCK_KIB;
-        }
+        target.storage.blocks[block] = source.storage.blocks[block];
         source.storage.bitmap &= !(1 << block);
         target.storage.bitmap = source.storage.bitmap;
     }
 
+    /// Compares a block for a verification. Returns whether it differs, or `None` if it is unreadable.
+    pub(crate) fn compare_block(&mut self, host: usize, block: usize) -> Option<bool> {
+        self.read_on_both(host, block).then(|| {
+            let [own, other] = self.pair(host);
+            own.storage.blocks[block] != other.storage.blocks[block]
+        })
+    }
+
+    /// Marks a block that a verification has found different. DRBD does not repair it.
+    pub(crate) fn mark_block(&mut self, host: usize, block: usize) {
+        self.pair(host).into_iter().for_each(|replica| replica.storage.bitmap |= 1 << block);
+    }
+
     /// Reads a block for its checksum on both ends. Returns whether both have succeeded.
-    pub(super) fn read_on_both(&mut self, host: usize, block: usize) -> bool {
-        self.read(self.replicas[host].device.peer, block) && self.read(host, block)
+    fn read_on_both(&mut self, host: usize, block: usize) -> bool {
+        self.read(self.peer(host), block) && self.read(host, block)
     }
 
     /// Returns whether the block is readable, and otherwise detaches the disk.
@@ -269,8 +274,8 @@ impl Resource {
         replica.device.has_disk()
     }
 
-    pub(super) fn pair(&mut self, host: usize) -> [&mut Replica; 2] {
-        let peer = self.replicas[host].device.peer;
+    fn pair(&mut self, host: usize) -> [&mut Replica; 2] {
+        let peer = self.peer(host);
         self.replicas.get_disjoint_mut([host, peer]).expect("a host should not be its own peer")
     }
 }
@@ -279,8 +284,9 @@ impl Replica {
     /// Returns whether this side ends the handshake before it compares the generations.
     fn refuses(&self, other: &Self) -> bool {
         let (own, theirs) = (&self.device, &other.device);
+        let is_authentic = own.secret.is_some() && own.secret == theirs.secret;
         let are_both_primary = own.is_primary && theirs.is_primary;
-        if are_both_primary || own.has_checksums != theirs.has_checksums {
+        if !is_authentic || are_both_primary {
             true
         } else if own.has_disk() {
             let would_shrink = other.storage.size_bytes < self.storage.device_bytes;

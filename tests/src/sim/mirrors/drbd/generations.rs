@@ -1,15 +1,15 @@
 //! The generation UUIDs from which DRBD derives the direction and extent of a resync.
 
 /// The UUID with which every zeroed copy begins.
-const DAY_ZERO: u64 = 1;
+const DAY_ZERO: u32 = 1;
 
 /// A UUID of 0 is unset.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) struct Generations {
-    pub(super) current: u64,
+    pub(super) current: u32,
     /// The generation since which the bitmap has tracked changes.
-    pub(super) bitmap: u64,
-    history: [u64; 2],
+    pub(super) bitmap: u32,
+    history: [u32; 2],
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,11 +23,10 @@ impl Generations {
         Self { current: DAY_ZERO, ..Self::default() }
     }
 
-    /// Starts a generation that the peer lacks, unless the bitmap already tracks one.
-    pub(super) fn diverge(&mut self, uuid: u64) {
-        if self.bitmap == 0 {
-            (self.bitmap, self.current) = (self.current, uuid);
-        }
+    /// Makes `uuid` current, and lets the bitmap track the changes since the former generation.
+    pub(super) fn rotate(&mut self, uuid: u32) {
+        self.retire_bitmap();
+        self.bitmap = std::mem::replace(&mut self.current, uuid);
     }
 
     /// Returns what `other` needs if it is an ancestor of this copy.
@@ -53,8 +52,8 @@ impl Generations {
     }
 
     /// Returns the generation that the target has during the resync.
-    pub(super) fn begin_resync(&mut self, uuid: u64) -> u64 {
-        let next = if self.bitmap == 0 { uuid } else { self.bitmap + 1 };
+    pub(super) fn begin_resync(&mut self) -> u32 {
+        let next = 1 + if self.bitmap == 0 { self.current } else { self.bitmap };
         self.retire_bitmap();
         self.bitmap = next;
         next

@@ -1,10 +1,9 @@
 //! The backing files of one copy. The metadata is durable at once, and the data after a flush.
 
 use super::generations::Generations;
-use crate::sim::Time;
 use crate::sim::mirrors::ledger::{Blocks, COLD_BLOCK, Write};
 
-#[derive(Default, Clone, Copy)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Storage {
     /// 0 if the files do not exist.
     pub(super) size_bytes: u64,
@@ -14,6 +13,8 @@ pub(super) struct Storage {
     pub(super) blocks: Blocks,
     /// The blocks that remain when the disk loses its write cache.
     pub(super) durable: Blocks,
+    /// Whether all I/O fails.
+    pub(super) has_failed: bool,
     /// Whether reading [`COLD_BLOCK`] fails.
     pub(super) has_bad_sector: bool,
     /// Bit set of the blocks that may differ from the peer's.
@@ -29,13 +30,10 @@ pub(super) struct Storage {
 }
 
 /// The last position that the agent has saved.
-#[derive(Default, Clone, Copy)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Position {
     pub(super) epoch: u64,
-    pub(super) transferred_kib: u64,
-    pub(super) saved_at: Time,
-    /// The sequence number of the newest write that the copy had by then. No node knows it.
-    pub(super) newest_write: u64,
+    pub(super) traffic: u16,
 }
 
 impl Storage {
@@ -43,6 +41,16 @@ impl Storage {
     pub(super) fn write(&mut self, write: Write) {
         self.blocks[write.block] = write.sequence;
         self.durable[write.block] = write.sequence;
+    }
+
+    /// Writes the superblock, and the block after it.
+    pub(super) fn format(&mut self) {
+        self.blocks.fill(0);
+        for block in [COLD_BLOCK, COLD_BLOCK + 1] {
+            self.blocks[block] = 1;
+            self.bitmap |= 1 << block;
+        }
+        self.flush();
     }
 
     pub(super) fn flush(&mut self) {
@@ -55,9 +63,5 @@ impl Storage {
 
     pub(super) fn can_read(&self, block: usize) -> bool {
         !self.has_bad_sector || block != COLD_BLOCK
-    }
-
-    pub(super) fn newest_write(&self) -> u64 {
-        self.blocks[COLD_BLOCK + 1..].iter().copied().max().unwrap_or_default()
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use shoal_proto::v1::MirrorVerificationReport;
 use shoal_proto::volume::mirror::BLOCK_BYTES;
 
-use super::Resource;
+use super::TimedResource;
 use crate::sim::Time;
 use crate::sim::mirrors::ledger::{BLOCKS, COLD_BLOCK};
 use crate::sim::mirrors::world::World;
@@ -32,7 +32,7 @@ pub(super) struct Recheck {
     checksums: BTreeMap<u64, u64>,
 }
 
-impl Resource {
+impl TimedResource {
     /// Compares the next block. DRBD marks a difference in both bitmaps, but does not repair it.
     pub(super) fn scan(
         &mut self,
@@ -40,22 +40,21 @@ impl Resource {
         run: u32,
         world: &mut World,
     ) -> MirrorVerificationReport {
-        let previous = self.replicas[host].device.scan.take();
+        let previous = self.hosts[host].scan.take();
         let mut scan =
             previous.filter(|scan| scan.run == run).unwrap_or(Scan { run, ..Scan::default() });
 
         let block = scan.next_block;
-        if block < BLOCKS && self.can_transfer(host, world) && self.read_on_both(host, block) {
-            let [own, other] = self.pair(host);
-            let is_different = own.storage.blocks[block] != other.storage.blocks[block];
-            let is_pending = own.device.pending.is_some_and(|write| write.block == block);
+        if block < BLOCKS
+            && self.can_transfer(host, world)
+            && let Some(is_different) = self.drbd.compare_block(host, block)
+        {
             let is_in_flight = block != COLD_BLOCK && world.rng.chance(IN_FLIGHT_RATE);
             if is_different || is_in_flight {
-                own.storage.bitmap |= 1 << block;
-                other.storage.bitmap |= 1 << block;
+                self.drbd.mark_block(host, block);
                 scan.suspect_blocks.push(block as u64);
             }
-            self.has_differed |= is_different && !is_pending;
+            self.has_differed |= is_different && !self.drbd.has_pending_write(host);
             scan.next_block += 1;
         }
 
@@ -65,7 +64,7 @@ impl Resource {
             report.differing_bytes = scan.suspect_blocks.len() as u64 * BLOCK_BYTES;
             report.suspect_blocks.clone_from(&scan.suspect_blocks);
         }
-        self.replicas[host].device.scan = Some(scan);
+        self.hosts[host].scan = Some(scan);
         report
     }
 
@@ -76,10 +75,10 @@ impl Resource {
         blocks: &[u64],
         world: &World,
     ) -> MirrorVerificationReport {
-        let replica = &mut self.replicas[host];
-        let read = |block: u64| replica.storage.blocks[block as usize];
-        replica.device.recheck.take_if(|recheck| recheck.run != run);
-        let recheck = replica.device.recheck.get_or_insert_with(|| Recheck {
+        let read = |block: u64| u64::from(self.drbd.block(host, block as usize));
+        let own = &mut self.hosts[host];
+        own.recheck.take_if(|recheck| recheck.run != run);
+        let recheck = own.recheck.get_or_insert_with(|| Recheck {
             run,
             next_read_at: world.now + RECHECK_INTERVAL,
             is_finished: false,
