@@ -24,7 +24,7 @@ help:
 	@echo "  make test-fresh     run \"make demo\" and \"make test\" in a new Debian root that has only Rust and make"
 	@echo "  make soak           mix operator commands and faults for MINUTES (30); SEED or STEPS selects them"
 	@echo "  make test-upgrade   upgrade a loaded five-node cluster (FROM=REV, or a directory with old binaries)"
-	@echo "  make sim            run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
+	@echo "  make sim            run the simulation over SEEDS seeds (1000), from FIRST_SEED on, and check the mirrors exhaustively"
 	@echo "  make fuzz           fuzz the image, compose, Dockerfile, request and response parsers for SECONDS_EACH (60) seconds each; GUIDED=1 uses AFL++"
 	@echo "  make bench          run the benchmarks and regenerate their page (ONLY=PART or targets, FROM=REV)"
 	@echo

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the control plane simulation. SEEDS: number of seeds (1000). FIRST_SEED: first seed. AT_MOST:
-# seconds after which no further seed is started.
+# Runs the control plane simulation, and the exhaustive check of the mirrors. SEEDS: number of seeds
+# (1000). FIRST_SEED: first seed. AT_MOST: seconds after which no further seed is started.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -13,3 +13,5 @@ for crate in proto core manager mirror tests; do
 done
 SHOAL_SEEDS="${SEEDS:-1000}" SHOAL_FIRST_SEED="${FIRST_SEED:-1}" SHOAL_SECONDS="${AT_MOST:-3600}" \
     cargo test "${optimised[@]}" --workspace --test agents -- --nocapture simulation::
+say "checking the mirrors exhaustively"
+cargo test "${optimised[@]}" --workspace --test agents -- --nocapture --ignored mirror::exhaustive::

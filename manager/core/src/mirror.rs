@@ -95,7 +95,9 @@ pub(crate) fn sanitize(
         mirror_ids.extend(volume.mirror.iter().chain(staged).map(|mirror| &mirror.id));
     }
 
+    let omits_detached = store.node(node).is_some_and(|node| node.description.protocol == 11);
     let bounded = |report: &MirrorReport| MirrorReport {
+        detached: report.detached || (omits_detached && replication::has_disk_just_failed(report)),
         attachment_id: truncate(&report.attachment_id, MAX_NAME_LEN),
         error: truncate(&report.error, MAX_TEXT_LEN),
         resync_percent: report.resync_percent.map(|percent| percent.min(100)),

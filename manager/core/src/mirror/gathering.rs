@@ -6,16 +6,19 @@ use std::sync::Arc;
 use super::control::Group;
 use super::placement::standby_refusal;
 use crate::store::{Node, Store, Volume};
-use crate::volume::group;
+use crate::volume::{anonymous, group};
 
 /// Returns the volume on `standby` that the group has to join there.
 pub(super) fn awaited<'a>(group: &Group<'a>, standby: &Node) -> Option<&'a Arc<Volume>> {
     let Group { store, volumes, .. } = *group;
     let other = store.node_volumes(standby.id).find(|other| {
         let is_fixed = !other.per_node && !other.storage.backup_only && Group::is_member(other);
+        // A task on another node creates an empty anonymous volume again.
+        let is_needed = || !other.is_anonymous() || anonymous::has_data(store, other);
         other.node == Some(standby.id)
             && is_fixed
             && volumes.iter().any(|volume| group::are_tied(store, volume, other))
+            && is_needed()
     })?;
     // A running task proves that it does not need the other volume.
     if !group::users(store, volumes).is_empty() || !can_switch_to(store, volumes, standby) {

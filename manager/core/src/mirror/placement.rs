@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::v1::{MirrorReport, MirrorStandby, MirrorState, NodeAvailability};
 
 use super::control::Group;
+use super::gathering;
 use super::pair::Pair;
 use super::ports::Ports;
 use super::timers::{Timer, Timers};
@@ -147,6 +148,12 @@ pub(super) fn choose<'a>(
 
     let requested = |pair: &Pair<'_>| ready_node(group.store, &pair.mirror.next_standby_id);
     if let Some(node) = group.pairs.iter().find_map(requested) {
+        return Some(node);
+    }
+
+    // The volumes have to join the rest of their group on this node.
+    let is_awaited = |node: &&Node| gathering::awaited(group, node).is_some();
+    if let Some(node) = group.pairs.iter().find_map(|pair| pair.standby.node.filter(is_awaited)) {
         return Some(node);
     }
 

@@ -147,18 +147,19 @@ fn is_standby_unreadable(pair: &Pair<'_>) -> bool {
 }
 
 /// Returns whether the disk failed in the report's epoch, or in the epoch before it.
-fn has_disk_just_failed(report: &MirrorReport) -> bool {
+pub(super) fn has_disk_just_failed(report: &MirrorReport) -> bool {
     report.disk_failure_epoch != 0 && report.disk_failure_epoch.saturating_add(1) >= report.epoch
 }
 
 /// Returns why a working standby must be excluded.
 fn planned_exclusion(pair: &Pair<'_>, is_replaced: bool) -> Option<String> {
     let name = &pair.standby.node?.spec.name;
+    let is_in_doubt = choice::doubt(pair.mirror).is_some() && pair.is_connected();
+    let is_in_use = pair.mirror.state() == Syncing || pair.is_replicating() || is_in_doubt;
+
     if pair.standby.is_shutting_down() {
         Some(format!("the standby {name} shut down"))
-    } else if pair.primary.is_shutting_down()
-        && (pair.mirror.state() == Syncing || pair.is_replicating())
-    {
+    } else if pair.primary.is_shutting_down() && is_in_use {
         // No switch has begun, so the primary must be able to start alone when it returns.
         Some(format!("the primary {} shut down", pair.volume.node_name))
     } else if is_replaced {

@@ -63,7 +63,11 @@ fn separate(pair: &Pair<'_>) -> Volume {
             format!("the copy on {} was interrupted", pair.volume.node_name),
         );
         if let Some(standby) = &mut mirror.standby {
-            standby.unproven |= pair.mirror.state() == Syncing;
+            standby.unproven = pair.mirror.state() == Syncing;
+            // A resync has only one epoch, which a leader of protocol 11 does not record.
+            if standby.unproven && standby.synced_epoch == 0 {
+                standby.synced_epoch = pair.mirror.epoch;
+            }
         }
     })
 }

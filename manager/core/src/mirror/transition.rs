@@ -110,6 +110,7 @@ fn acknowledge(pair: &Pair<'_>, mirror: &mut VolumeMirror) {
     }
 
     let is_excluded = mirror.state() == MirrorState::Standalone;
+    let is_separated = mirror.state() == MirrorState::FailingOver;
     let is_in_sync = |report: &MirrorReport| {
         report.is_up_to_date() && report.has_current_peer() && report.error.is_empty()
     };
@@ -121,6 +122,8 @@ fn acknowledge(pair: &Pair<'_>, mirror: &mut VolumeMirror) {
     if let Some(report) = pair.standby.current {
         standby.saved_epoch = report.epoch;
     }
+    // Protocol 11 also set this for copies that were never compared.
+    standby.unproven &= is_separated;
     if have_saved_positions {
         standby.synced_epoch = mirror.epoch;
     }

@@ -48,9 +48,6 @@ pub(super) fn is_recent(mirror: &VolumeMirror, now: SystemTime) -> bool {
 /// Records that the standby has the primary's blocks, or will have them before its admission.
 pub(super) fn note_equal_copies(mirror: &mut VolumeMirror, context: &Context<'_>) {
     mirror.verification.get_or_insert_default().compared_at = Some(context.stamp());
-    if let Some(standby) = &mut mirror.standby {
-        standby.unproven = false;
-    }
 }
 
 /// Records that the excluded standby has `kib` of writes that the primary lacks. Like any difference,

@@ -1,10 +1,12 @@
 //! Decides whether a new copy starts on a replicated block device, and whether tasks can use it.
 
+use std::sync::Arc;
+
 use shoal_proto::v1::{MirrorReport, MirrorState, NodeState, VolumeMirror, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
 use super::choice::{self, Choice, Flaw};
-use super::{advice, difference, offline};
+use super::{advice, difference, group, offline};
 use crate::clock_random::Context;
 use crate::store::{Node, Store, Volume};
 
@@ -46,8 +48,16 @@ impl Volume {
     }
 }
 
-/// Returns whether the copies are separated, and the standby can take over.
+/// Returns whether the copies are separated, and the standby can take over the volume's whole group.
 pub(crate) fn is_failing_over(store: &Store, volume: &Volume) -> bool {
+    let can_follow = |member: &Arc<Volume>| {
+        member.is_unwritten() || member.storage.shared || can_promote(store, member)
+    };
+    can_promote(store, volume)
+        && group::closure(store, &[Arc::new(volume.clone())]).iter().all(can_follow)
+}
+
+fn can_promote(store: &Store, volume: &Volume) -> bool {
     if volume.choice(store).is_none() {
         return false;
     }

@@ -20,6 +20,8 @@ mod driver;
 mod generations;
 mod storage;
 
+use std::sync::Arc;
+
 use shoal_mirror::SavedState;
 use shoal_proto::v1::{MirrorConnection, MirrorDisk};
 
@@ -43,7 +45,7 @@ pub(super) struct Resource<const N: usize> {
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Hash)]
 struct Replica {
-    saved: SavedState,
+    saved: Arc<SavedState>,
     storage: Storage,
     device: Device,
     /// The host to which the device last began to connect.

@@ -37,6 +37,7 @@ pub struct Report {
 }
 
 struct Protocol {
+    bounds: Bounds,
     initial: State,
     system: Mutex<System>,
 }
@@ -58,25 +59,31 @@ impl Model for Protocol {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![
-            Property::always(NO_LOSS, |model: &Self, state| {
-                model.system.lock().violation(state).is_none()
-            }),
-            Property::always(HEALS, |model: &Self, state| {
-                model.system.lock().ending(state) != Some(Ending::Stuck)
-            }),
-            Property::always(SURVIVES, |model: &Self, state: &State| {
-                !state.must_not_ask() || model.system.lock().ending(state) != Some(Ending::Question)
-            }),
-        ]
+        let no_loss = Property::always(NO_LOSS, |model: &Self, state| {
+            model.system.lock().violation(state).is_none()
+        });
+        let heals = Property::always(HEALS, |model: &Self, state| {
+            model.system.lock().ending(state) != Some(Ending::Stuck)
+        });
+        let survives = Property::always(SURVIVES, |model: &Self, state: &State| {
+            let may_ask = model.bounds.begins_excluded || !state.must_not_ask();
+            may_ask || model.system.lock().ending(state) != Some(Ending::Question)
+        });
+
+        // A removed rule has to show the failure that it is there to prevent.
+        match self.bounds.removed {
+            None => vec![no_loss, heals, survives],
+            Some(Rule::Gathering) => vec![heals],
+            Some(_) => vec![no_loss],
+        }
     }
 }
 
-/// Visits every state within `bounds`, beginning with protected volumes. Stops at the first violation.
+/// Visits every state within `bounds`. Stops at the first violation.
 #[must_use]
 pub fn check(bounds: Bounds) -> Report {
     let mut system = System::new(bounds);
-    let protocol = Protocol { initial: system.protected(), system: Mutex::new(system) };
+    let protocol = Protocol { bounds, initial: system.first_state(), system: Mutex::new(system) };
     let checker = protocol.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
 
     let mut discoveries = checker.discoveries();

@@ -1,6 +1,8 @@
 //! Changes to a copy that neither DRBD nor the agent notices when they happen, and the assumptions
 //! about them (docs/internals/mirrors.md#assumptions). No other code excuses a lost write.
 
+use std::sync::Arc;
+
 use shoal_proto::v1::{MirrorReport, MirrorState, MirrorVerificationResult, VolumeMirror};
 
 use super::{Replica, Resource};
@@ -10,7 +12,7 @@ use crate::sim::mirrors::ledger::{COLD_BLOCK, Write};
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Image {
     pub(crate) host: usize,
-    replica: Replica,
+    replica: Box<Replica>,
 }
 
 /// A volume's record, with the hosts of its copies.
@@ -30,7 +32,8 @@ impl Image {
 
     /// Notes that the snapshot has a record of `epoch`, which the node saves when it boots.
     pub(crate) fn with_record(mut self, epoch: u64) -> Self {
-        self.replica.saved.epoch = self.replica.saved.epoch.max(epoch);
+        let saved = Arc::make_mut(&mut self.replica.saved);
+        saved.epoch = saved.epoch.max(epoch);
         self
     }
 }
@@ -47,7 +50,7 @@ impl<const N: usize> Resource<N> {
     }
 
     pub(crate) fn image(&self, host: usize) -> Image {
-        Image { host, replica: self.replicas[host].clone() }
+        Image { host, replica: Box::new(self.replicas[host].clone()) }
     }
 
     /// Replaces the disk and, if the image has it, the memory. The peer resets the old connection.
@@ -64,7 +67,7 @@ impl<const N: usize> Resource<N> {
     /// Returns whether booting from `image` now leaves evidence. Shoal must then lose no write, even
     /// if that means to stop. It is assumed that no other snapshot is restored.
     pub(crate) fn would_notice_boot(&self, image: &Image, roles: Roles<'_>) -> bool {
-        let (mirror, Replica { saved, storage, .. }) = (roles.mirror, &image.replica);
+        let (mirror, Replica { saved, storage, .. }) = (roles.mirror, &*image.replica);
         let is_primary = image.host == roles.primary;
         let standby = mirror.standby.clone().unwrap_or_default();
         let saved_epoch = if is_primary { mirror.primary_saved_epoch } else { standby.saved_epoch };
@@ -88,7 +91,7 @@ impl<const N: usize> Resource<N> {
         roles: Roles<'_>,
         unanswered: u16,
     ) -> bool {
-        let Replica { storage, device, .. } = &image.replica;
+        let Replica { storage, device, .. } = &*image.replica;
         let synced_epoch = roles.mirror.standby.as_ref().map(|standby| standby.synced_epoch);
         image.host == roles.primary
             && device.is_primary
@@ -180,7 +183,7 @@ impl<const N: usize> Resource<N> {
     /// the last write or lacks it, and traffic beyond `max_traffic` is not counted.
     pub(crate) fn renumber(&mut self, block: usize, max_traffic: u16, image: Option<&mut Image>) {
         let acknowledged = self.ledger.acknowledged[block];
-        let replicas = self.replicas.iter_mut().chain(image.map(|image| &mut image.replica));
+        let replicas = self.replicas.iter_mut().chain(image.map(|image| &mut *image.replica));
         for Replica { storage, device, .. } in replicas {
             for blocks in [&mut storage.blocks, &mut storage.durable] {
                 blocks[block] = u16::from(blocks[block] >= acknowledged);

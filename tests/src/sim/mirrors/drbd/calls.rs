@@ -1,5 +1,7 @@
 //! The commands that an agent gives to the model. Each takes effect at once.
 
+use std::sync::Arc;
+
 use shoal_mirror::{Contents, Promotion, SavedState};
 use shoal_proto::v1::{MirrorConnection, MirrorDisk, MirrorPosition};
 use shoal_proto::volume::mirror::BLOCK_BYTES;
@@ -17,7 +19,7 @@ pub(crate) type Outcome<T = Reply> = Result<T, &'static str>;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Call {
     Load,
-    Save(Box<SavedState>),
+    Save(Arc<SavedState>),
     Observe,
     Create { size_bytes: u64, contents: Contents },
     Attach,
@@ -49,7 +51,7 @@ pub(crate) enum Call {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Reply {
     Done,
-    Saved(Box<SavedState>),
+    Saved(Arc<SavedState>),
     Device(Option<Observation>),
     Position(MirrorPosition),
     Differs(bool),
@@ -128,7 +130,7 @@ impl<const N: usize> Resource<N> {
         let Replica { storage, saved, .. } = &self.replicas[host];
         Some(Ok(match call {
             _ if call.needs_disk() && storage.has_failed => return Some(Err("I/O error")),
-            Call::Load => Reply::Saved(Box::new(saved.clone())),
+            Call::Load => Reply::Saved(saved.clone()),
             Call::Observe => Reply::Device(self.observe(host)),
             Call::Position => Reply::Position(self.position(host)),
             Call::ReadBlock(block) => Reply::Block(storage.blocks[*block]),

@@ -1,6 +1,7 @@
 //! The product's [`Driver`], made of the model's [`Call`]s. Anything may happen between two calls.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use shoal_mirror::{Contents, Driver, Link, Promotion, SavedState};
 use shoal_proto::stable_hash;
@@ -79,13 +80,13 @@ impl<B: Backend> Driver for ModelDriver<B> {
 
     fn load(&mut self) -> Outcome<SavedState> {
         match self.0.call(Call::Load)? {
-            Reply::Saved(state) => Ok(*state),
+            Reply::Saved(state) => Ok(Arc::unwrap_or_clone(state)),
             _ => Err(UNEXPECTED),
         }
     }
 
     fn save(&mut self, state: &SavedState) -> Outcome<()> {
-        self.run([Call::Save(Box::new(state.clone()))])
+        self.run([Call::Save(Arc::new(state.clone()))])
     }
 
     fn observe(&mut self) -> Outcome<Option<MirrorReport>> {

@@ -35,11 +35,11 @@ pub(super) enum Progress {
 
 #[derive(Default)]
 pub(super) struct Agents {
-    points: Table<Point>,
+    pub(super) points: Table<Point>,
     replies: Table<Outcome>,
     nexts: HashMap<Id, Next>,
     /// The results of [`System::step`].
-    steps: HashMap<(Id, Id), (Id, Progress)>,
+    pub(super) steps: HashMap<(Id, Id), (Id, Progress)>,
 }
 
 /// Repeats the replies of a reconciliation, and notes the call that follows them.

@@ -1,5 +1,7 @@
 //! What a check tries, and the rules that it can remove to show that it would notice.
 
+use std::sync::Arc;
+
 use shoal_proto::v1::{MirrorReport, MirrorState, VolumeMirror};
 
 use crate::sim::mirrors::drbd::{Call, Reply};
@@ -41,6 +43,8 @@ impl Fault {
 pub struct Bounds {
     /// Number of volumes that one service uses: 1 or 2.
     pub volumes: usize,
+    /// Whether the check begins after an earlier fault, with an excluded standby that lacks a write.
+    pub begins_excluded: bool,
     /// The faults that may repeat.
     pub kinds: &'static [Fault],
     /// Number of those faults.
@@ -103,7 +107,9 @@ impl Rule {
     /// Falsifies what an agent with `record` learns from its driver.
     pub(super) fn falsify_reply(self, reply: &mut Reply, record: &VolumeMirror) {
         match (self, reply) {
-            (Self::RecordEpoch, Reply::Saved(saved)) => saved.epoch = saved.epoch.min(record.epoch),
+            (Self::RecordEpoch, Reply::Saved(saved)) if saved.epoch > record.epoch => {
+                Arc::make_mut(saved).epoch = record.epoch;
+            }
             (Self::Attachment, Reply::Device(Some(device))) => device.attachment = 1,
             _ => {}
         }

@@ -1,6 +1,8 @@
 //! Follows a state to its end without further faults. Every agent, kernel and timer gets its turn,
 //! and the number of resyncs is not limited.
 
+use shoal_proto::v1::MirrorState;
+
 use super::agent::Progress;
 use super::state::{Copies, HOSTS, State, Step, System, VolumeState};
 use super::table::Message;
@@ -19,8 +21,30 @@ pub(super) enum Ending {
 }
 
 impl System {
+    pub(super) fn first_state(&mut self) -> State {
+        let mut state = self.protected();
+        if self.bounds.begins_excluded {
+            let volume = &mut state.volumes[0];
+            volume.copies = self.edit(volume.copies, |own| own.drbd.time_out(0));
+            let rounds = self.rounds(&state);
+            state = *rounds
+                .iter()
+                .find(|state| self.is_alone(state))
+                .expect("there should be an exclusion");
+
+            let volume = &mut state.volumes[0];
+            self.settle(volume);
+            volume.copies = self.edit(volume.copies, |own| Step::Write.apply(&mut own.drbd, 0));
+        }
+        state
+    }
+
+    fn is_alone(&self, state: &State) -> bool {
+        self.roles(state.volumes[0].record).mirror.state() == MirrorState::Standalone
+    }
+
     /// Creates the volumes, and returns the state in which they have become protected.
-    pub(super) fn protected(&mut self) -> State {
+    fn protected(&mut self) -> State {
         let mut state = State::default();
         for index in 0..self.bounds.volumes {
             let record = self.records.id(Message(self.leader.first_record(index, &self.bounds)));
