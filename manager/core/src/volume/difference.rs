@@ -61,8 +61,8 @@ pub(crate) fn compared_at(mirror: &VolumeMirror) -> Option<Timestamp> {
 /// Describes how an operator can read either copy without changing it.
 pub(crate) fn inspection(mirror: &VolumeMirror) -> String {
     format!(
-        "to look at a copy, run \"mount -o loop,ro,noload \
-         /var/lib/shoal/volumes/.mirrors/{}/data.img /mnt\" on its node",
+        "to look at a copy, run \"cp --sparse=always /var/lib/shoal/volumes/.mirrors/{}/data.img \
+         /var/tmp/copy.img && mount -o loop /var/tmp/copy.img /mnt\" on its node",
         mirror.id
     )
 }

@@ -165,7 +165,7 @@ fn primary_that_may_be_old_says_what_it_waits_for() {
             "node-1 may have missed writes when its disk failed, and the copy on node-2 may",
             doubtful,
         ),
-        ("/.mirrors/device/data.img /mnt\" on its node; accept the loss", doubtful),
+        ("/.mirrors/device/data.img /var/tmp/copy.img && mount", doubtful),
     ];
     assert_all(Protection::Waiting, cases);
 }
