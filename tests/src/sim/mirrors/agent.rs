@@ -132,7 +132,7 @@ impl Agent {
             self.reconcile_at = Time::MAX;
         }
         for resource in resources.iter_mut() {
-            if world.can_reconcile(self.host) && (resource.take_event(self.host) || is_due) {
+            if world.can_reconcile(self.host) && (resource.has_event(self.host) || is_due) {
                 self.supervise(resource, world);
             }
         }

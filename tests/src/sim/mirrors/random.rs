@@ -1,10 +1,11 @@
 //! Random, overlapping faults and commands.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
 use shoal_core::mirror;
 use shoal_core::store::Volume;
-use shoal_proto::v1::{MirrorState, NodeAvailability, StoreSnapshot};
+use shoal_proto::v1::{MirrorDisk, MirrorState, NodeAvailability, StoreSnapshot};
 
 use super::availability::{MAX_FAILOVER, MAX_PAUSE};
 use super::ledger::COLD_BLOCK;
@@ -50,13 +51,15 @@ pub fn run(seed: u64) {
     sim.run_until("the first write", |sim| sim.pause().is_zero() || sim.needs_operator());
 
     let mut archive = Archive { backup: sim.store.snapshot(), snapshots: Vec::new() };
-    if sim.needs_operator() {
-        sim.heal_with_operator(&mut archive);
+    if sim.needs_operator() && sim.heal_with_operator(&mut archive).is_break() {
+        return;
     }
     for _ in 0..ROUNDS {
         sim.run_round(&mut archive);
         (0..HOSTS).for_each(|host| sim.set_availability(host, NodeAvailability::Active));
-        sim.heal_with_operator(&mut archive);
+        if sim.heal_with_operator(&mut archive).is_break() {
+            return;
+        }
     }
 
     // Nothing that the faults have left behind may weaken the guarantee.
@@ -170,8 +173,9 @@ impl Simulation {
         self.agents[host].has_news = true;
     }
 
-    /// Ends all faults. The operator acts only on the questions that the product asks.
-    fn heal_with_operator(&mut self, archive: &mut Archive) {
+    /// Ends all faults. The operator acts only on the questions that the product asks. Breaks if the
+    /// accidents have left no consistent copy, so that only a backup could help.
+    fn heal_with_operator(&mut self, archive: &mut Archive) -> ControlFlow<()> {
         self.step();
         self.world.repair_all();
         for _ in 0..MAX_COMMANDS {
@@ -180,32 +184,66 @@ impl Simulation {
             self.run_for(MAX_PAUSE);
 
             if let Some(volume) = self.awaiting_adoption().cloned() {
-                self.adopt_best_copy(&volume);
+                self.adopt_best_copy(&volume)?;
                 self.run_for(MAX_PAUSE);
                 *archive = Archive { backup: self.store.snapshot(), snapshots: Vec::new() };
             } else if self.needs_verification() {
                 self.verify();
             } else if self.needs_choice() {
                 self.choose(self.primary());
+            } else if let Some(other) = self.scattered_volume().cloned() {
+                self.move_beside(&other);
             } else if self.is_healthy() {
-                return;
+                return Continue(());
             }
             self.run_for(MAX_PAUSE);
         }
         self.heal();
+        Continue(())
     }
 
     /// Adopts a complete copy if there is one, and otherwise any that the product accepts.
-    fn adopt_best_copy(&mut self, volume: &Volume) {
+    fn adopt_best_copy(&mut self, volume: &Volume) -> ControlFlow<()> {
         let roles = roles(volume).expect("the volume should have a mirror");
         let mut hosts = Vec::from_iter([Some(roles.primary), roles.standby].into_iter().flatten());
         hosts.sort_by_key(|host| !self.resources.iter().all(|own| own.drbd.is_durable(*host)));
-        let is_adopted = hosts.into_iter().any(|host| self.try_adopt(&volume.name, host).is_ok());
-        self.world.require(is_adopted, "no copy can be adopted");
+        if hosts.iter().any(|host| self.try_adopt(&volume.name, *host).is_ok()) {
+            return Continue(());
+        }
+
+        let is_whole = |host: &usize| {
+            let mut disks = self.resources.iter().map(|resource| resource.drbd.disk(*host));
+            disks.all(|disk| matches!(disk, MirrorDisk::Consistent | MirrorDisk::UpToDate))
+        };
+        self.world.require(!hosts.iter().any(is_whole), "a consistent copy cannot be adopted");
+        Break(())
+    }
+
+    /// Returns a volume that has no node in common with the first, as after two adoptions.
+    fn scattered_volume(&self) -> Option<&Volume> {
+        let first = self.volume();
+        let is_apart = |other: &&Volume| {
+            other.node != first.node
+                && other.node != first.standby()
+                && other.standby() != first.node
+        };
+        let are_protected = self.store.volumes().all(|own| mirror::can_switch(&self.store, own));
+        self.store.volumes().map(|volume| &**volume).find(is_apart).filter(|_| are_protected)
+    }
+
+    /// Moves the first volume to the primary of `other` or, if that is refused, to its standby.
+    fn move_beside(&mut self, other: &Volume) {
+        for node in [other.node, other.standby()].into_iter().flatten() {
+            self.move_to(super::host_of(node));
+        }
     }
 
     fn needs_operator(&self) -> bool {
-        self.awaiting_adoption().is_some() || self.needs_verification() || self.needs_choice()
+        let needs_move = self.scattered_volume().is_some();
+        self.awaiting_adoption().is_some()
+            || self.needs_verification()
+            || self.needs_choice()
+            || needs_move
     }
 
     fn awaiting_adoption(&self) -> Option<&Volume> {

@@ -43,8 +43,8 @@ struct Host {
     /// Until when stale reads are excused, because no watchdog runs in a paused virtual machine.
     excused_until: Time,
     position_saved_at: Time,
-    /// The device's state when the agent was last notified.
-    notified: Option<Observation>,
+    /// The device's state when the agent last observed it.
+    observed: Option<Observation>,
     /// The agent's progress in a verification, which ends with the agent or the connection.
     scan: Option<Scan>,
     recheck: Option<Recheck>,
@@ -205,10 +205,13 @@ impl TimedResource {
         self.drbd.start_container(host);
     }
 
-    /// Returns whether the device's state has changed since the last call.
-    pub(super) fn take_event(&mut self, host: usize) -> bool {
-        let state = self.drbd.observe(host).map(|own| Observation { transferred_kib: 0, ..own });
-        std::mem::replace(&mut self.hosts[host].notified, state) != state
+    /// Returns whether the device's state has changed since the agent has last observed it.
+    pub(super) fn has_event(&self, host: usize) -> bool {
+        self.hosts[host].observed != self.state(host)
+    }
+
+    fn state(&self, host: usize) -> Option<Observation> {
+        self.drbd.observe(host).map(|device| Observation { transferred_kib: 0, ..device })
     }
 
     /// Starts from nothing if an unwritten volume has been given another device.

@@ -35,11 +35,11 @@ pub(super) enum Progress {
 
 #[derive(Default)]
 pub(super) struct Agents {
-    pub(super) points: Table<Point>,
+    points: Table<Point>,
     replies: Table<Outcome>,
     nexts: HashMap<Id, Next>,
     /// The results of [`System::step`].
-    pub(super) steps: HashMap<(Id, Id), (Id, Progress)>,
+    steps: HashMap<(Id, Id), (Id, Progress)>,
 }
 
 /// Repeats the replies of a reconciliation, and notes the call that follows them.

@@ -9,7 +9,7 @@ use ahash::HashMap;
 pub(super) type Id = u32;
 
 pub(super) struct Table<T> {
-    pub(super) values: Vec<Arc<T>>,
+    values: Vec<Arc<T>>,
     ids: HashMap<Arc<T>, Id>,
 }
 

@@ -107,6 +107,9 @@ impl Backend for TimedBackend<'_> {
             }
             self.resource.hosts[self.host].position_saved_at = self.world.now;
         }
+        if call == Call::Observe {
+            self.resource.hosts[self.host].observed = self.resource.state(self.host);
+        }
         self.resource.drbd.execute(self.host, &call)
     }
 
