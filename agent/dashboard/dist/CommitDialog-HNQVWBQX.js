@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-TDB3QH2Y.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-7FNASXFT.js";import"/assets/chunk-KJSOO5SI.js";import"/assets/chunk-VP2YNUZV.js";import"/assets/chunk-ZDTLQBQL.js";export{o as CommitDialog};
