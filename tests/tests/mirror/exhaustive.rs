@@ -1,5 +1,7 @@
 //! The exhaustive check of the protocol. `make sim` runs the ignored tests.
 
+#![allow(clippy::print_stdout)] // The check reports the number of states.
+
 use shoal_tests::sim::mirrors::exhaustive::Fault::{
     AgentOutage, ClusterRestore, Damage, DiskFailure, DiskRestore, Growth, LinkCut, MemoryRestore,
     OldRecord, PowerCut, Switch,

@@ -72,6 +72,9 @@ pub(super) enum Step {
     RepairDisk,
 }
 
+/// The steps that change some copies, with their hosts and results.
+type KernelSteps = Arc<[(usize, Step, Id)]>;
+
 impl Step {
     pub(super) const ALL: [Self; 6] = [
         Self::RepairDisk,
@@ -127,7 +130,7 @@ pub(super) struct System {
     /// The records with which the volumes were created, and those of the first state.
     pub(super) first_records: [Id; 2],
     pub(super) backup: [Id; 2],
-    kernel_steps: HashMap<Id, Arc<[(usize, Step, Id)]>>,
+    kernel_steps: HashMap<Id, KernelSteps>,
 }
 
 impl System {
@@ -167,8 +170,7 @@ impl System {
         self.fault_steps(state, steps);
     }
 
-    /// Returns the steps that change the copies, with their hosts and results.
-    pub(super) fn kernel_steps(&mut self, copies: Id) -> Arc<[(usize, Step, Id)]> {
+    pub(super) fn kernel_steps(&mut self, copies: Id) -> KernelSteps {
         if let Some(steps) = self.kernel_steps.get(&copies) {
             return steps.clone();
         }
