@@ -155,6 +155,8 @@ def unnoticed_end_of_resync(lab: Lab, stack: Stack) -> None:
     expect_question(stack, "disk failed")
     adopt(lab, stack, primary)
     delete_rejected_copies(lab, stack, standby)
+    # No resync reads from a disk that has failed in one, until an operator asks for it.
+    lab.ctl(f"volume verify --detach {' '.join(stack.volumes)}")
 
 
 def unsaved_generation(lab: Lab, stack: Stack) -> None:

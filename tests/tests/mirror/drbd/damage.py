@@ -1,9 +1,10 @@
 """Scenarios in which a disk or a filesystem is damaged, stalls or is slow."""
 
 from copies import written_blocks
+from faults import adopt, delete_rejected_copies
 from lab import say
 from nodes import BLOCK_BYTES, DATA_DISKS, Guest
-from stack import LEDGER, Stack, message, verification, verification_result
+from stack import LEDGER, Stack, is_question, message, verification, verification_result
 
 # Seconds within which a service is back after its primary's disk has stalled.
 MAX_STALL_OUTAGE = 60
@@ -136,10 +137,11 @@ def bad_sector(lab, stack):
     with primary.bad_extents([(written_blocks(primary, copy.image)[block], 1)]):
         standby.cut_power()
         standby.boot()
-        record = stack.wait_until("the resync is abandoned", lambda record: record["mirror"].get("primaryUnreadable"))
+        record = stack.wait_until("the volume asks", is_question)
         say(f"  {message(record)}")
 
-        stack.wait_for_writes()
+        adopt(lab, stack, primary)
+        delete_rejected_copies(lab, stack, standby)
         task = writer.call(writer.kind.identity)
         stack.keeps_writing(OBSERVATION_SECONDS)
         assert writer.call(writer.kind.identity) == task, "the service was killed again"

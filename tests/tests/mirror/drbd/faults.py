@@ -93,7 +93,7 @@ def delete_rejected_copies(lab: Lab, stack: Stack, guest: Guest) -> None:
     def delete() -> list[dict]:
         records = stack.records()
         for record in records:
-            if "ctl volume rm" in message(record):
+            if "standby" not in record["mirror"]:
                 lab.ctl(f"volume rm {record['name']}@{guest}", check=False)
         return records
 
