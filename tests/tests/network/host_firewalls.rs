@@ -256,7 +256,9 @@ fn commands_in_findings_open_a_foreign_nftables_table() {
     let site = Site::start("nft", NFTABLES);
     let commands = || -> Vec<String> {
         let nodes = site.agent.must(&["node", "ls", "--format", "api"]);
-        let quoted = nodes.split('`').filter(|text| text.starts_with("nft "));
+        // The node also reports templates, for the ports that are not published yet.
+        let is_fix = |text: &&str| text.starts_with("nft ") && !text.contains("{FIRST-LAST}");
+        let quoted = nodes.split('`').filter(is_fix);
         quoted.map(|command| command.replace('\\', "")).collect()
     };
     let what = "both chains and the published port are reported";
