@@ -50,7 +50,7 @@ const FULL_BOUNDS: &[Bounds] = &[
     Bounds { faults: 3, ..ONE_FAULT },
     Bounds { faults: 2, ..IN_RESYNC },
     Bounds { faults: 2, ..COUNTED },
-    Bounds { delays: None, ..ONE_FAULT },
+    Bounds { delays: Some(2), ..ONE_FAULT },
     Bounds { delays: Some(1), ..IN_RESYNC },
     Bounds { extras: &[DiskRestore], ..COUNTED },
     Bounds { kinds: &[PowerCut], extras: &[DiskRestore], ..IN_RESYNC },

@@ -3,8 +3,8 @@
 //!
 //! The steps are the product's: [`shoal_core::mirror::advance`] on a real store, and
 //! [`shoal_mirror::reconcile`] on the simulation's model of DRBD. There is no clock. Any timer of the
-//! leader may fire and any node may count as down at any moment, an agent may crash after any call,
-//! and records and reports arrive arbitrarily late.
+//! leader may fire and any node may count as down at any moment. Within [`Bounds::delays`], an agent
+//! may stop or crash after any call, and its records and reports arrive arbitrarily late.
 
 mod agent;
 mod bounds;

@@ -140,9 +140,9 @@ impl Simulation {
         let Some((resource, (old, roles))) = resource.zip(roles(old).zip(roles(new))) else {
             return;
         };
-        let standby = new.standby().and_then(|id| self.leader.proposal_basis.node(id));
+        let standby = old.standby.and_then(|host| self.leader.proposal_basis.node(node_id(host)));
         let report = standby.and_then(|node| node.status.mirrors.get(&roles.mirror.id));
-        resource.drbd.apply_assumptions(old.mirror, roles, report);
+        resource.drbd.apply_assumptions(old, roles, report);
     }
 
     /// Commits the changes of `decide`.

@@ -110,20 +110,25 @@ impl<const N: usize> Resource<N> {
             && position.traffic > traffic
     }
 
-    /// Follows a change of the record from `old`. `report` is the last that the leader has from the
-    /// standby.
+    /// Follows a change of the record. `report` is the last that the leader had from the standby.
     pub(crate) fn apply_assumptions(
         &mut self,
-        old: &VolumeMirror,
-        roles: Roles<'_>,
+        old: Roles<'_>,
+        new: Roles<'_>,
         report: Option<&MirrorReport>,
     ) {
-        let is_alone = |mirror: &VolumeMirror| mirror.state() == MirrorState::Standalone;
-        if is_alone(roles.mirror) && !is_alone(old) {
-            self.excuse_early_exclusion(roles, report);
+        let is_alone = |roles: Roles<'_>| roles.mirror.state() == MirrorState::Standalone;
+        if is_alone(new) && !is_alone(old) && new.primary == old.primary {
+            self.excuse_early_exclusion(old, report);
         }
-        if differs(roles.mirror) && !differs(old) {
-            self.note_difference(roles);
+        if differs(new.mirror) && !differs(old.mirror) {
+            self.note_difference(new);
+        }
+
+        // A standby that is replaced before it has shown its lead leaves an ordinary stale copy.
+        let is_replaced = new.standby != old.standby && new.primary == old.primary;
+        if is_replaced && !differs(old.mirror) {
+            self.ledger.last_intact = None;
         }
     }
 

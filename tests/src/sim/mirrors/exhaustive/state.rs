@@ -205,8 +205,8 @@ impl System {
             volume.resyncs += u8::from(states == (MirrorState::Standalone, MirrorState::Syncing));
             volume.switches += u8::from(states == (MirrorState::Protected, MirrorState::Switching));
             let mut copies = self.copies[volume.copies].clone();
-            let report = new.standby.and_then(|host| volume.reports[host]);
-            copies.drbd.apply_assumptions(old.mirror, new, report.map(|id| &*self.reports[id]));
+            let report = old.standby.and_then(|host| volume.reports[host]);
+            copies.drbd.apply_assumptions(old, new, report.map(|id| &*self.reports[id]));
 
             volume.record = record;
             volume.copies = self.edit(volume.copies, |own| *own = copies);
