@@ -27,7 +27,7 @@ pub(crate) enum Choice {
     Either(Ordering),
     /// A report or a disk is missing.
     Wait,
-    /// Only an operator can choose. A copy without a flaw is in doubt because of the other's.
+    /// Only an operator can choose. A flaw in one copy also puts the other copy in doubt.
     Ask {
         primary: Option<Flaw>,
         standby: Option<Flaw>,
@@ -141,7 +141,7 @@ impl Candidate<'_> {
     }
 }
 
-/// What two idle copies show about each other.
+/// The record and the reports of two idle copies.
 struct Evidence<'a> {
     mirror: &'a VolumeMirror,
     record: &'a MirrorStandby,

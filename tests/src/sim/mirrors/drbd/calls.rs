@@ -58,7 +58,7 @@ pub(crate) enum Reply {
     Block(u16),
 }
 
-/// What `/proc/drbd` and the mount table show.
+/// A device's state in `/proc/drbd` and the mount table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Observation {
     pub(crate) attachment: u32,

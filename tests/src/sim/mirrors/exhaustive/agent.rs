@@ -19,7 +19,7 @@ struct Point {
     previous: Option<(Id, Id)>,
 }
 
-/// What the agent does at a point.
+/// The agent's next action at a point.
 #[derive(Clone)]
 enum Next {
     Call(Call),

@@ -1,4 +1,4 @@
-//! What a check tries, and the rules that it can remove to show that it would notice.
+//! The faults and limits of a check, and the rules that it can remove to show that it can fail.
 
 use std::sync::Arc;
 

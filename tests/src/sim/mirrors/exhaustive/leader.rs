@@ -34,7 +34,7 @@ pub(super) struct Leader {
     verdicts: HashMap<Input, Verdict>,
 }
 
-/// What the leader makes of a state in which both nodes are up.
+/// The leader's decisions and status for a state in which both nodes are up.
 #[derive(Clone, Copy)]
 pub(super) struct Verdict {
     /// The next records if no timer fires, and if all do.
