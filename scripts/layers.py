@@ -2,9 +2,8 @@
 """Enforces the dependency rules of docs/internals/code-map.md.
 
 Fails if a module imports from a higher layer, if modules import each other in a cycle, or if a crate
-that is independent of the agent depends on a crate under agent/ that is not marked as shared. Also
-fails if a module bypasses a wrapper of docs/internals/panics.md. Test code is exempt from all rules
-but the one for crates.
+depends on a crate in a higher top-level directory. Also fails if a module bypasses a wrapper of
+docs/internals/panics.md. Test code is exempt from all rules but the one for crates.
 """
 
 import graphlib
@@ -12,6 +11,7 @@ import json
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 # The modules of each directory, lowest layer first. A module may use its own layer and those
@@ -38,8 +38,8 @@ LAYERS = {
     "agent/network/src": "model < error journal < kernel < endpoint < floating overlay tunnel < firewall"
     " < conntrack_cleanup < proxy < engine",
 }
-# The crates in these directories may use only the shared crates under agent/.
-INDEPENDENT_OF_AGENT = ("manager", "compose", "proto")
+# The top-level directories, lowest first. A crate may use its own directory and those before it.
+DIRECTORIES = ("proto", "compose", "manager", "agent", "ctl", "examples", "tests")
 # Library items that only their wrappers may use: a pattern, the replacement, and the exempt paths.
 WRAPPED = [
     (
@@ -80,8 +80,6 @@ WRAPPED = [
 PROGRAM_DIRECTORIES = ("agent", "compose", "ctl", "manager", "proto")
 
 REPOSITORY = Path(__file__).resolve().parent.parent
-CODE_MAP = "docs/internals/code-map.md"
-SHARED_CRATE = re.compile(r"^\| `([^`]+)` \(shared\) \|", re.M)
 TEST_FILE = re.compile(r"(^|/)(\w*tests|testing|fuzz)(/|\.rs$)")
 IGNORED_CODE = re.compile(r"^ *//[^\n]*|^#\[cfg\(test\)\]\n[^\n]*\{\n.*?^\}", re.M | re.S)
 INNERMOST_GROUP = re.compile(r"((?:\w+::)+)\{([^{}]*)\}")
@@ -157,19 +155,18 @@ def module_violations(directory, order):
         yield "import cycle: " + ", ".join(peers[a][b] for a, b in zip(cycle, cycle[1:]))
 
 
-def crate_violations():
-    """Yields a message for each forbidden dependency on a crate under agent/."""
-    shared = SHARED_CRATE.findall((REPOSITORY / CODE_MAP).read_text())
+def crate_violations() -> Iterator[str]:
+    """Yields a message for each dependency on a crate in a higher top-level directory."""
     command = ["cargo", "metadata", "--format-version=1", "--no-deps", "--offline"]
     for package in json.loads(subprocess.check_output(command, cwd=REPOSITORY))["packages"]:
         crate = Path(package["manifest_path"]).parent.relative_to(REPOSITORY)
-        # A shared crate must not bring in the rest of the agent.
-        if crate.parts[0] not in INDEPENDENT_OF_AGENT and str(crate) not in shared:
-            continue
-        for path in filter(None, (dependency.get("path") for dependency in package["dependencies"])):
-            used = Path(path).relative_to(REPOSITORY)
-            if used.parts[0] == "agent" and str(used) not in shared:
-                yield f"{crate}: depends on {used}, which {CODE_MAP} does not mark as shared"
+        for dependency in package["dependencies"]:
+            if "path" not in dependency:
+                continue
+            used = Path(dependency["path"]).relative_to(REPOSITORY)
+            is_test_helper = dependency["kind"] == "dev" and used.parts[0] == "tests"
+            if DIRECTORIES.index(used.parts[0]) > DIRECTORIES.index(crate.parts[0]) and not is_test_helper:
+                yield f"{crate}: upward dependency on {used}"
 
 
 def wrapper_violations():
