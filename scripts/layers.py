@@ -60,16 +60,17 @@ WRAPPED = [
     ),
     (
         r"(std|tokio)::sync::\w*Mutex",
-        "parking_lot or shoal_spawn::sync",
+        "shoal_lock or shoal_spawn::sync",
         # The descriptors' cache only gains complete entries.
         ("proto/spawn/", "proto/src/api/descriptor.rs"),
     ),
     (
         r"(std|tokio)::sync::RwLock\b",
-        "parking_lot",
+        "shoal_lock",
         # These locks guard no value.
         ("agent/engine/src/backup/locks.rs", "agent/image/src/store/cache_mounts.rs"),
     ),
+    (r"\bparking_lot::", "shoal_lock", ("proto/lock/",)),
     (
         r"\bLogReader::open\b",
         "shoal_engine::AsyncLogReader",

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use crate::syntax_tree::weight_of;
 

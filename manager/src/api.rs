@@ -126,9 +126,9 @@ struct Shared {
     /// Orders the writes to existing tokens. See [`Api::change_token`].
     token_writes: Semaphore,
     /// The origin of the limiter's times, and the limiter for users' writes to their own record.
-    self_service: (std::time::Instant, parking_lot::Mutex<Limiter<String>>),
+    self_service: (std::time::Instant, shoal_lock::Mutex<Limiter<String>>),
     /// The requests that wait for other operations.
-    waiters: parking_lot::Mutex<turns::Waiters>,
+    waiters: shoal_lock::Mutex<turns::Waiters>,
 }
 
 impl Api {
@@ -154,8 +154,8 @@ impl Api {
                 credentials,
                 deployer_queues: std::array::from_fn(|_| Semaphore::new(1)),
                 token_writes: Semaphore::new(1),
-                self_service: (std::time::Instant::now(), parking_lot::Mutex::default()),
-                waiters: parking_lot::Mutex::default(),
+                self_service: (std::time::Instant::now(), shoal_lock::Mutex::default()),
+                waiters: shoal_lock::Mutex::default(),
             }),
             user: None,
             intent: Intent::default(),

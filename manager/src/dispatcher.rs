@@ -12,7 +12,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::{Liveness, SessionGeneration};
@@ -27,6 +26,7 @@ use shoal_core::standalone_container::{self, AttachError, AttachmentRequest};
 use shoal_core::store::{Changes, Store};
 use shoal_core::volume_operation;
 use shoal_core::volume_operation::backup::record;
+use shoal_lock::{Mutex, MutexGuard};
 use shoal_proto::v1::{
     AgentMessage, CheckImagesRequest, CheckImagesResponse, CreateLocalNetworkRequest,
     CreateLocalNetworkResponse, EndSearchRequest, EndSearchResponse, ErrorReason, FindBlobRequest,

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::Mutex;
 use shoal_core::alert::has_announced_error;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
@@ -18,6 +17,7 @@ use shoal_core::rules::version::migration;
 use shoal_core::store::{Change, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
+use shoal_lock::Mutex;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
     BackupRun, BackupSource, CheckImageTagRequest, DnsChallenge, ImagePlatforms,

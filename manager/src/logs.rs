@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use shoal_core::node::has_log_owner;
 use shoal_core::store::Store;
+use shoal_lock::{Mutex, MutexGuard};
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{DiscardLogs, LogEntry, LogSubscription, ManagerMessage, PublishLogsRequest};
 use shoal_proto::{NodeId, ServiceId};

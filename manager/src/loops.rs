@@ -22,7 +22,6 @@ use std::task::{self, Poll};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use shoal_core::alert::Evaluator;
 use shoal_core::alert::outbox::Batch;
 use shoal_core::clock_random::Context;
@@ -35,6 +34,7 @@ use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertifica
 use shoal_core::store::{Change, Changes, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
+use shoal_lock::Mutex;
 use shoal_proto::v1::{
     BackupRun, CheckImageTagRequest, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest,
     ReadProjectPathRequest, ReadProjectPathResponse, SavedState,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use shoal_core::dispatch::status_validation;
+use shoal_lock::Mutex;
 use shoal_proto::NodeId;
 use shoal_rpc::dial::{Channel, Dialer, root_cause};
 use tokio::sync::watch;

@@ -30,12 +30,12 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use shoal_core::node::{REJOIN_HINT, RESET_HINT};
 use shoal_core::store::{Change, Conflict, Event, Object, Origin, Store};
 use shoal_core::view::RaftGroup;
 use shoal_core::watch::Subject;
+use shoal_lock::Mutex;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::Author;
 use tokio::sync::{Semaphore, broadcast, oneshot};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use shoal_core::dispatch::rate_limit::Limiter;
+use shoal_lock::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 

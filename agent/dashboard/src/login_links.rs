@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use http_body_util::{BodyStream, StreamBody};
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_rpc::client::Transport;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};

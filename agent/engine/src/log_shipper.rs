@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::spec::log::DRIVERS;
 use shoal_proto::v1::NodeWarnings;
 use shoal_spawn::sync::Modify as _;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use parking_lot::{Condvar, Mutex};
+use shoal_lock::{Condvar, Mutex};
 use shoal_proto::v1::{MirrorState, VolumeMirror};
 use shoal_spawn::sync::Modify as _;
 use tokio::time::{Instant, sleep};

@@ -32,10 +32,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
 use shoal_image::ImageStore;
 use shoal_image::build::Builder;
 use shoal_ingress::Ingress;
+use shoal_lock::{Mutex, MutexGuard};
 use shoal_network::Engine;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::SystemTime;
 
-use parking_lot::{Mutex, MutexGuard};
+use shoal_lock::{Mutex, MutexGuard};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, Payload};
 use shoal_spawn::OpaqueArc;

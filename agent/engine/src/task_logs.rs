@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use shoal_lock::Mutex;
 use shoal_proto::api::time::system_time;
 use shoal_proto::spec::log::Retention;
 use shoal_proto::v1::{LogDriver, Task, TaskState, TaskStatus};

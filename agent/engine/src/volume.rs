@@ -30,10 +30,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use shoal_files::fsync::sync_entry;
 use shoal_files::{atomic, remove_tree};
+use shoal_lock::{Mutex, MutexGuard};
 use shoal_proto::spec::volume::{Kind, Source, VolumeOptionError, is_valid_name};
 use shoal_proto::v1::{Mount, VolumeCopy};
 use tokio::sync::watch;

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::NodeId;
 use shoal_proto::v1::VolumeStep;
 use shoal_rpc::limit::quota::Quota;

@@ -100,12 +100,12 @@ impl Counter {
 pub(crate) struct LayerTracker {
     digest: Digest,
     total: AtomicU64,
-    counter: parking_lot::Mutex<Arc<Counter>>,
+    counter: shoal_lock::Mutex<Arc<Counter>>,
 }
 
 impl LayerTracker {
     pub(crate) fn new(digest: Digest, total: u64) -> Self {
-        Self { digest, total: total.into(), counter: parking_lot::Mutex::default() }
+        Self { digest, total: total.into(), counter: shoal_lock::Mutex::default() }
     }
 
     /// Returns the total number of bytes to transfer or compress.

@@ -37,7 +37,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::SystemTime;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::spec::platform::Platform;
 use tokio::sync::Semaphore;
 

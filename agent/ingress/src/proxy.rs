@@ -42,7 +42,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use shoal_lock::RwLock;
 pub use shoal_proto::spec::route::ClusterAddresses;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;

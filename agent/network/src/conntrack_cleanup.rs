@@ -29,7 +29,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
-use parking_lot::{Mutex, MutexGuard};
+use shoal_lock::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use self::census::{Census, Dump};

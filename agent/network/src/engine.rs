@@ -118,7 +118,7 @@ struct Shared {
     driver: FirewallKind,
     has_ipv6_firewall: bool,
     coexist: Mutex<Coexist>,
-    traffic: parking_lot::Mutex<TrafficSources>,
+    traffic: shoal_lock::Mutex<TrafficSources>,
     /// Signals that a port has been published.
     new_port: Notify,
     netlink: Handle,
@@ -126,7 +126,7 @@ struct Shared {
     deletions: Handle,
     antispoof: Antispoof,
     guard: Guard,
-    dns_leases: parking_lot::Mutex<Persisted<DnsLeases>>,
+    dns_leases: shoal_lock::Mutex<Persisted<DnsLeases>>,
     dns_clients: Mutex<DnsClients>,
     switch: Switch,
     switch_state: Mutex<Persisted<SwitchState>>,
@@ -134,7 +134,7 @@ struct Shared {
     applied: Mutex<Applied>,
     proxy: Mutex<Proxy>,
     /// IDs of the containers whose interfaces are being set up.
-    attaching: parking_lot::Mutex<BTreeSet<String>>,
+    attaching: shoal_lock::Mutex<BTreeSet<String>>,
     /// Background tasks that are deleting interfaces, by container ID.
     detaching: Mutex<BTreeMap<String, JoinHandle<()>>>,
     /// Whether the firewall rules were modified externally and could not be restored.
@@ -142,7 +142,7 @@ struct Shared {
     /// IDs of the networks whose firewall rules are applied.
     applied_networks: watch::Sender<BTreeSet<String>>,
     /// The ports of mirrored volumes whose firewall rules are applied.
-    guarded_mirrors: parking_lot::Mutex<MirrorPorts>,
+    guarded_mirrors: shoal_lock::Mutex<MirrorPorts>,
     /// MTU of the host interface that leads to other nodes.
     host_mtu: OnceCell<u32>,
     /// Whether the overlay uses the tunnel.
@@ -338,11 +338,11 @@ impl Engine {
                 tunnel,
             )?),
             proxy: Mutex::new(proxy),
-            attaching: parking_lot::Mutex::default(),
+            attaching: shoal_lock::Mutex::default(),
             detaching: Mutex::default(),
             are_rules_lost: AtomicBool::new(false),
             applied_networks: watch::Sender::default(),
-            guarded_mirrors: parking_lot::Mutex::default(),
+            guarded_mirrors: shoal_lock::Mutex::default(),
             host_mtu: OnceCell::new(),
             is_encrypted: AtomicBool::new(false),
             encryption: watch::Sender::default(),

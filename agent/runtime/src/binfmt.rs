@@ -14,7 +14,7 @@ use std::thread;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use crate::sys::{attach_mount, clone_mount, restrict_mount};
 

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use nix::sys::socket::{getsockopt, sockopt};
 use oci_spec::runtime::LinuxResources;
-use parking_lot::Mutex;
 use shoal_files::reclaim;
+use shoal_lock::Mutex;
 use tokio::io::AsyncReadExt;
 
 use crate::archive::{

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use crate::container_types::NamespaceFile;
 use crate::error::RuntimeError;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
+use shoal_lock::Mutex;
 use shoal_proto::v1::{NodeCondition, NodeMembership, NodeRole, UnschedulableReason};
 use tokio::sync::watch;
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::Mutex;
 use shoal_engine::GitClient;
+use shoal_lock::Mutex;
 use shoal_manager::git::GitRefs;
 
 /// Number of repositories at which all are forgotten. Their next polls find the branches again.

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use shoal_core::store::{Event, Object};
+use shoal_lock::Mutex;
 use shoal_manager::raft::Raft;
 use shoal_proto::ServiceId;
 use shoal_proto::api::time::system_time;

@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use shoal_core::dispatch::rate_limit::Limiter;
+use shoal_lock::Mutex;
 use shoal_manager::ca::NodeCertificate;
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;

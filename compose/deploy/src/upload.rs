@@ -12,8 +12,8 @@ pub mod trial;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use shoal_compose::{Diagnostic, Stack};
+use shoal_lock::Mutex;
 use shoal_proto::api::operation::WAIT_KEY;
 use shoal_proto::v1::projects_server::Projects;
 use shoal_proto::v1::{

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::Context;
-use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::FileType;
 use shoal_files::kind;
 use shoal_files::platform::mode_bits;
+use shoal_lock::{Mutex, MutexGuard};
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 

@@ -9,10 +9,10 @@
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
-use parking_lot::Mutex;
 use prost::{Message, Name};
 use serde_json::Value;
 use shoal_docker::text::sanitize_json;
+use shoal_lock::Mutex;
 use shoal_proto::api::json;
 use shoal_proto::api::unknown_fields;
 use shoal_proto::spec::volume;

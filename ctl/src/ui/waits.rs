@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{ListOperationsRequest, Operation, OperationKind};
 use tokio::signal::unix::{Signal, SignalKind, signal};

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
 use shoal_core::dispatch::catalog::{AffectedNodes, Catalog};
 use shoal_core::dispatch::session::{AckedVersions, Session};
 use shoal_core::store::Store;
+use shoal_lock::{Mutex, MutexGuard};
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeState;
 use tokio::sync::broadcast::error::RecvError;

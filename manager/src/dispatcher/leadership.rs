@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::v1::FindLeaderResponse;
 use tokio::sync::Semaphore;
 use tonic::Status;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use shoal_core::dispatch::status_reports::Reports;
 use shoal_core::store::Change;
+use shoal_lock::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 

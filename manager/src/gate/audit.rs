@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
 use shoal_core::store::{DENIED_ACTION, api_event};
+use shoal_lock::Mutex;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::audit_client::AuditClient;
 use shoal_proto::v1::{Author, HistoryAttribute, HistoryEntry, RecordAuditEventsRequest};

@@ -4,12 +4,12 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::Mutex;
 use serde_json::Value;
 use shoal_core::access::oidc::{self, CALLBACK_PATH, rules};
 use shoal_core::access::user::link;
 use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_core::store::{Store, Token};
+use shoal_lock::Mutex;
 use shoal_proto::TokenId;
 use shoal_proto::v1::{
     OidcIdentity, OidcProvider, RecordLinkLoginRequest, RecordOidcLoginRequest, StoredOidcProvider,

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::Mutex;
 use shoal_core::access::session;
 use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_core::store::{Store, Token};
+use shoal_lock::Mutex;
 use shoal_proto::TokenId;
 use shoal_proto::v1::audit_client::AuditClient;
 use shoal_proto::v1::{

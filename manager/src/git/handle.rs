@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::Waker;
 
-use parking_lot::Mutex;
 use shoal_core::store::GitSource;
+use shoal_lock::Mutex;
 use shoal_proto::{GitSourceId, Timestamp};
 
 use super::{GitRunner, SyncLog};

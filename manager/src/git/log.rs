@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use shoal_core::operation::git_source::machine::{GitError, JobResult};
+use shoal_lock::Mutex;
 use shoal_proto::v1::{GitCommit, GitSecrets};
 
 /// Size in bytes at which the log drops its older half.

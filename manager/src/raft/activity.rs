@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
+use shoal_lock::Mutex;
 
 /// How long the Raft thread may be busy before it counts as stalled on the disk. Matches the
 /// default election timeout.

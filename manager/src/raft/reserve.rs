@@ -8,7 +8,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use super::disk::{Disk, is_full};
 

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use shoal_core::store::Store;
 use shoal_core::watch::{Journal, Subject};
+use shoal_lock::Mutex;
 use shoal_spawn::sync::Modify as _;
 use tokio::sync::{broadcast, watch};
 

@@ -1,8 +1,7 @@
 //! Locks that abort the process if a panic unwinds through them (docs/internals/panics.md).
 //!
-//! `parking_lot`'s locks are not poisoned, so other threads would go on with half-changed state. The
-//! workspace's `Cargo.toml` substitutes this crate for `parking_lot`, so that no module can use the
-//! original by habit. It has only part of the original's API; add methods when they are needed.
+//! `parking_lot`'s locks are not poisoned, so other threads would go on with half-changed state.
+//! These wrappers have only part of its API; add methods when they are needed.
 //!
 //! Depends on no other Shoal crate.
 

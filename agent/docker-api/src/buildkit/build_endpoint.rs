@@ -12,10 +12,10 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
-use parking_lot::Mutex;
 use prost::Message as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use shoal_lock::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 

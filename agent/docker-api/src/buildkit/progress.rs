@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::SystemTime;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::build_step::State;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

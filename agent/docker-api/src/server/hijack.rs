@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::panic_scope::catch_future;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;

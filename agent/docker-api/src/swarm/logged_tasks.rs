@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::v1::{LogEntry, Task, TaskState, TaskStatus};
 
 /// Number of tasks per generation, which exceeds the lines that a socket can buffer.

@@ -6,11 +6,11 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::{Path, State};
 use http::{HeaderMap, StatusCode};
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use shoal_deploy::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pin};
 use shoal_docker::api_json::null_if_empty;
 use shoal_docker::mapping::service::{self, merge};
+use shoal_lock::Mutex;
 use shoal_proto::spec::image_name::with_default_tag;
 use shoal_proto::v1::{
     CreateServiceRequest, GetNetworkRequest, ImageOrigin, ListClosedPortsRequest, RegistryAuth,

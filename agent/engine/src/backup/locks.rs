@@ -39,8 +39,8 @@ pub(super) struct LocalLocks {
 
 impl LocalLocks {
     pub(super) fn of(location: &str) -> Arc<Self> {
-        static ALL: parking_lot::Mutex<BTreeMap<String, Weak<LocalLocks>>> =
-            parking_lot::Mutex::new(BTreeMap::new());
+        static ALL: shoal_lock::Mutex<BTreeMap<String, Weak<LocalLocks>>> =
+            shoal_lock::Mutex::new(BTreeMap::new());
         let mut all = ALL.lock();
         all.retain(|_, locks| locks.strong_count() > 0);
         let locks = all.get(location).and_then(Weak::upgrade).unwrap_or_default();

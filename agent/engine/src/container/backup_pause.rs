@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 /// How often the state of a container is read while waiting for it.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use shoal_files::MountTable;
+use shoal_lock::Mutex;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 
 use crate::host::mount_units::{MountUnit, own_service};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::helper::scratch::Scratch;

@@ -10,7 +10,7 @@ use std::process::Command;
 use elf::ElfStream;
 use elf::abi::PT_INTERP;
 use elf::endian::AnyEndian;
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 /// Tells the dynamic loader about libraries outside its default directories (ld.so(8)).
 const LOADER_CACHE: &str = "/etc/ld.so.cache";

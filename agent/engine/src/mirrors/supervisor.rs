@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_mirror::drbd::{Drbd, mount_point};
 use shoal_mirror::{Assignment, Driver, reconcile};
 use shoal_proto::v1::{ClusterVolume, MirrorReport};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use oci_spec::image::ImageConfiguration;
-use parking_lot::Mutex;
 use prost::Message as _;
+use shoal_lock::Mutex;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{HistoryAttribute, HistoryEntry, WatchHistoryRequest};
 use tokio::sync::watch;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::v1::HealthResult;
 
 /// Number of results kept per container, as in Docker.

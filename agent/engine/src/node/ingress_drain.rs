@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_network::Desired;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::net::NODE_SUBNET;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 /// Tasks that are being stopped for a manual restart.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use ipnet::{IpNet, Ipv4Net};
-use parking_lot::RwLock;
+use shoal_lock::RwLock;
 use shoal_network::{ApplyReport, Desired, Engine, Network, NetworkError, Outbound};
 use shoal_spawn::sync::Mutex;
 use tokio::sync::watch;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use shoal_image::build::Builder;
 use shoal_image::{ImageStore, RegistryConfig};
 use shoal_ingress::{Ingress, IngressOptions};
+use shoal_lock::Mutex;
 use shoal_network::{Engine, Protocol};
 use shoal_proto::NodeId;
 use shoal_proto::v1::{GenericResource, LogDriver, NodeWarnings, Ulimit};

@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_network::{
     Engine, NetworkError, OVERLAY_PORT, PortHolder, PortMode, PortSpan, Protocol, PublishedPort,
 };

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use shoal_files::fsync::sync_entry;
 use shoal_files::{atomic, reclaim};
+use shoal_lock::{Mutex, MutexGuard};
 
 /// Interval between attempts to write to a full disk.
 pub(super) const SAVE_RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use prost::Message as _;
+use shoal_lock::Mutex;
 use shoal_proto::v1::{TaskStatus, TaskStatusUpdate};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 /// Overrides of a container's stop signal and grace period.

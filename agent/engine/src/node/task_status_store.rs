@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use prost::Message;
+use shoal_lock::Mutex;
 use shoal_proto::v1::{TaskState, TaskStatus};
 use tokio::sync::Notify;
 

@@ -6,9 +6,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use parking_lot::Mutex;
 use shoal_files::atomic;
 use shoal_files::writable_dirs::{MAX_BYTES, WritableDirs};
+use shoal_lock::Mutex;
 
 /// Number of entries at which missing paths are pruned. Below it, entries on unmounted disks are
 /// kept.

@@ -14,9 +14,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use parking_lot::Mutex;
 use prost::Message as _;
 use shoal_ingress::proxy::RouteStats;
+use shoal_lock::Mutex;
 use shoal_proto::v1;
 
 use self::history::{FINE, History};

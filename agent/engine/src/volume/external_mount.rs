@@ -13,9 +13,9 @@ use std::thread;
 use std::time::Duration;
 
 use nix::mount::{MntFlags, umount2};
-use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use rustix::io::Errno;
+use shoal_lock::Mutex;
 use shoal_proto::spec::volume::{Kind, Source};
 
 use super::mount_args::MountArgs;

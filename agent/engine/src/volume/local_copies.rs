@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::Mutex;
 use shoal_files::SafeDir;
 use shoal_files::tree_sync::LocalSync;
+use shoal_lock::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Volumes;

@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 #[derive(Debug)]
 pub(super) struct VolumeRefs {

@@ -26,7 +26,7 @@ pub(super) struct OperationState {
     /// The index that the last complete pass wrote, by volume name.
     pub(super) indexes: Mutex<BTreeMap<String, File>>,
     /// The staged copies of a conversion between its steps, by volume name.
-    pub(super) conversions: parking_lot::Mutex<BTreeMap<String, LocalSync>>,
+    pub(super) conversions: shoal_lock::Mutex<BTreeMap<String, LocalSync>>,
     pub(super) upload: Mutex<Option<Upload>>,
     pub(super) upload_arrived: Notify,
     /// The captures from the previous step of an offline backup.
@@ -34,9 +34,9 @@ pub(super) struct OperationState {
     /// Signals that an online backup has its local copy or dump.
     pub(super) captured: Notify,
     /// Keeps the offline copies of mirrors mounted until the operation ends, by volume name.
-    pub(super) offline_copies: parking_lot::Mutex<BTreeMap<String, ReadGuard>>,
+    pub(super) offline_copies: shoal_lock::Mutex<BTreeMap<String, ReadGuard>>,
     /// The results for the next report, by volume name.
-    pub(super) results: parking_lot::Mutex<BTreeMap<String, BackupResult>>,
+    pub(super) results: shoal_lock::Mutex<BTreeMap<String, BackupResult>>,
 }
 
 /// One step of an operation.

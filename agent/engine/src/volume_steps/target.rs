@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use parking_lot::Mutex;
 use shoal_files::truncate_text::excerpt;
 use shoal_files::{SafeDir, tree_sync};
 use shoal_image::{Platform, Reference};
+use shoal_lock::Mutex;
 use shoal_proto::v1::volume_transfer_client::VolumeTransferClient;
 use shoal_proto::v1::{VolumeChunk, VolumePhase};
 use shoal_rpc::dial::{Channel, Dialer, root_cause};

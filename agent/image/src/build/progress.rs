@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use shoal_lock::{Mutex, MutexGuard};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;

@@ -6,8 +6,8 @@ mod cache_keys;
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
+use shoal_lock::Mutex;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildOutput, BuildSecret};

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::panic_scope::catch_future;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;

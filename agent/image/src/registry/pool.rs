@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::Mutex;
 use reqwest::Url;
+use shoal_lock::Mutex;
 
 use super::client::Client;
 use super::config::{RegistryConfig, TlsFiles, address, is_loopback};

@@ -4,9 +4,9 @@
 //! Such a server gets only an anonymous token from its own token server. The session's credentials,
 //! its token and its client certificate are never involved, and the SSRF policy applies.
 
-use parking_lot::Mutex;
 use reqwest::header::WWW_AUTHENTICATE;
 use reqwest::{StatusCode, Url};
+use shoal_lock::Mutex;
 
 use super::auth::{Authorization, Challenge, challenge};
 use super::client::{HttpRequest, HttpResponse, Referrer, origin};

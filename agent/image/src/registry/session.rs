@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use jiff::Timestamp;
-use parking_lot::Mutex;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{StatusCode, Url};
+use shoal_lock::Mutex;
 
 use super::auth::Authorization;
 use super::client::{Client, HttpRequest, HttpResponse, Referrer};

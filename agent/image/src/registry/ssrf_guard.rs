@@ -9,9 +9,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use shoal_lock::Mutex;
 
 /// An error for a host that the SSRF policy blocks.
 #[derive(Debug, thiserror::Error)]

@@ -148,7 +148,7 @@ fn with_query(realm: &Url, service: Option<&str>, scopes: &[String]) -> Url {
 
 #[cfg(test)]
 mod tests {
-    use parking_lot::Mutex;
+    use shoal_lock::Mutex;
 
     use super::super::client::Client;
     use super::super::config::TlsFiles;

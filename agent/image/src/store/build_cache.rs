@@ -9,9 +9,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use shoal_files::atomic;
+use shoal_lock::{Mutex, MutexGuard};
 
 use super::Inner;
 use super::content::Content;

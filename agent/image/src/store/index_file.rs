@@ -12,9 +12,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use rustix::fs::syncfs;
 use shoal_files::atomic;
+use shoal_lock::Mutex;
 use tokio::sync::watch;
 
 use super::index::Index;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use shoal_lock::{Mutex, MutexGuard};
 
 use crate::oci::digest::Digest;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::NodeId;
 
 /// Peers that sent corrupt data or did not respond, each with the time its entry expires.

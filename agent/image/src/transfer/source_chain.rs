@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::spec::image_name::{CLUSTER, DOCKER_HUB};
 use tokio::sync::mpsc;
 

@@ -3,9 +3,9 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use serde_json::json;
 use shoal_image::{Digest, ImageError, LoadError, Loaded, PruneOptions};
+use shoal_lock::Mutex;
 
 use crate::image_fixtures::{
     INDEX, LayerCompression, MANIFEST, TestImage, gzip, image, image_for, index, layer, tar,

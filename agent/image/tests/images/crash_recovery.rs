@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use shoal_image::{CommitOptions, Digest, ImageStore, ImportOptions, PruneOptions, RegistryConfig};
+use shoal_lock::Mutex;
 
 use crate::image_fixtures::{big, image, tar};
 use crate::mock_registry::Server;

@@ -15,8 +15,8 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use shoal_image::{Credentials, Digest, RegistryCredentials};
+use shoal_lock::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
 

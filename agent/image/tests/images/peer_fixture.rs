@@ -8,12 +8,12 @@ use std::time::Instant;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use shoal_core::image::locations::{self, ContentKey, ImageLocations, SessionToken};
 use shoal_image::{
     BlobPart, BlobRequest, Digest, ImageIdentifiers, ImageStore, Peer, PeerError, Peers, Reference,
     RegistryConfig, RegistryCredentials, Removal,
 };
+use shoal_lock::Mutex;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{BuiltImage, BuiltImageUse};
 

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 
-use parking_lot::RwLock;
+use shoal_lock::RwLock;
 
 /// Number of queued lines beyond which lines are dropped.
 const MAX_QUEUED_LINES: usize = 1024;

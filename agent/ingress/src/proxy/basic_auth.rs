@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::HeaderValue;
-use parking_lot::Mutex;
 use ring::digest::{Context, Digest, SHA256};
+use shoal_lock::Mutex;
 
 /// Maximum bcrypt cost, which takes about a second.
 const MAX_COST: u32 = 14;

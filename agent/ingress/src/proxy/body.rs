@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, Version, header};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_rpc::limit::concurrency::bytes_with_permit;
 use tokio::time::Instant;
 

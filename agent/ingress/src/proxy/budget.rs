@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_rpc::limit::preauth::FairSlots;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

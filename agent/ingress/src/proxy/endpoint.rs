@@ -15,8 +15,8 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
+use shoal_lock::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 

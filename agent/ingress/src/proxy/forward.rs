@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::request::Parts;
 use http::{Request, Response, Version, header};
 use hyper::body::{Body, Incoming};
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Route;

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use http::{HeaderValue, Response, StatusCode, header};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use shoal_lock::Mutex;
 
 use super::body::Content;
 

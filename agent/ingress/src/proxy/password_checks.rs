@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_rpc::limit::preauth::{FairSlots, host_key};
 use tokio::sync::watch;
 

@@ -17,7 +17,7 @@ use governor::nanos::Nanos;
 use governor::state::{NotKeyed, StateStore};
 use governor::{Quota, RateLimiter};
 use http::{Response, header};
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::v1::HttpRoute;
 use shoal_rpc::limit::preauth::{host_key, site_key};
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_rpc::limit::preauth::site_key;
 use tokio::sync::Semaphore;
 

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use scan_budget::Budget;
 

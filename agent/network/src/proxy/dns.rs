@@ -26,10 +26,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::net::sockopt::socket_type;
 use rustix::net::{SendFlags, SocketType, sendto};
 use serde::{Deserialize, Serialize};
+use shoal_lock::{Mutex, MutexGuard, RwLock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinHandle;

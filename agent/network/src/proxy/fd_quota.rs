@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use shoal_lock::{Mutex, MutexGuard};
 
 /// A shared pool of file descriptors. Each key may use a fixed fraction of what the other keys
 /// leave free, so greedy users cannot exhaust the pool.

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use crate::rootfs::upperdir_lock::{self, UpperdirLock};
 use crate::sys::Process;

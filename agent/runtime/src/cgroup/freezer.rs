@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use crate::error::RuntimeError;
 

@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::Path;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use super::write;
 use crate::error::RuntimeError;

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use super::entries;
 

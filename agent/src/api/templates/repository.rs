@@ -7,9 +7,9 @@ use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use shoal_compose::catalog::{Catalog, MAX_FILE_BYTES};
 use shoal_engine::{FetchError, GitClient, Node, RemoteRepository};
+use shoal_lock::Mutex;
 use shoal_proto::git_url::{GitUrl, GitUrlError};
 use shoal_proto::v1::TemplateCatalog;
 use tokio::sync::Semaphore;

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use shoal_core::image::locations::ContentKey;
 use shoal_engine::LeaderClient;
 use shoal_image::{
     BlobPart, BlobRequest, Digest, ImageIdentifiers, Peer, PeerError, Peers, Removal,
 };
+use shoal_lock::Mutex;
 use shoal_manager::ca::Credentials;
 use shoal_proto::NodeId;
 use shoal_proto::v1::blobs_client::BlobsClient;

@@ -10,10 +10,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
-use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use shoal_compose::Stack;
+use shoal_lock::Mutex;
 use shoal_proto::StatusExt as _;
 use shoal_proto::api::git_source::BuildNode;
 use shoal_proto::text::hex;

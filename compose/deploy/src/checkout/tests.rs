@@ -8,8 +8,8 @@ mod drafts;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use parking_lot::Mutex;
 use shoal_compose::Stack;
+use shoal_lock::Mutex;
 use shoal_proto::v1::ProjectFile;
 use shoal_proto::v1::build_progress::Progress;
 

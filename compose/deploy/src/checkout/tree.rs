@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
-use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
+use shoal_lock::Mutex;
 use shoal_proto::api::git_source::DEFAULT_FETCH_LIMIT;
 use shoal_proto::git_lfs::{LfsFile, LfsObject, MAX_POINTER_BYTES, POINTER_PREFIX};
 use shoal_proto::spec::size::in_whole_units;

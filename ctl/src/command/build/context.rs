@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail};
-use parking_lot::Mutex;
 pub(in crate::command) use shoal_deploy::build::is_url;
 use shoal_deploy::default_files::DOCKERFILES;
 use shoal_files::platform::file_id;
 use shoal_files::{SafeDir, split};
+use shoal_lock::Mutex;
 use shoal_proto::v1::build_context::Source as Wire;
 use shoal_proto::v1::{BuildContext, ClientFile};
 

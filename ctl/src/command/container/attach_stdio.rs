@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use parking_lot::Mutex;
 use shoal_docker::detach_keys::Detector;
+use shoal_lock::Mutex;
 use shoal_proto::v1::attach_response::Part;
 use shoal_proto::v1::{AttachResponse, KillContainerRequest, LogStream, TerminalSize};
 use tokio::signal::unix::{Signal, SignalKind, signal};

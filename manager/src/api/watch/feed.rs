@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use shoal_core::store::Store;
 use shoal_core::view::RaftGroup;
 use shoal_core::watch::Subject;
+use shoal_lock::Mutex;
 use shoal_proto::v1::WatchEvent;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};

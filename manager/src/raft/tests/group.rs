@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use super::*;
 

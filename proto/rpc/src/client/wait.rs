@@ -175,7 +175,7 @@ fn header(ticket: &str, waited: Duration) -> Result<HeaderValue, Status> {
 
 #[cfg(test)]
 mod tests {
-    use parking_lot::Mutex;
+    use shoal_lock::Mutex;
 
     use super::*;
 

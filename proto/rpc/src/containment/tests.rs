@@ -89,13 +89,13 @@ fn cases_that_fail_the_call() -> Vec<Case> {
         }),
         ("after a complete change", CallFails, || {
             in_handler(|| async {
-                *parking_lot::Mutex::new(0).lock() += 1;
+                *shoal_lock::Mutex::new(0).lock() += 1;
                 bug()
             })
         }),
         ("reader", CallFails, || {
             in_handler(|| async {
-                let lock = parking_lot::RwLock::new(0);
+                let lock = shoal_lock::RwLock::new(0);
                 let _reader = lock.read();
                 bug()
             })
@@ -136,14 +136,14 @@ fn cases_that_abort() -> Vec<Case> {
         }),
         ("mutex", ProcessAborts, || {
             in_handler(|| async {
-                let lock = parking_lot::Mutex::new(0);
+                let lock = shoal_lock::Mutex::new(0);
                 let _guard = lock.lock();
                 bug()
             })
         }),
         ("writer", ProcessAborts, || {
             in_handler(|| async {
-                let lock = parking_lot::RwLock::new(0);
+                let lock = shoal_lock::RwLock::new(0);
                 let _writer = lock.write();
                 bug()
             })

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use http_body_util::BodyExt as _;
-use parking_lot::Mutex;
 use prost::bytes::Bytes;
+use shoal_lock::Mutex;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 

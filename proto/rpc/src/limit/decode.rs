@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
-use parking_lot::Mutex;
 use prost::bytes::BytesMut;
+use shoal_lock::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tonic::body::Body;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_input_request::Input;
 use shoal_proto::v1::build_progress::Progress;

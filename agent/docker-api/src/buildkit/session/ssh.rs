@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::v1::SshAgentData;
 
 use super::connection::{Call, Session, metadata};

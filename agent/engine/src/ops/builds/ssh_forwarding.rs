@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use shoal_image::build::SshRequest;
+use shoal_lock::Mutex;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::{BuildProgress, SshAgentData};
 use tokio::sync::oneshot;

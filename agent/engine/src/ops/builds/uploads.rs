@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use shoal_image::build::RemoteContext;
+use shoal_lock::Mutex;
 use shoal_proto::v1::build_request::Request as Part;
 use shoal_proto::v1::{BuildInput, BuildRequest, ListedFile};
 use tokio::io::AsyncRead;

@@ -6,7 +6,7 @@ use crate::ops::OpError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_runtime::ExecProcess;
 
 #[derive(Clone, Default)]

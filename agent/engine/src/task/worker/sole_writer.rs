@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::v1::TaskState;
 
 use super::{TaskError, Worker};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::v1::{MirrorReport, VolumeState};
 use shoal_spawn::sync::Modify as _;
 use tokio::sync::{Notify, watch};

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use shoal_lock::Mutex;
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{BuildSpec, BuildWarning};
 

@@ -21,7 +21,7 @@ pub(in crate::build) type InflightStep = Mutex<Option<StepOutcome>>;
 
 /// The in-flight steps of all builds, keyed by operation and inputs.
 #[derive(Default)]
-pub(crate) struct InflightSteps(parking_lot::Mutex<BTreeMap<Digest, Weak<InflightStep>>>);
+pub(crate) struct InflightSteps(shoal_lock::Mutex<BTreeMap<Digest, Weak<InflightStep>>>);
 
 impl InflightSteps {
     fn entry(&self, step: &Digest) -> Arc<InflightStep> {
@@ -40,7 +40,7 @@ impl InflightSteps {
 /// after which the cache provides them.
 #[derive(Default)]
 pub(in crate::build) struct BuildInflightSteps(
-    parking_lot::Mutex<BTreeMap<(Digest, bool), Arc<InflightStep>>>,
+    shoal_lock::Mutex<BTreeMap<(Digest, bool), Arc<InflightStep>>>,
 );
 
 impl BuildInflightSteps {

@@ -14,10 +14,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use parking_lot::Mutex;
 use rustix::fs::{Stat, fstat};
 use sha2::{Digest as _, Sha256};
 use shoal_files::{SafeDir, XattrReader, has_holes, has_reliable_ctime, next_data};
+use shoal_lock::Mutex;
 
 use crate::concurrency::cancel::CancelToken;
 

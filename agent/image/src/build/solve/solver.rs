@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use shoal_dockerfile::{
     Dockerfile, Instruction, Kind, Origin, Plan, RunConfig, SourceLocation, StageState,
 };
+use shoal_lock::Mutex;
 use shoal_proto::panic_scope::catch_future;
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::BuildSpec;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use crate::build::merged_layers::Tree;

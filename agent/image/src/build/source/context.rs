@@ -143,7 +143,7 @@ pub(in crate::build) async fn open(
         // The placeholder only holds the ignore rules.
         Context::OnDemand(_) => Ok(OpenContext::empty()),
         Context::Remote(dir) => {
-            let secrets = Arc::new(parking_lot::Mutex::new(spec.secrets.clone()));
+            let secrets = Arc::new(shoal_lock::Mutex::new(spec.secrets.clone()));
             let copied = context_sync::open(store, name, dir, secrets, report).await;
             copied.map_err(|error| BuildError::of_context("sync the build context", &error))
         }

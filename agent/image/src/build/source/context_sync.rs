@@ -14,10 +14,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use rustix::fs::{FileType, fremovexattr};
 use sha2::{Digest as _, Sha256};
 use shoal_files::{Entry, SafeDir, Walk, XattrReader, kind, remove_tree};
+use shoal_lock::Mutex;
 use shoal_proto::v1::{BuildSecret, CachedFiles, ListedFile};
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::{BoxFuture, join_all};
-use parking_lot::Mutex;
 use shoal_dockerfile::{Dockerfile, Kind, Origin, Plan, join_path};
+use shoal_lock::Mutex;
 use shoal_proto::v1::{BuildSecret, ContextSelection};
 use tokio::sync::OnceCell;
 use tokio_util::io::InspectReader;

@@ -15,10 +15,10 @@ use hyper::header::{self, HeaderName};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
-use parking_lot::{Mutex, MutexGuard};
 use reqwest::Url;
 use serde_json::json;
 use shoal_image::Digest;
+use shoal_lock::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NetlinkBuffer};
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_sys::Socket;
-use parking_lot::Mutex;
 use rustix::net::sockopt;
+use shoal_lock::Mutex;
 
 use super::layout::Layout;
 use super::message::{self, Attributes, Kind};

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 /// Maximum search time after an idle period.
 const BURST: Duration = Duration::from_millis(500);

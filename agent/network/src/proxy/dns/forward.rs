@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Header, Message, Query, ResponseCode};
 use hickory_proto::serialize::binary::BinDecodable;
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 

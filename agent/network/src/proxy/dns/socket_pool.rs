@@ -8,9 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use rustix::net::sockopt::{socket_domain, socket_error, socket_type};
 use rustix::net::{AddressFamily, SocketType, connect_unspec};
+use shoal_lock::Mutex;
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::sync::{Semaphore, SemaphorePermit};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::git_lfs::LfsFile;
 use tokio::sync::watch;
 

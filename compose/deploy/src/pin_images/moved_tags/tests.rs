@@ -1,6 +1,6 @@
 //! Tests of the choice between a service's deployed image and the new image of its tag.
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 use shoal_proto::v1::{ClusterVolume, ResolveImageResponse, VolumeState, VolumeUser};
 
 use super::*;

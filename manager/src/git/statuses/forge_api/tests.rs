@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use shoal_lock::Mutex;
 
 use super::*;
 use crate::alerts::webhook::stand_in::{Request, serve};

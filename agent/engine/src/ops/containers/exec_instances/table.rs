@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
+use shoal_lock::{Mutex, MutexGuard};
 use shoal_proto::v1::{CreateExecRequest, TerminalSize};
 use tokio::sync::watch;
 
