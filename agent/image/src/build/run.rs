@@ -1,9 +1,13 @@
 //! The interface through which builds run commands. This crate does not manage containers, so the
 //! caller implements it.
 
+mod cache_key;
 pub(super) mod command;
+mod credentials;
+mod inputs;
 pub(super) mod isolate_layer;
 pub(super) mod mount_stubs;
+mod mounts;
 pub(super) mod secret_mask;
 
 use std::fmt;
