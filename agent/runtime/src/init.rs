@@ -160,7 +160,7 @@ fn prepare(
 
     masked_paths::protect(&root, &tracker, &plan)?;
     drop(tracker);
-    mounts::switch_root(&root)?;
+    mounts::root::switch_root(&root)?;
     send_rootfs(report).context("send the rootfs to the shim")?;
 
     // With a user namespace, mounts are locked further below. A container that may mount already
@@ -245,7 +245,7 @@ fn open_console(
     let uid = plan.ids.map_or(uid, |ids| ids.to_host((uid, 0)).0);
     nix::unistd::fchown(&terminal.slave, Some(nix::unistd::Uid::from_raw(uid)), None)
         .map_err(|error| context(error.into()))?;
-    mounts::mount_console(root, tracker, &terminal.slave).map_err(context)?;
+    mounts::devices::mount_console(root, tracker, &terminal.slave).map_err(context)?;
     Ok(terminal)
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid, setgroups};
 
-use super::mounts::common_dir;
+use super::mounts::root::common_dir;
 use crate::error::{Context, SetupError};
 use crate::init_config::{IdRange, Rootfs};
 use crate::sys;

@@ -10,7 +10,8 @@ use oci_spec::runtime::Mount;
 
 use super::idmap;
 use super::mount_options::Options;
-use super::mounts::{mount_layers, mount_overlay, open_subpath};
+use super::mounts::binds::open_subpath;
+use super::mounts::root::{mount_layers, mount_overlay};
 use crate::init_config::Rootfs;
 use crate::spec::{LAYERS, UPPER, WORK};
 use crate::sys::{clone_mount, clone_opened};

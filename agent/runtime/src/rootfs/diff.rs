@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, Stat};
 use shoal_files::{MemoryBudget, SafeDir, Walk, kind, split};
 
-use crate::init::mounts::MTAB_TARGET;
+use crate::init::mounts::root::MTAB_TARGET;
 use crate::init::nested_mounts::read_link;
 use crate::init_config::Rootfs;
 

@@ -27,7 +27,7 @@ use shoal_files::SafeDir;
 use shoal_files::free_space::FreeSpaceGuard;
 
 use crate::error::{Context, SetupError};
-use crate::init::mounts::mount_layers;
+use crate::init::mounts::root::mount_layers;
 use crate::init_config::Rootfs;
 use crate::rootfs::upperdir_lock::{self, UpperdirLock};
 use crate::sys::restrict_mount;
