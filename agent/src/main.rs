@@ -92,7 +92,8 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     if arguments.wait_for_data_dir {
         let config = arguments.resolve()?;
-        return tokio::runtime::Runtime::new()?.block_on(daemon::wait_for_data_dir(&config));
+        return tokio::runtime::Runtime::new()?
+            .block_on(daemon::startup::wait_for_data_dir(&config));
     }
 
     if let Err(error) = shoal_runtime::check_kernel() {
@@ -133,7 +134,7 @@ fn run_daemon(config: config::Config, ends_containers: bool) -> anyhow::Result<E
     runtime.spawn(host::heap::keep_trimmed());
 
     let result = match ends_containers {
-        true => runtime.block_on(daemon::end_containers(&config)).map(|()| Exit::Stop),
+        true => runtime.block_on(daemon::uninstall::end_containers(&config)).map(|()| Exit::Stop),
         false => runtime.block_on(daemon::run(config)),
     };
     // Do not wait for blocking work such as unpacking a large image.
