@@ -17,18 +17,26 @@ from pathlib import Path
 # The modules of each directory, lowest layer first. A module may use its own layer and those
 # before it. Every module of these directories must be listed. A nested directory counts as
 # one module of its parent, and needs its own entry for the imports inside it to be checked.
+# Modules joined by `+` may import each other.
 LAYERS = {
-    "manager/core/src": "clock_random store < rules"
-    " < volume allocator scheduler orchestrator mirror volume_operation alert control_loops"
-    " < image secrets_configs network node standalone_container deploy stack view watch"
-    " < access consequence dispatch < operation",
-    "manager/core/src/rules": "budget name lookup settings version cron_schedule cloud_metadata encryption host_features"
-    " full_disk raft_membership lockout node_shutdown template_catalog space_claim"
+    "manager/core/src": "clock_random store < rules ingress"
+    " < volume backup_policy allocator scheduler orchestrator mirror < conflict < volume_operation < backup"
+    " < alert control_loops < image secrets_configs network node standalone_container deploy stack view watch"
+    " < access consequence dispatch < git_source < restore < operation",
+    "manager/core/src/rules": "budget name lookup origin settings version cron_schedule cloud_metadata encryption"
+    " host_features full_disk raft_membership lockout node_shutdown template_catalog space_claim"
     " < image_policy revision payload_version file_updates network_change cutover placement colocation"
-    " < edge host_firewall network_path ingress floating_address",
+    " < edge host_firewall network_path",
+    "manager/core/src/ingress": "backends proxy_protocol floating_address < access former_routes"
+    " < forward_auth+health < maintenance certificates+dashboard+dns < check",
+    "manager/core/src/backup_policy": "storage validate < keys+cluster < repository warnings < gaps < coverage",
+    "manager/core/src/conflict": "scope table < backups stacks volumes < admission",
+    "manager/core/src/backup": "retention check < history+begin+turn+schedule+record+run",
     "manager/core/src/stack": "history < rollout built_images < commit",
-    "manager/core/src/operation": "admission < git_source image_update restore_point < stack_rollout"
-    " < stack_clone stack_restore recovery < control",
+    "manager/core/src/git_source": "error findings inputs obstacle build_node image_update"
+    " < validate additions job_settings commit_status < machine submit < edit+requests+preview",
+    "manager/core/src/restore": "restore_point volume_restore < stack_restore recovery",
+    "manager/core/src/operation": "stack_rollout stack_clone < control",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver log_reads span"
     " < volume log_shipper task_logs < node"
@@ -119,7 +127,8 @@ def reexports(file, scope):
 
 def module_violations(directory, order):
     """Yields a message for each upward import, unlisted module and cycle in `directory`."""
-    rank = {name: i for i, layer in enumerate(order.split("<")) for name in layer.split()}
+    rank = {name: i for i, layer in enumerate(order.split("<")) for name in re.findall(r"\w+", layer)}
+    group = {name: names for names in order.split() for name in names.split("+")}
     source_root = next(path for path in (directory, *directory.parents) if path.name == "src")
     scope = directory.relative_to(source_root).parts
     candidates = (directory.with_suffix(".rs"), directory / "lib.rs", directory / "main.rs")
@@ -128,7 +137,7 @@ def module_violations(directory, order):
     if defined_in.get("*") in rank:
         yield f"{parent.relative_to(REPOSITORY)}: a glob import hides layers; list the names"
     # For each module, the modules of its own layer that it uses, each with one such import.
-    peers = {name: {} for name in rank}
+    peers = {group[name]: {} for name in rank}
     for file in sorted(directory.rglob("*.rs")):
         name = str(file.relative_to(REPOSITORY))
         if file == parent or TEST_FILE.search(name):
@@ -143,12 +152,12 @@ def module_violations(directory, order):
                 continue
             target = path[len(scope)]
             target = target if target in rank else defined_in.get(target)
-            if target not in rank or target == importer:
+            if target not in rank or group[target] == group[importer]:
                 continue
             if rank[target] > rank[importer]:
                 yield f"{name}: upward import of {'::'.join(path)}"
             elif rank[target] == rank[importer]:
-                peers[importer][target] = f"{name} imports {'::'.join(path)}"
+                peers[group[importer]][group[target]] = f"{name} imports {'::'.join(path)}"
     try:
         graphlib.TopologicalSorter(peers).prepare()
     except graphlib.CycleError as error:

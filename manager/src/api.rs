@@ -58,9 +58,10 @@ use std::time::Duration;
 use shoal_core::access::oidc::required;
 use shoal_core::access::{Policy, StackScope, placement};
 use shoal_core::clock_random::Context;
-use shoal_core::consequence::{ImageVolumes, Origin};
+use shoal_core::conflict::admission::Replacement;
+use shoal_core::consequence::ImageVolumes;
 use shoal_core::dispatch::rate_limit::Limiter;
-use shoal_core::operation::admission::Replacement;
+use shoal_core::rules::origin::Origin;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::Author;
@@ -326,7 +327,7 @@ impl Api {
     fn add_records(&self, store: &Store, context: &Context<'_>, changes: &mut Changes) {
         let author = self.author();
         shoal_core::stack::history::drift::record_edits(store, author, context, changes);
-        shoal_core::operation::git_source::suspend_for_revoked_tokens(store, context, changes);
+        shoal_core::git_source::suspend_for_revoked_tokens(store, context, changes);
         shoal_core::access::source_access::record_former_deployers(store, context, changes);
         if let Some(author) = author {
             shoal_core::volume_operation::record_author(store, &author.user, changes);

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
+use shoal_core::backup::check::{self, Outcome};
+use shoal_core::backup::record::{self, Audit};
 use shoal_core::store::{Changes, Object, Store};
-use shoal_core::volume_operation::backup::check::{self, Outcome};
-use shoal_core::volume_operation::backup::record::{self, Audit};
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use shoal_proto::v1::{BackupSource, CheckRepositoryRequest};

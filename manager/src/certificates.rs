@@ -1,5 +1,5 @@
 //! Obtains and renews the certificates of the HTTP ingress while this manager is the leader. This
-//! module only does I/O and cryptography; `shoal_core::rules::ingress::certificates` decides what
+//! module only does I/O and cryptography; `shoal_core::ingress::certificates` decides what
 //! is due.
 
 mod account;
@@ -19,9 +19,9 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use shoal_core::clock_random::Context;
-use shoal_core::rules::ingress::certificates::renewal_info::{Suggestion, follow};
-use shoal_core::rules::ingress::certificates::{self, Attempt, Failure, IssuedCertificate, Source};
-use shoal_core::rules::ingress::dns::challenges::{self, Cleanup};
+use shoal_core::ingress::certificates::renewal_info::{Suggestion, follow};
+use shoal_core::ingress::certificates::{self, Attempt, Failure, IssuedCertificate, Source};
+use shoal_core::ingress::dns::challenges::{self, Cleanup};
 use shoal_core::store::{Change, Changes, Event, Object, Service, Store};
 use shoal_proto::v1::KeyPairPem;
 use shoal_spawn::sync::Mutex;
@@ -278,7 +278,7 @@ impl Issuer {
                     String::from_utf8_lossy(data).into_owned()
                 });
                 let pem = KeyPairPem { chain, key };
-                if shoal_core::rules::ingress::dashboard::domains(&store)
+                if shoal_core::ingress::dashboard::domains(&store)
                     .any(|domain| is_valid_for(&pem, &domain.host))
                 {
                     return Err(IssueError::Secret(verify::VerifyError::CoversDashboard));

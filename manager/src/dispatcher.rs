@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
+use shoal_core::backup::record;
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::{Liveness, SessionGeneration};
 use shoal_core::dispatch::rate_limit::log_write_cost;
@@ -25,7 +26,6 @@ use shoal_core::stack::built_images;
 use shoal_core::standalone_container::{self, AttachError, AttachmentRequest};
 use shoal_core::store::{Changes, Store};
 use shoal_core::volume_operation;
-use shoal_core::volume_operation::backup::record;
 use shoal_lock::{Mutex, MutexGuard};
 use shoal_proto::v1::{
     AgentMessage, CheckImagesRequest, CheckImagesResponse, CreateLocalNetworkRequest,

@@ -1,4 +1,4 @@
-//! Moves the floating addresses and calls their webhook. `shoal_core::rules::floating_address`
+//! Moves the floating addresses and calls their webhook. `shoal_core::ingress::floating_address`
 //! decides.
 
 use std::collections::BTreeMap;
@@ -7,8 +7,9 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use serde_json::json;
-use shoal_core::rules::floating_address::{self, WebhookCall};
+use shoal_core::ingress::floating_address::{self, WebhookCall};
 use shoal_core::store::{Changes, Key, Store};
+use shoal_proto::backoff::doubled;
 
 use crate::alerts::webhook::{self, WebhookError};
 use crate::loops::{Environment, Jobs, Loop, Now, Step};
@@ -49,7 +50,7 @@ impl AddressLoop {
                 return;
             }
             if is_retry {
-                delay = (last.delay * 2).min(MAX_RETRY_DELAY);
+                delay = doubled(last.delay, 1, MAX_RETRY_DELAY);
             }
         }
 

@@ -1,6 +1,6 @@
 //! Polls the Git sources and runs their syncs on the leader.
 //!
-//! The decisions are in [`shoal_core::operation::git_source`]. The agent supplies the
+//! The decisions are in [`shoal_core::git_source`]. The agent supplies the
 //! [`GitRunner`], because a manager neither runs programs nor builds images.
 
 mod handle;
@@ -13,7 +13,7 @@ mod sync_loop;
 pub use handle::GitHandle;
 pub use log::SyncLog;
 pub use runner::{GitRemote, GitRunner, SyncJob};
-pub use shoal_core::operation::git_source::DeployKey;
-pub use shoal_core::operation::git_source::machine::{GitError, GitRefs};
+pub use shoal_core::git_source::DeployKey;
+pub use shoal_core::git_source::machine::{GitError, GitRefs};
 pub(crate) use statuses::StatusLoop;
 pub(crate) use sync_loop::SyncLoop;

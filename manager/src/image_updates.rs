@@ -1,11 +1,11 @@
 //! Checks the tags that services follow through this manager's own node, and starts their updates.
-//! The rules are in [`shoal_core::operation::image_update`].
+//! The rules are in [`shoal_core::git_source::image_update`].
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use shoal_core::operation::image_update::{self, Check, CheckOutcome, Poller};
+use shoal_core::git_source::image_update::{self, Check, CheckOutcome, Poller};
 use shoal_core::store::{Changes, Event, Object, Store};
 use shoal_proto::v1::CheckImageTagRequest;
 use shoal_proto::v1::images_client::ImagesClient;

@@ -24,16 +24,16 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use shoal_core::alert::Evaluator;
 use shoal_core::alert::outbox::Batch;
+use shoal_core::backup::check;
+use shoal_core::backup::run::RunError;
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::Liveness;
+use shoal_core::git_source::image_update::CheckOutcome;
 use shoal_core::image::locations::ContentKey;
-use shoal_core::operation::image_update::CheckOutcome;
-use shoal_core::rules::floating_address::WebhookCall;
-use shoal_core::rules::ingress::certificates::renewal_info::Suggestion;
-use shoal_core::rules::ingress::certificates::{Attempt, Failure, IssuedCertificate};
+use shoal_core::ingress::certificates::renewal_info::Suggestion;
+use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
+use shoal_core::ingress::floating_address::WebhookCall;
 use shoal_core::store::{Change, Changes, Notifier, Store};
-use shoal_core::volume_operation::backup::check;
-use shoal_core::volume_operation::backup::run::RunError;
 use shoal_lock::Mutex;
 use shoal_proto::v1::{
     BackupRun, CheckImageTagRequest, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest,

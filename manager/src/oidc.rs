@@ -16,7 +16,7 @@ use reqwest::header::ACCEPT;
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
-use shoal_core::rules::ingress::dashboard::public_url;
+use shoal_core::ingress::dashboard::public_url;
 use shoal_core::store::Store;
 use shoal_proto::v1::OidcProvider;
 use tonic::Status;

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use shoal_core::backup::check;
+use shoal_core::backup::record::{self, Listing};
+use shoal_core::backup_policy;
 use shoal_core::store::{Node, Store};
-use shoal_core::volume_operation::backup::record::{self, Listing};
-use shoal_core::volume_operation::backup::{check, policy};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use shoal_proto::v1::{
@@ -68,7 +69,7 @@ pub(crate) async fn record_state(
         snapshots: &snapshots,
     };
 
-    let policy = policy::cluster_policy(store).cloned().unwrap_or_default();
+    let policy = backup_policy::cluster_policy(store).cloned().unwrap_or_default();
     let result = saved.result.get_or_insert_default();
     let printed_id = result.snapshot_id.clone();
     let committed = transaction::commit(raft, raft.store(), |current, context, changes| {

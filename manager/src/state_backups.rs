@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use shoal_core::backup::run::{RunError, contents};
+use shoal_core::backup_policy;
 use shoal_core::store::{Node, Store};
-use shoal_core::volume_operation::backup::policy;
-use shoal_core::volume_operation::backup::run::{RunError, contents};
 use shoal_proto::NodeId;
 use shoal_proto::spec::image_name::{repository, without_digest, without_tag};
 use shoal_proto::v1::images_client::ImagesClient;
@@ -73,7 +73,7 @@ pub(crate) async fn read(
 
 /// Fails if this manager's node reports that it cannot open the policy's repository.
 pub(crate) async fn probe(credentials: &Credentials, store: &Store) -> Result<(), RunError> {
-    let request = policy::cluster_policy(store).and_then(|_| contents::repository(store));
+    let request = backup_policy::cluster_policy(store).and_then(|_| contents::repository(store));
     let (Some(request), Ok(mut client)) = (request, client(credentials, store)) else {
         return Ok(());
     };

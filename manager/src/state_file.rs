@@ -6,11 +6,11 @@ use std::time::SystemTime;
 
 use prost::Message as _;
 use sha2::{Digest, Sha256};
+use shoal_core::backup_policy;
 use shoal_core::clock_random::Context;
-use shoal_core::operation::recovery;
+use shoal_core::restore::recovery;
 use shoal_core::rules::version::Feature;
 use shoal_core::store::{Changes, Store};
-use shoal_core::volume_operation::backup::policy;
 use shoal_proto::v1::{BackupFileKey, BackupSecrets, ClusterRecovery, ClusterState, StoreSnapshot};
 use shoal_proto::volume::recovery_key::RecoveryKey;
 use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
@@ -83,7 +83,7 @@ pub fn export_key(state: &ClusterState) -> Option<BackupFileKey> {
     let may_be_plaintext = state.plaintext_backups || state.protocol < RECOVERY_KEY_FILES.since;
     if UnlockKey::from_state(state).is_some() {
         Some(BackupFileKey::Unlock)
-    } else if policy::current_key(state).is_some() {
+    } else if backup_policy::current_key(state).is_some() {
         Some(BackupFileKey::Recovery)
     } else {
         may_be_plaintext.then_some(BackupFileKey::None)
@@ -95,7 +95,7 @@ pub fn export_key(state: &ClusterState) -> Option<BackupFileKey> {
 pub fn export(store: &Store) -> Vec<u8> {
     let state = store.cluster().map(|cluster| &cluster.state);
     let unlocked = state.filter(|state| UnlockKey::from_state(state).is_none());
-    match unlocked.and_then(policy::current_key) {
+    match unlocked.and_then(backup_policy::current_key) {
         Some(key) => encode_as(store, SEALED_WITH_RECOVERY_KEY, Some(file_key(&key))),
         None => encode(store),
     }
@@ -189,7 +189,7 @@ impl Backup {
     }
 
     /// Revokes every credential that the cluster of the backup has issued. See also
-    /// [`shoal_core::operation::recovery::revoke_access`].
+    /// [`shoal_core::restore::recovery::revoke_access`].
     ///
     /// # Errors
     ///
@@ -225,7 +225,7 @@ impl Backup {
     }
 
     /// Makes the state that of a new, paused instance. See
-    /// [`shoal_core::operation::recovery::begin`].
+    /// [`shoal_core::restore::recovery::begin`].
     ///
     /// # Errors
     ///

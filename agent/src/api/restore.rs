@@ -6,10 +6,11 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use shoal_core::access::oidc;
+use shoal_core::backup::record;
+use shoal_core::backup_policy;
 use shoal_core::node::RESET_HINT;
-use shoal_core::operation::{recovery, restore_point};
+use shoal_core::restore::{recovery, restore_point};
 use shoal_core::store::Store;
-use shoal_core::volume_operation::backup::{policy, record};
 use shoal_engine::{Node, StateRepository};
 use shoal_manager::keys::UnlockKey;
 use shoal_manager::state_file::{self, Backup, BackupError};
@@ -160,8 +161,8 @@ impl RestoreApi {
         backup
             .begin_recovery(origin, |state| {
                 state.recovery.iter_mut().for_each(|recovery| sources.record(recovery));
-                policy::use_repository(state, location, secrets.credentials.clone(), &key);
-                policy::use_earlier_keys(state, &earlier_keys);
+                backup_policy::use_repository(state, location, secrets.credentials.clone(), &key);
+                backup_policy::use_earlier_keys(state, &earlier_keys);
             })
             .map_err(failed)?;
         Ok((backup, warnings))
@@ -190,9 +191,9 @@ impl RestoreApi {
             let file = repository.read_state(&summary.snapshot_id).await.map_err(failed);
             match file.and_then(|file| open(&file)) {
                 Ok(backup) => {
-                    let config = policy::config(&backup.store);
+                    let config = backup_policy::config(&backup.store);
                     let current = config.and_then(|config| config.repositories.last());
-                    let keys = current.map(policy::earlier_keys).unwrap_or_default();
+                    let keys = current.map(backup_policy::earlier_keys).unwrap_or_default();
                     return Ok((keys, own_backups));
                 }
                 Err(status) => problem = status,
@@ -207,7 +208,7 @@ impl RestoreApi {
         location: &str,
         request: &RestoreClusterRequest,
     ) -> Result<RecoveryKey, Status> {
-        policy::check_location(location).map_err(invalid)?;
+        backup_policy::check_location(location).map_err(invalid)?;
         if location.starts_with('/') && !Path::new(location).exists() {
             return Err(failed(format!("{location} does not exist on node {}", self.node.name)));
         }
@@ -312,7 +313,7 @@ fn remaining_access(backup: &Backup) -> Vec<String> {
             provider.issuer
         ));
     }
-    if policy::config(&backup.store).is_some() {
+    if backup_policy::config(&backup.store).is_some() {
         steps.push(
             "the recovery key still opens new backups; replace it with \"ctl backup policy set \
              --rotate-key\""

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use shoal_core::rules::floating_address;
+use shoal_core::ingress::floating_address;
 use shoal_core::rules::node_shutdown::{is_handed_over, suspends_quorum};
 use shoal_engine::{Mirrors, Node, StandaloneContainers, Tasks};
 use shoal_proto::v1::MirrorState;

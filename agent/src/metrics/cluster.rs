@@ -73,7 +73,7 @@ fn services(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> fmt::Res
 }
 
 fn floating_addresses(page: &mut Page<'_>, store: &Store) -> fmt::Result {
-    let all = shoal_core::rules::floating_address::statuses(store);
+    let all = shoal_core::ingress::floating_address::statuses(store);
     let active = all.iter().map(|address| {
         ([("address", &address.address), ("node", &address.node)], f64::from(address.active))
     });

@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use shoal_core::rules::ingress::dashboard;
+use shoal_core::ingress::dashboard;
 use shoal_findings::HostCheck;
 use shoal_manager::ca::ClusterCa;
 use shoal_proto::v1::{ClusterState, KeyPairPem, RootCa};

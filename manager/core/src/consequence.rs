@@ -37,9 +37,10 @@ use shoal_proto::v1::{Access, Consequence, ConsequenceKind as Kind, VolumeOperat
 pub use images::{ImageVolumes, images_to_inspect};
 pub use rpc::Call;
 pub use shoal_proto::api::consequence::ConsentRequired;
-pub use table::{Decision, Origin, decision};
+pub use table::{Decision, decision};
 
 use crate::access::Policy;
+use crate::rules::origin::Origin;
 use crate::stack::history::applied;
 use crate::store::{Change, Changes, Conflict, Key, Service, Stack, Store, Volume};
 

@@ -12,6 +12,7 @@ use shoal_proto::v1::{ServiceSpec, UpdateFailureAction};
 use shoal_proto::{NodeId, ServiceId, StackId, VolumeId};
 
 use crate::allocator::Allocator;
+use crate::backup::BackupScheduler;
 use crate::clock_random::{Context, earliest};
 use crate::mirror::Mirrors;
 use crate::orchestrator::{self, LeaderState};
@@ -19,8 +20,7 @@ use crate::rules::{node_shutdown, payload_version, revision};
 use crate::scheduler::Scheduler;
 use crate::store::{Change, Changes, Conflict, Event, Key, Node, Object, Store, Volume};
 use crate::volume::anonymous::recorder;
-use crate::volume_operation::backup::{BackupScheduler, policy};
-use crate::{volume, volume_operation};
+use crate::{backup_policy, volume, volume_operation};
 use dependents::DependentIndex;
 pub use removals::Removals;
 
@@ -295,7 +295,8 @@ impl Control {
         if self.has_storage_changes {
             let store = &view.store;
             let mut changes = Changes::default();
-            let is_covered = |record: &Volume| policy::effective(store, record, None).is_ok();
+            let is_covered =
+                |record: &Volume| backup_policy::effective(store, record, None).is_ok();
             volume::storage::reconcile(store, is_covered, context, &mut changes);
             // The changes may fail to commit, so check again until a run finds nothing to change.
             self.has_storage_changes = !changes.is_empty();

@@ -4,9 +4,8 @@
 //! Each loop examines one service and records changes. All inputs come from the store, except for
 //! elapsed times, which the leader tracks in [`LeaderState`].
 
-pub mod activity;
 mod cron;
-mod dependency;
+pub(crate) mod dependency;
 pub(crate) mod diagnosis;
 mod fencing;
 pub(crate) mod finished_work;

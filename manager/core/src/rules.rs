@@ -1,5 +1,5 @@
-//! Decisions that the control loops and the API requests share, such as name lookup, placement
-//! constraints and ingress routes.
+//! Decisions that the control loops and the API requests share, such as name lookup and
+//! placement constraints.
 //!
 //! A rule may depend only on [`crate::store`], [`crate::clock_random`] and other rules.
 
@@ -11,18 +11,17 @@ pub mod cutover;
 pub mod edge;
 pub mod encryption;
 pub mod file_updates;
-pub mod floating_address;
 pub(crate) mod full_disk;
 pub mod host_features;
 pub mod host_firewall;
 pub(crate) mod image_policy;
-pub mod ingress;
 pub mod lockout;
 pub mod lookup;
 pub(crate) mod name;
 pub(crate) mod network_change;
 pub mod network_path;
 pub mod node_shutdown;
+pub mod origin;
 pub mod payload_version;
 pub mod placement;
 pub mod raft_membership;

@@ -290,7 +290,7 @@ pub fn remove(
     let name = find(store, kind, name)?.spec.name.clone();
     let mut services = users(store, kind, &name);
     if kind == PayloadKind::Secret {
-        services.extend(crate::volume_operation::backup::secret_users(store, &name));
+        services.extend(crate::backup_policy::secret_users(store, &name));
     }
     if !services.is_empty() {
         return Err(PayloadError::InUse { kind, name, services });

@@ -5,25 +5,25 @@
 //! changes the phase. A single change set makes the new copies current. Any failure before that
 //! commit abandons the operation, and any failure after it is retried.
 
-pub mod backup;
+pub(crate) mod backup_status;
 mod batch;
 mod convert;
 mod copy;
 mod error;
-mod group;
+pub(crate) mod group;
+pub(crate) mod loader;
 mod machine;
-mod mirrored;
-mod request;
-pub mod restore;
+pub(crate) mod mirrored;
+pub(crate) mod request;
 pub mod steps;
 mod switch;
-mod turn;
+pub(crate) mod turn;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::v1::{
-    BackupResult, ReportVolumeStepRequest, VolumeOperation, VolumeOperationKind,
+    BackupResult, NodeState, ReportVolumeStepRequest, VolumeOperation, VolumeOperationKind,
     VolumeOperationStatus, VolumePhase,
 };
 use shoal_proto::{NodeId, VolumeId};
@@ -84,7 +84,7 @@ pub fn start(
 ///
 /// A move, import or restore overwrites a running backup, so that admission sees the request and
 /// makes it wait or replace the backup. A loop, which is not admitted, must check the volumes itself.
-fn start_group(
+pub(crate) fn start_group(
     store: &Store,
     volumes: &[Arc<Volume>],
     operation: &VolumeOperation,
@@ -263,26 +263,6 @@ pub fn cancel(
     Ok(())
 }
 
-/// Cancels a backup, or the copy for a clone, in favor of a request that replaces it. A backup of a
-/// run or a schedule is repeated afterwards. Does nothing if the operation has ended.
-pub fn yield_backup(
-    store: &Store,
-    id: &str,
-    reason: &str,
-    context: &Context<'_>,
-    changes: &mut Changes,
-) {
-    let Ok((operation, volumes)) = find(store, id) else { return };
-    // A copy that has committed no longer reads its originals.
-    if !operation.is_running() || cancel(store, id, reason, context, changes).is_err() {
-        return;
-    }
-
-    if operation.is_backup() {
-        backup::repeat(store, operation, &volumes, context, changes);
-    }
-}
-
 /// Describes an operation. Its result remains available during the next few operations on its
 /// volumes.
 ///
@@ -312,7 +292,7 @@ pub(crate) fn running<'a>(store: &'a Store, id: &str) -> Option<&'a VolumeOperat
 }
 
 /// An operation and its volumes.
-type Group<'a> = (&'a VolumeOperation, Vec<Arc<Volume>>);
+pub(crate) type Group<'a> = (&'a VolumeOperation, Vec<Arc<Volume>>);
 
 /// Groups volumes by their latest operation.
 fn by_operation<'a>(volumes: impl Iterator<Item = &'a Arc<Volume>>) -> Vec<Group<'a>> {
@@ -325,7 +305,7 @@ fn by_operation<'a>(volumes: impl Iterator<Item = &'a Arc<Volume>>) -> Vec<Group
 }
 
 /// Finds a running or ended operation.
-fn find<'a>(store: &'a Store, id: &str) -> Result<Group<'a>, OperationError> {
+pub(crate) fn find<'a>(store: &'a Store, id: &str) -> Result<Group<'a>, OperationError> {
     let mut running = by_operation(store.busy_volumes()).into_iter();
     if let Some(group) = running.find(|(operation, _)| operation.id == id) {
         return Ok(group);
@@ -334,6 +314,12 @@ fn find<'a>(store: &'a Store, id: &str) -> Result<Group<'a>, OperationError> {
     let ended = store.volumes().find_map(|volume| volume.operation_by_id(id));
     let volumes = store.volumes().filter(|volume| volume.operation_by_id(id).is_some());
     Ok((ended.ok_or(OperationError::Unknown)?, volumes.cloned().collect()))
+}
+
+/// Returns the volume's node if it is up.
+pub(crate) fn reachable_node(store: &Store, volume: &Volume) -> Option<NodeId> {
+    let node = store.node(volume.node?)?;
+    (node.status.state() == NodeState::Ready).then_some(node.id)
 }
 
 pub(crate) fn node_name(store: &Store, id: &str) -> String {

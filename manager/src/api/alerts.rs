@@ -243,12 +243,12 @@ fn status(
     }
 
     GetClusterStatusResponse {
-        floating_addresses: shoal_core::rules::floating_address::statuses(store),
+        floating_addresses: shoal_core::ingress::floating_address::statuses(store),
         mirrors: shoal_core::view::mirrors(store),
         edge_nodes: shoal_core::rules::edge::summary(store),
         recovery: store.recovery().cloned(),
         silences: silence::active(store, SystemTime::now()).cloned().collect(),
-        backup_coverage: Some(shoal_core::volume_operation::backup::policy::coverage(store)),
+        backup_coverage: Some(shoal_core::backup::coverage(store)),
         notes: status_notes(store),
         notifiers: Some(count(store.notifiers().map(|notifier| notifier.outbox.error.is_empty()))),
         ..summary
@@ -257,13 +257,13 @@ fn status(
 
 fn status_notes(store: &Store) -> Vec<String> {
     [
-        shoal_core::operation::recovery::drill_notes(store),
+        shoal_core::restore::recovery::drill_notes(store),
         shoal_core::rules::raft_membership::status_notes(store),
-        shoal_core::rules::floating_address::status_notes(store),
+        shoal_core::ingress::floating_address::status_notes(store),
         shoal_core::rules::edge::port_warnings(store, store.services()),
-        shoal_core::rules::ingress::maintenance::notes(store),
-        shoal_core::operation::git_source::status_notes(store),
-        shoal_core::operation::image_update::status_notes(store),
+        shoal_core::ingress::maintenance::notes(store),
+        shoal_core::git_source::status_notes(store),
+        shoal_core::git_source::image_update::status_notes(store),
         shoal_core::rules::node_shutdown::notes(store),
         shoal_core::orchestrator::single_node_notes(store),
         shoal_core::rules::host_features::status_notes(store),

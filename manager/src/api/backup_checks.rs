@@ -1,8 +1,8 @@
 //! Control API support for checks of backup repositories.
 
+use shoal_core::backup::check::{self, Outcome};
+use shoal_core::backup::record;
 use shoal_core::store::Store;
-use shoal_core::volume_operation::backup::check::{self, Outcome};
-use shoal_core::volume_operation::backup::record;
 use shoal_proto::v1::{
     BackupSource, CheckBackupsRequest, CheckRepositoryResponse, ListBackupChecksResponse,
 };

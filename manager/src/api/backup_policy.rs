@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use shoal_core::backup::{self, run};
+use shoal_core::backup_policy::{self, PolicyError, PolicyUpdate};
 use shoal_core::rules::lookup::{self, LookupError};
 use shoal_core::store::Store;
-use shoal_core::volume_operation::backup::policy::{self, PolicyError, PolicyUpdate};
-use shoal_core::volume_operation::backup::run;
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1::backup_policies_server::BackupPolicies;
 use shoal_proto::v1::{self, BackupCoverage, RecoveryMode};
@@ -43,8 +43,8 @@ impl BackupPolicies for Api {
         let before = self.store().await?;
         let rotates_key = request.get_ref().rotate_key;
         let random = *DataKey::generate().bytes();
-        let file_key = policy::current_key(&cluster(&before)?.state)
-            .filter(|_| policy::config(&before).is_none());
+        let file_key = backup_policy::current_key(&cluster(&before)?.state)
+            .filter(|_| backup_policy::config(&before).is_none());
         let new_key = match rotates_key {
             true => RecoveryKey::replacement(random),
             // The first policy adopts the key of the backup files, so that there is only one.
@@ -66,13 +66,14 @@ impl BackupPolicies for Api {
 
         let ((), store) = self
             .change(|store, context, changes| {
-                if policy::config(store) != policy::config(&before) {
+                if backup_policy::config(store) != backup_policy::config(&before) {
                     return Err(refused(
                         "another request has changed the backup policy; try again",
                     ));
                 }
 
-                let former = policy::config(store).and_then(|config| config.repositories.last());
+                let former =
+                    backup_policy::config(store).and_then(|config| config.repositories.last());
                 if former.is_some_and(|former| former.location != update.location) {
                     run::discard_all(store, changes);
                 }
@@ -116,7 +117,7 @@ impl BackupPolicies for Api {
         let store = self.store_for(&request).await?;
         let coverage = match request.get_ref().inspect_bucket {
             true => coverage_with_bucket(&store).await,
-            false => policy::coverage(&store),
+            false => backup::coverage(&store),
         };
         Ok(Response::new(v1::GetBackupPolicyResponse { coverage: Some(coverage) }))
     }
@@ -139,7 +140,8 @@ impl BackupPolicies for Api {
     ) -> Result<Response<v1::GetBackupKeyResponse>, Status> {
         let store = self.store().await?;
         let request = request.get_ref();
-        if policy::config(&store).is_none() && *request == v1::GetBackupKeyRequest::default() {
+        if backup_policy::config(&store).is_none() && *request == v1::GetBackupKeyRequest::default()
+        {
             let key = self.key_without_policy().await?.expose().to_owned();
             return Ok(Response::new(v1::GetBackupKeyResponse { key, location: String::new() }));
         }
@@ -152,7 +154,7 @@ impl Api {
     async fn key_without_policy(&self) -> Result<RecoveryKey, Status> {
         let new_key = RecoveryKey::from_random(*DataKey::generate().bytes());
         let changed = self.change_cluster(|store, state| {
-            if let Some(key) = policy::current_key(state) {
+            if let Some(key) = backup_policy::current_key(state) {
                 return Ok(key);
             }
             RECOVERY_KEY_FILES.require(store).map_err(refused)?;
@@ -194,14 +196,14 @@ impl Api {
 /// Returns whether the cluster was restored from `location` and waits for its resume. It may replace
 /// its key, so that not even its first backup has a key that was stolen from the original.
 fn is_held_at(store: &Store, location: &str) -> bool {
-    let current = policy::config(store).and_then(|config| config.repositories.last());
+    let current = backup_policy::config(store).and_then(|config| config.repositories.last());
     store.recovery().is_some_and(|recovery| recovery.mode() == RecoveryMode::Held)
         && current.is_some_and(|current| current.location == location)
 }
 
 async fn coverage_with_bucket(store: &Store) -> BackupCoverage {
-    let mut coverage = policy::coverage(store);
-    let current = policy::config(store).and_then(|config| config.repositories.last());
+    let mut coverage = backup::coverage(store);
+    let current = backup_policy::config(store).and_then(|config| config.repositories.last());
     if let Some(current) = current.filter(|_| coverage.policy.is_some()) {
         coverage.bucket = bucket::inspect(&current.location, &current.credentials).await;
     }
@@ -231,8 +233,9 @@ fn find_key(
     store: &Store,
     request: &v1::GetBackupKeyRequest,
 ) -> Result<v1::GetBackupKeyResponse, Status> {
-    let known =
-        &policy::config(store).ok_or_else(|| to_status(PolicyError::NoClusterPolicy))?.repositories;
+    let known = &backup_policy::config(store)
+        .ok_or_else(|| to_status(PolicyError::NoClusterPolicy))?
+        .repositories;
     let location = request.location.trim_end_matches('/');
     let Some(found) =
         known.iter().rfind(|repository| location.is_empty() || repository.location == location)
@@ -251,14 +254,14 @@ fn find_key(
 
     let name = match lookup::volume(store, &request.volume) {
         Ok(volume)
-            if policy::declared_for(store, volume)
+            if backup_policy::declared_for(store, volume)
                 .is_some_and(|(_, declared)| declared.repository.is_some()) =>
         {
             return Err(refused(format!(
                 "{volume} has its own repository, which its password_secret opens"
             )));
         }
-        Ok(volume) => policy::repository_name(volume),
+        Ok(volume) => backup_policy::repository_name(volume),
         // The backups outlive the volume.
         Err(LookupError::Missing { .. }) => shoal_proto::volume::file_name(&request.volume),
         Err(error) => return Err(not_found(error)),

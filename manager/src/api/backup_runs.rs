@@ -2,9 +2,9 @@
 
 use std::time::SystemTime;
 
+use shoal_core::backup::record::mark_backups;
+use shoal_core::backup::run::{self, RunError, contents};
 use shoal_core::store::Store;
-use shoal_core::volume_operation::backup::record::mark_backups;
-use shoal_core::volume_operation::backup::run::{self, RunError, contents};
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1::backup_runs_server::BackupRuns;
 use shoal_proto::v1::{self, BackupRun, BackupSecrets, BackupSummary, ClusterRepositoryRequest};

@@ -3,8 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use http::Request;
-use shoal_core::consequence::{self, Call, ConsentRequired, ImageVolumes, Origin, Verdict};
+use shoal_core::consequence::{self, Call, ConsentRequired, ImageVolumes, Verdict};
 use shoal_core::image::missing;
+use shoal_core::rules::origin::Origin;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::api::consequence::{ACCEPT_KEY, Consent, UnknownKind};
 use shoal_proto::api::operation::WAIT_KEY;

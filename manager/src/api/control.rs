@@ -4,11 +4,12 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use shoal_core::backup::start_backup;
 use shoal_core::image::registry;
 use shoal_core::orchestrator::counts;
+use shoal_core::restore::volume_restore::start_restore;
 use shoal_core::rules::lookup;
 use shoal_core::secrets_configs::PayloadUpdate;
-use shoal_core::volume_operation::backup::{start_backup, start_restore};
 use shoal_core::{network, view, volume_operation};
 use shoal_proto::v1;
 use shoal_proto::v1::control_server::Control;

@@ -1,7 +1,7 @@
 //! The calls of the `Ingress` service that manage DNS providers.
 
 use futures_util::future::join_all;
-use shoal_core::rules::ingress::dns::{self, DnsError, challenges};
+use shoal_core::ingress::dns::{self, DnsError, challenges};
 use shoal_core::store::Store;
 use shoal_proto::v1::{ListDnsProvidersResponse, RemoveDnsProviderRequest, SetDnsProviderRequest};
 use tonic::Status;

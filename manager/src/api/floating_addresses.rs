@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use shoal_core::rules::floating_address::{self, AddressError};
+use shoal_core::ingress::floating_address::{self, AddressError};
 use shoal_core::store::Store;
 use shoal_proto::v1::{
     AddressWebhook, FloatingAddress, FloatingAddressStatus, FloatingAddressUpdate,

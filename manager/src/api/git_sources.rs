@@ -1,10 +1,10 @@
-//! Handlers of the `GitSources` service. The rules are in [`shoal_core::operation::git_source`].
+//! Handlers of the `GitSources` service. The rules are in [`shoal_core::git_source`].
 
 mod deploy;
 mod watch;
 
 use shoal_core::clock_random::Context;
-use shoal_core::operation::git_source::{self, Caller, SourceError};
+use shoal_core::git_source::{self, Caller, SourceError};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::StatusExt as _;
 use shoal_proto::git_url::{GitScheme, GitUrl};

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use futures_util::{StreamExt as _, stream};
-use shoal_core::operation::image_update::{self, ApplyError, Check, MAX_CONCURRENT_CHECKS};
+use shoal_core::git_source::image_update::{self, ApplyError, Check, MAX_CONCURRENT_CHECKS};
 use shoal_core::rules::lookup;
 use shoal_core::store::Store;
 use shoal_proto::StackId;

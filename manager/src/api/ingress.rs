@@ -1,6 +1,6 @@
 //! The `Ingress` service.
 
-use shoal_core::rules::ingress::{self, IngressError, certificates, dashboard};
+use shoal_core::ingress::{self, IngressError, certificates, dashboard};
 use shoal_core::rules::{host_firewall, lookup};
 use shoal_proto::v1::ingress_server::Ingress;
 use shoal_proto::v1::{
@@ -61,7 +61,7 @@ impl Ingress for Api {
         Ok(Response::new(GetIngressResponse {
             settings: Some(ingress::settings(&store)),
             acme: Some(ingress::acme_settings(&store)),
-            addresses: shoal_core::rules::floating_address::statuses(&store),
+            addresses: shoal_core::ingress::floating_address::statuses(&store),
             has_address_webhook: state.address_webhook.is_some(),
             dashboard: dashboard::status(&store),
             next_dashboard: dashboard::next_status(&store),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_core::rules::ingress::maintenance::{self, MaintenanceError};
+use shoal_core::ingress::maintenance::{self, MaintenanceError};
 use shoal_proto::v1::{NodeState, SetMaintenanceRequest, SetMaintenanceResponse};
 use tonic::Status;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use shoal_core::access::Policy;
 use shoal_core::consequence::{ImageVolumes, images_to_inspect};
 use shoal_core::deploy::{PathSurvey, images_of_writers};
-use shoal_core::operation::restore_point::RestorePoint;
+use shoal_core::restore::restore_point::RestorePoint;
 use shoal_core::rules::placement::image_platforms;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::service_mode::Mode;

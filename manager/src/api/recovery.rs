@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, stream};
-use shoal_core::operation::recovery::{self, RecoveryError, SnapshotConflict};
+use shoal_core::restore::recovery::{self, RecoveryError, SnapshotConflict};
 use shoal_core::store::Store;
 use shoal_proto::v1::{
     ClusterRecovery, FormerNode, RecoveredVolume, RecoveredVolumeState, RecoveryMode,

@@ -1,9 +1,9 @@
 //! Reads a stack's restore point from the repositories. The decisions are in [`restore_point`].
 
-use shoal_core::operation::restore_point::{self, PointError, RestorePoint, VolumePoint};
+use shoal_core::backup::run::contents;
+use shoal_core::backup_policy;
+use shoal_core::restore::restore_point::{self, PointError, RestorePoint, VolumePoint};
 use shoal_core::store::Store;
-use shoal_core::volume_operation::backup::policy;
-use shoal_core::volume_operation::backup::run::contents;
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{
     BackupSummary, ClusterRepositoryRequest, NodeState, ReadSnapshotsRequest, VolumeSnapshot,
@@ -46,7 +46,7 @@ impl Api {
         at: Option<Timestamp>,
         id: &str,
     ) -> Result<RestorePoint, Status> {
-        let has_policy = policy::cluster_policy(store).is_some();
+        let has_policy = backup_policy::cluster_policy(store).is_some();
         let own = RestorePoint::from_volumes(store, stack).map_err(point_status);
         // The backups of a removed policy are older than those that the stack's volumes still get.
         let prefers_own = !has_policy && own.is_ok();
@@ -76,10 +76,10 @@ impl Api {
     ) -> Result<Vec<VolumeSnapshot>, Status> {
         let repository =
             point.job.policy.clone().unwrap_or_default().repository.unwrap_or_default();
-        let mut secrets = policy::secrets(store, &repository);
+        let mut secrets = backup_policy::secrets(store, &repository);
         if secrets.password.is_empty() {
             // The secrets were removed with the stack.
-            secrets = policy::secrets(archived, &repository);
+            secrets = backup_policy::secrets(archived, &repository);
         }
         let holder = store.volume(point.volume.id).map_or(point.volume.node, |volume| volume.node);
         let node = match holder.and_then(|id| store.node(id)) {

@@ -1,4 +1,4 @@
-//! Collects the observations that [`shoal_core::rules::ingress::check`] judges.
+//! Collects the observations that [`shoal_core::ingress::check`] judges.
 
 mod probe;
 
@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 
 use futures_util::future::join_all;
-use shoal_core::rules::ingress::check::{Check, Observations, Target};
+use shoal_core::ingress::check::{Check, Observations, Target};
 use shoal_core::store::Store;
 use shoal_proto::spec::route::check_host;
 use shoal_proto::v1::{CheckRouteRequest, CheckRouteResponse};

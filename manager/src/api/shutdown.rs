@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
-use shoal_core::operation::git_source;
 use shoal_core::rules::lookup;
 use shoal_core::store::{Changes, Service, Stack, Store};
-use shoal_core::{consequence, deploy};
+use shoal_core::{consequence, deploy, git_source};
 use shoal_proto::v1::{PlanShutdownRequest, PlanShutdownResponse, RunState};
 use shoal_proto::{ServiceId, StackId};
 use tonic::Status;

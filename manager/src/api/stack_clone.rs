@@ -25,7 +25,7 @@ impl Api {
         }
         let point = point.as_ref();
         let created = self.change(|store, context, changes| {
-            shoal_core::operation::git_source::submit::check_unmanaged(store, &request.name)
+            shoal_core::git_source::submit::check_unmanaged(store, &request.name)
                 .map_err(|_| to_status(CloneError::Exists(request.name.clone())))?;
             stack_clone::create(store, &request, point, self.author(), context, changes)
                 .map_err(to_status)

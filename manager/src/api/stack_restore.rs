@@ -4,8 +4,8 @@ use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
 use shoal_core::image::missing;
-use shoal_core::operation::restore_point::RestorePoint;
-use shoal_core::operation::stack_restore::{self, Requester, RestoreError};
+use shoal_core::restore::restore_point::RestorePoint;
+use shoal_core::restore::stack_restore::{self, Requester, RestoreError};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{
     ErrorReason, RestoreStackRequest, SavedState, StackRestore, StackRestoreState,

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
-use shoal_core::consequence::{ImageVolumes, Origin};
-use shoal_core::deploy;
-use shoal_core::deploy::{DeploySummary, RequestError};
-use shoal_core::operation::git_source;
+use shoal_core::consequence::ImageVolumes;
+use shoal_core::deploy::{self, DeploySummary, RequestError};
+use shoal_core::git_source;
 use shoal_core::rules::lookup;
+use shoal_core::rules::origin::Origin;
 use shoal_core::stack::history::{self, PlanOptions, RollbackOptions};
 use shoal_core::stack::{self, Action, Commit};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
@@ -248,7 +248,7 @@ pub(super) fn response(
         renamed: renamed.collect(),
         previous_revision: undo.unwrap_or(0),
         awaited,
-        urls: shoal_core::rules::ingress::stack_urls(store, stack.id),
+        urls: shoal_core::ingress::stack_urls(store, stack.id),
     })
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_core::access::token::{self, TokenError};
-use shoal_core::operation::git_source::left_by_admin;
+use shoal_core::git_source::left_by_admin;
 use shoal_core::store::{Meta, Object, Store, Token};
 use shoal_proto::api::time::{std_duration, timestamp};
 use shoal_proto::v1::tokens_server::Tokens;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_core::clock_random::Context;
-use shoal_core::operation::admission::{self, Replacement};
+use shoal_core::conflict::admission::{self, Replacement};
+use shoal_core::conflict::{self, RECHECK_INTERVAL, Request, Turn, WAIT_TIMEOUT};
 use shoal_core::operation::control;
-use shoal_core::orchestrator::activity::{self, RECHECK_INTERVAL, Request, Turn, WAIT_TIMEOUT};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::StatusExt as _;
 use shoal_proto::api::time::timestamp;
@@ -97,7 +97,7 @@ impl Api {
     /// Returns a note for a plan whose `changes` would meet another operation now.
     pub(super) fn turn_note(&self, store: &Store, changes: &Changes) -> Option<String> {
         let requests = admission::requests(store, changes, self.intent.call.origin);
-        let (effect, other) = match activity::turn(store, &requests, SystemTime::now()) {
+        let (effect, other) = match conflict::turn(store, &requests, SystemTime::now()) {
             Turn::Proceed => return None,
             Turn::Replace(activities) => ("cancel", activities.into_iter().next()?.operation),
             Turn::Wait(activity) => ("wait for", activity.operation),
@@ -313,5 +313,5 @@ impl Drop for Place<'_> {
 }
 
 fn must_wait(store: &Store, requests: &[Request], now: SystemTime) -> bool {
-    matches!(activity::turn(store, requests, now), Turn::Wait(_))
+    matches!(conflict::turn(store, requests, now), Turn::Wait(_))
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures_util::future::join_all;
+use shoal_core::backup::{check, record};
+use shoal_core::backup_policy;
+use shoal_core::restore::volume_restore::needs_snapshot_time;
 use shoal_core::rules::lookup;
 use shoal_core::store::{Node, Store};
-use shoal_core::volume_operation::backup::{check, policy, record};
-use shoal_core::volume_operation::restore::needs_snapshot_time;
 use shoal_proto::Timestamp;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use shoal_proto::v1::{
@@ -85,7 +86,7 @@ impl Api {
         source: &BackupSource,
     ) -> Result<VolumeSnapshots, Status> {
         let (node, request) = self.repository_query(store, source)?;
-        let shared = policy::keyed_repository(store, VOLUME_REPOSITORIES);
+        let shared = backup_policy::keyed_repository(store, VOLUME_REPOSITORIES);
         let is_shared =
             shared.is_some_and(|repository| request.location.starts_with(&repository.location));
         let mut listed = self.read_snapshots(store, node, request).await?;
@@ -167,7 +168,7 @@ impl Api {
         mut request: RestoreVolumeRequest,
     ) -> Result<LocatedSnapshot, Status> {
         let store = self.store().await?;
-        let is_restricted = self.is_deployer() && policy::config(&store).is_some();
+        let is_restricted = self.is_deployer() && backup_policy::config(&store).is_some();
         let is_latest = request.snapshot.is_empty();
         let must_list = is_latest || is_restricted || needs_snapshot_time(&store, &request);
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use instant_acme::{Account, AccountCredentials, Error, NewAccount, Problem};
 use serde_json::Value;
-use shoal_core::rules::ingress;
+use shoal_core::ingress;
 use shoal_proto::v1::AcmeSettings;
 use tokio::time::{Instant, sleep_until};
 

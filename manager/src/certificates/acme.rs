@@ -6,7 +6,8 @@ use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
     RetryPolicy,
 };
-use shoal_core::rules::ingress::{self, certificates::Attempt};
+use shoal_core::ingress;
+use shoal_core::ingress::certificates::Attempt;
 use shoal_proto::v1::{AcmeSettings, KeyPairPem};
 use tokio::time::{Instant, sleep_until};
 

@@ -8,8 +8,8 @@ mod provider;
 mod rfc2136;
 mod transport;
 
-use shoal_core::rules::ingress::certificates::{Attempt, Failure};
-use shoal_core::rules::ingress::dns::{self, challenges};
+use shoal_core::ingress::certificates::{Attempt, Failure};
+use shoal_core::ingress::dns::{self, challenges};
 use shoal_core::store::Store;
 use shoal_proto::v1::{DnsAccount, DnsChallenge};
 

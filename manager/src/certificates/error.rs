@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use instant_acme::Problem;
-use shoal_core::rules::ingress::certificates::Failure;
+use shoal_core::ingress::certificates::Failure;
 
 use super::acme_http::Busy;
 use super::dns::ProviderError;

@@ -7,7 +7,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose,
 };
-use shoal_core::rules::ingress;
+use shoal_core::ingress;
 use shoal_proto::v1::KeyPairPem;
 
 use super::Issuer;

@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 use instant_acme::{CertificateIdentifier, Error};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use shoal_core::rules::ingress;
-use shoal_core::rules::ingress::certificates::renewal_info::{Suggestion, movable_chain};
+use shoal_core::ingress;
+use shoal_core::ingress::certificates::renewal_info::{Suggestion, movable_chain};
 use shoal_core::store::Store;
 
 use super::Issuer;

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use shoal_core::rules::ingress::certificates::IssuedCertificate;
+use shoal_core::ingress::certificates::IssuedCertificate;
 use shoal_proto::v1::KeyPairPem;
 use x509_parser::extensions::GeneralName;
 

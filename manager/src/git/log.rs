@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use shoal_core::operation::git_source::machine::{GitError, JobResult};
+use shoal_core::git_source::machine::{GitError, JobResult};
 use shoal_lock::Mutex;
 use shoal_proto::v1::{GitCommit, GitSecrets};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_core::operation::git_source::inputs;
+use shoal_core::git_source::inputs;
 use shoal_core::store::GitSource;
 use shoal_proto::api::git_source::{BuildNode, MAX_SYNC_ATTEMPTS};
 use shoal_proto::v1::{Author, FileChoices, GitDomain, GitSourceSpec, UserRole};

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::task::{self, Poll};
 use std::time::Duration;
 
-use shoal_core::operation::git_source::commit_status::{self, Attempt};
-use shoal_core::rules::ingress::dashboard::public_url;
+use shoal_core::git_source::commit_status::{self, Attempt};
+use shoal_core::ingress::dashboard::public_url;
 use shoal_core::store::{Changes, GitSource, Object, Store};
 use shoal_proto::GitSourceId;
+use shoal_proto::backoff::doubled;
 use shoal_proto::v1::CommitStatus;
 use tokio::task::JoinSet;
 
@@ -133,7 +134,7 @@ impl Delivery {
 fn retry_delay(failures: u32) -> Duration {
     match failures.checked_sub(1) {
         None => Duration::ZERO,
-        Some(earlier) => (FIRST_RETRY_DELAY * (1_u32 << earlier.min(8))).min(MAX_RETRY_DELAY),
+        Some(earlier) => doubled(FIRST_RETRY_DELAY, earlier, MAX_RETRY_DELAY),
     }
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
-use shoal_core::operation::git_source::build_node;
-use shoal_core::operation::git_source::machine::{self, GitError, Job, JobResult};
+use shoal_core::git_source::build_node;
+use shoal_core::git_source::machine::{self, GitError, Job, JobResult};
 use shoal_core::store::{Changes, GitSource, Object, Store};
 use shoal_proto::GitSourceId;
 use shoal_proto::v1::GitSourceState::{Building, Canceled, Deploying, Held, Pending};

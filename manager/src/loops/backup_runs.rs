@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
+use shoal_core::backup::run::{self, RunError};
 use shoal_core::store::{Changes, Object, Store};
-use shoal_core::volume_operation::backup::run::{self, RunError};
 use shoal_proto::v1::{BackupRunPhase, SavedState};
 
 use super::{Environment, Jobs, Loop, Now, Step};

@@ -1,6 +1,6 @@
 //! Carries out the steps with which a drill or a resume begins.
 
-use shoal_core::operation::recovery;
+use shoal_core::restore::recovery;
 use shoal_core::store::{Changes, Store};
 
 use super::{Loop, Now, Step};

@@ -1,6 +1,6 @@
-//! Advances stack restores. The logic is in [`shoal_core::operation::stack_restore`].
+//! Advances stack restores. The logic is in [`shoal_core::restore::stack_restore`].
 
-use shoal_core::operation::stack_restore;
+use shoal_core::restore::stack_restore;
 use shoal_core::store::{Object, Store};
 
 use super::{Loop, Now, Step};

@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 use shoal_core::alert::{notifier, outbox};
 use shoal_core::clock_random::Context;
 use shoal_core::deploy;
+use shoal_core::ingress::certificates;
 use shoal_core::rules::encryption;
-use shoal_core::rules::ingress::certificates;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use http::header::CONTENT_TYPE;
 use http::{Request, Response, StatusCode};
-use shoal_core::rules::ingress::dashboard::allow;
+use shoal_core::ingress::dashboard::allow;
 use tonic::Status;
 use tonic::body::Body;
 

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::net::SocketAddr;
 
 use http::{Request, Response};
-use shoal_core::rules::ingress::dashboard;
+use shoal_core::ingress::dashboard;
 use shoal_manager::raft::Leadership;
 use shoal_rpc::listener::{PassedThrough, handshakes};
 use shoal_rpc::passthrough::{NO_LEADER, READY};

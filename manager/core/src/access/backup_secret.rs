@@ -4,9 +4,9 @@
 use shoal_proto::v1::PayloadKind;
 
 use super::{Denied, GrantKind, Policy};
+use crate::backup_policy::repositories_using;
 use crate::stack::history;
 use crate::store::{Change, Changes, Object, Store};
-use crate::volume_operation::backup::repositories_using;
 
 impl Policy<'_> {
     /// Checks that the user has the grant for each repository whose secret `changes` create, remove

@@ -12,7 +12,7 @@ use shoal_proto::net::port::format_range;
 use shoal_proto::v1::{HttpRoute, PortProtocol, PortSpec};
 
 use super::{Denied, Grant, GrantKind, Policy};
-use crate::rules::ingress;
+use crate::ingress;
 use crate::store::{Service, Stack, hosts_overlap, subtract_ranges};
 
 impl Policy<'_> {

@@ -3,7 +3,7 @@
 use shoal_proto::v1::{Operation, VolumeOperationKind};
 
 use super::{Denied, Policy};
-use crate::volume_operation::{self, backup};
+use crate::{backup, volume_operation};
 
 impl Policy<'_> {
     /// Returns whether the operation concerns only the user's stacks or, if it has no stack, only

@@ -13,7 +13,7 @@ use shoal_proto::v1::{self, MountType, PayloadKind, build_request};
 
 use super::target::target;
 use super::{Denied, Grant, GrantKind, Policy, RequestError};
-use crate::rules::ingress::backends::ca_references;
+use crate::ingress::backends::ca_references;
 use crate::stack::history;
 use crate::store::{Changes, Key, Payload, Service, ServiceMode, Stack, Store, Volume};
 use crate::volume::mounts;

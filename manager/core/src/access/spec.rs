@@ -26,9 +26,7 @@ impl Policy<'_> {
 
         // Routes also reach the tasks of earlier specs, which may be in the host's namespace.
         for task in self.store.service_tasks(service.id).filter(|_| !service.routes().is_empty()) {
-            if task.holds_resources()
-                && crate::rules::ingress::backends::shares_namespace(&task.spec)
-            {
+            if task.holds_resources() && crate::ingress::backends::shares_namespace(&task.spec) {
                 self.check_task(service, &task.spec)?;
             }
         }

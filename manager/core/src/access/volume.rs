@@ -15,11 +15,11 @@ use shoal_proto::v1::{
 use shoal_proto::volume::anonymous_creator;
 
 use super::{Denied, GrantKind, Policy, grant};
+use crate::backup_policy;
 use crate::rules::lookup;
 use crate::rules::name::has_stack_prefix;
 use crate::store::{Object, Service, Stack, Volume};
 use crate::volume::mounts;
-use crate::volume_operation::backup::policy;
 
 /// Returns whether a stack's own volume has only `dump` and `load` in its policy. The cluster's
 /// policy then still decides where and when it is backed up, and which snapshots are kept.
@@ -132,7 +132,7 @@ impl Policy<'_> {
         old: &[StackVolume],
         new: &StackSpec,
     ) -> Result<(), Denied> {
-        if policy::cluster_policy(self.store).is_none() || new.clone_origin.is_some() {
+        if backup_policy::cluster_policy(self.store).is_none() || new.clone_origin.is_some() {
             return Ok(());
         }
         for volume in old.iter().filter(|volume| !sets_only_commands(volume)) {
@@ -161,7 +161,7 @@ impl Policy<'_> {
     pub(super) fn check_backup_commands(&self, new: &Stack) -> Result<(), Denied> {
         let store = self.store;
         let Some(old) = store.stack(new.id) else { return Ok(()) };
-        if policy::cluster_policy(store).is_none() || new.spec.clone_origin.is_some() {
+        if backup_policy::cluster_policy(store).is_none() || new.spec.clone_origin.is_some() {
             return Ok(());
         }
 
@@ -202,7 +202,7 @@ impl Policy<'_> {
                 && (!mount.source.is_empty() || other.target == mount.target);
             is_same_data && (other.disposable || other.shared_storage)
         };
-        if !is_untracked(mount) || policy::cluster_policy(store).is_none() {
+        if !is_untracked(mount) || backup_policy::cluster_policy(store).is_none() {
             return Ok(());
         }
         let was_untracked =
@@ -213,11 +213,11 @@ impl Policy<'_> {
 
         let of_service = store
             .service_volumes(&service.spec.name)
-            .filter(|volume| policy::is_data_of(volume, mount));
+            .filter(|volume| backup_policy::is_data_of(volume, mount));
         let mut records = of_service.chain(store.volumes_named(&mount.source));
         match records.find(|volume| {
             (mount.disposable || !volume.storage.shared)
-                && policy::effective(store, volume, None).is_ok()
+                && backup_policy::effective(store, volume, None).is_ok()
         }) {
             Some(volume) => {
                 self.require_cluster_backups(&format!("ending the backups of {volume}"))
@@ -229,7 +229,8 @@ impl Policy<'_> {
     /// Requires the grant for the location of the cluster's policy. Before there is one, the
     /// request would affect whichever location an admin chooses later.
     fn require_cluster_backups(&self, subject: &str) -> Result<(), Denied> {
-        let current = policy::config(self.store).and_then(|config| config.repositories.last());
+        let current =
+            backup_policy::config(self.store).and_then(|config| config.repositories.last());
         self.require_grant(
             GrantKind::Backup,
             current.map_or("*", |repository| &repository.location),
@@ -241,7 +242,7 @@ impl Policy<'_> {
     pub(super) fn check_backup_node(&self, node: &str) -> Result<(), Denied> {
         let is_worker =
             || lookup::node(self.store, node).is_ok_and(|found| found.raft_id.is_none());
-        match !node.is_empty() && policy::config(self.store).is_some() && is_worker() {
+        match !node.is_empty() && backup_policy::config(self.store).is_some() && is_worker() {
             true => self.require_cluster_backups(&format!("reading backups on worker {node}")),
             false => Ok(()),
         }
@@ -251,7 +252,7 @@ impl Policy<'_> {
     pub(super) fn check_backup_source(&self, source: &BackupSource) -> Result<(), Denied> {
         if let Ok(volume) = lookup::volume(self.store, &source.volume) {
             self.check_volume(&volume.name)?;
-            let declared_repository = policy::declared_for(self.store, volume)
+            let declared_repository = backup_policy::declared_for(self.store, volume)
                 .and_then(|(_, declared)| declared.repository.as_ref());
             let uses_cluster_policy = source.repository.is_none() && declared_repository.is_none();
             if uses_cluster_policy {
@@ -262,7 +263,8 @@ impl Policy<'_> {
             let name = source.volume.split('@').next().unwrap_or_default();
             self.check_volume(name)?;
             // Nothing shows who owned a volume that no longer exists.
-            let found = policy::for_restore(self.store, name, None, source.repository.as_ref());
+            let found =
+                backup_policy::for_restore(self.store, name, None, source.repository.as_ref());
             if found.is_ok_and(|found| {
                 found.repository.is_some_and(|repository| !repository.key_name.is_empty())
             }) {
@@ -283,7 +285,7 @@ impl Policy<'_> {
         });
         let Some(started) = started else { return Ok(()) };
 
-        if policy::needs_admin(self.store, volume) {
+        if backup_policy::needs_admin(self.store, volume) {
             return Err(Denied::Admin { subject: format!("restoring {volume}") });
         }
         // A stack's restore checks the services of its own revision.

@@ -136,9 +136,7 @@ pub(super) fn not_running(store: &Store, service: &Service, task: &Task) -> Advi
         TaskActivity::PullingImage => "Check the node's connection to the registry.".into(),
         TaskActivity::AwaitingHealthCheck => unhealthy(task),
         TaskActivity::AwaitingPorts => match task.status.missing_port() {
-            Some(port) => {
-                crate::rules::ingress::health::refused(&task.service_name, port).next_step
-            }
+            Some(port) => crate::ingress::health::refused(&task.service_name, port).next_step,
             None => read_logs(&task.service_name),
         },
         _ => advice!(

@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{ServiceId, Timestamp};
 
-use crate::rules::ingress::health::ready_tasks;
+use crate::ingress::health::ready_tasks;
 use crate::store::{Service, Store, Task, Volume};
 
 /// How long the replacement of a service's only task can explain the problems of its clients.

@@ -27,7 +27,7 @@ impl Sender {
         let oldest = managers.min_by_key(|node| node.meta.created_version);
         let mut names = [&state.name].into_iter().chain(oldest.map(|node| &node.spec.name));
         let name = names.find(|name| is_name(name)).unwrap_or(&state.id).clone();
-        let dashboard_url = crate::rules::ingress::dashboard::public_url(store).unwrap_or_default();
+        let dashboard_url = crate::ingress::dashboard::public_url(store).unwrap_or_default();
         Self { id: state.id.clone(), name, dashboard_url }
     }
 }

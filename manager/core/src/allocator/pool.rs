@@ -33,7 +33,7 @@ impl Pool {
         let nodes = network.spec.lan.iter().flat_map(|_| store.nodes());
         let reserved =
             reserved.chain(nodes.filter_map(|node| node.status.address.split(':').next()));
-        let floating = crate::rules::floating_address::all(store).iter();
+        let floating = crate::ingress::floating_address::all(store).iter();
         let reserved = reserved.chain(floating.map(|entry| entry.address.as_str()));
         let reserved = reserved.filter_map(|text| text.parse().ok()).collect();
         Some(Self { first, count, reserved })

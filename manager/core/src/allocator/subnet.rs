@@ -226,7 +226,7 @@ pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Optio
     };
     let floating = || {
         let mut all =
-            crate::rules::floating_address::all(store).iter().filter(|_| spec.lan.is_none());
+            crate::ingress::floating_address::all(store).iter().filter(|_| spec.lan.is_none());
         let found =
             all.find(|entry| entry.address.parse::<IpAddr>().is_ok_and(|ip| subnet.contains(&ip)))?;
         Some(format!("the floating address {}", found.address))

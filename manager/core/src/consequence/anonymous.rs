@@ -6,7 +6,8 @@ use shoal_proto::spec::image_name;
 use shoal_proto::v1::{AnonymousMount, VolumeReplicas};
 
 use super::data::mount_at;
-use super::{Kind, Origin, Review, remaining};
+use super::{Kind, Review, remaining};
+use crate::rules::origin::Origin;
 use crate::rules::placement::PlacementRules;
 use crate::store::{Service, Store, Task};
 use crate::volume::anonymous::{self, SlotVolume};

@@ -6,7 +6,7 @@ mod tests;
 use shoal_proto::v1::RunState;
 
 use super::{Kind, Review, remaining};
-use crate::rules::ingress;
+use crate::ingress;
 use crate::rules::revision::replicas;
 use crate::store::{Service, Store};
 

@@ -9,8 +9,8 @@ mod tests;
 use shoal_proto::v1::ConsequenceKind as Kind;
 
 use super::Review;
+use crate::backup_policy;
 use crate::store::Key;
-use crate::volume_operation::backup::policy;
 
 pub(super) fn detect(review: &mut Review<'_>) {
     if !review.wants(Kind::OmittedData) {
@@ -25,7 +25,7 @@ pub(super) fn detect(review: &mut Review<'_>) {
         let Some(restore) = restore.filter(|found| !found.status.volumes.is_empty()) else {
             continue;
         };
-        for (subject, reason) in policy::unrecorded_data(before, &restore.status.stack) {
+        for (subject, reason) in backup_policy::unrecorded_data(before, &restore.status.stack) {
             review.add(Kind::OmittedData, &subject, &format!("leaves out {subject}: {reason}"));
         }
     }

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{Mount, MountType, ServiceSpec, SourceMount, VolumeReplicas};
 
-use super::{Kind, Origin, Review};
+use super::{Kind, Review};
+use crate::rules::origin::Origin;
 use crate::rules::revision::replicas;
 use crate::stack::history;
 use crate::store::{Service, Store, Task};

@@ -6,9 +6,10 @@ use shoal_proto::v1::{
     StackRolloutState, StackSource, StackSpec,
 };
 
-use super::{Kind, Origin, Request, review};
+use super::{Kind, Request, review};
 use crate::clock_random::Context;
 use crate::deploy::{self, DeploySummary};
+use crate::rules::origin::Origin;
 use crate::stack::history::{self, RollbackOptions};
 use crate::stack::{self, Action, Commit};
 use crate::store::{self, Changes, Meta, Stack, Store};

@@ -10,9 +10,10 @@ use std::path::Path;
 use shoal_proto::text::secret::is_secret;
 use shoal_proto::v1::{ServiceSpec, StackSource};
 
-use super::{Kind, Origin, Review};
+use super::{Kind, Review};
 use crate::deploy::variables::references::References;
 use crate::deploy::{GIT_SOURCE_PREFIX, git_source_id, is_from_same_source};
+use crate::rules::origin::Origin;
 use crate::rules::revision::replicas;
 use crate::stack::history::drift;
 use crate::store::{Service, Stack, Store};

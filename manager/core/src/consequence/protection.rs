@@ -6,9 +6,9 @@ mod tests;
 use shoal_proto::v1::VolumeOperationKind;
 
 use super::{Kind, Review};
+use crate::backup_policy;
 use crate::store::{Key, Stack, Volume};
 use crate::volume::{describe, mounts};
-use crate::volume_operation::backup::policy;
 
 pub(super) fn detect(review: &mut Review<'_>) {
     let Review { before, after, written, .. } = *review;
@@ -60,13 +60,14 @@ impl Review<'_> {
         // A mount or a volume can also opt out of the cluster's policy.
         for service in after.stack_services(new.id).filter(|service| !service.removing) {
             let name = before.service(service.id).map_or(&service.spec.name, |old| &old.spec.name);
-            for volume in
-                before.service_volumes(name).filter(|volume| policy::has_policy(before, volume))
+            for volume in before
+                .service_volumes(name)
+                .filter(|volume| backup_policy::has_policy(before, volume))
             {
-                let mut used =
-                    mounts::of_service(service).filter(|mount| policy::is_data_of(volume, mount));
+                let mut used = mounts::of_service(service)
+                    .filter(|mount| backup_policy::is_data_of(volume, mount));
                 if used.any(|mount| {
-                    mount.disposable || policy::effective(after, volume, None).is_err()
+                    mount.disposable || backup_policy::effective(after, volume, None).is_err()
                 }) {
                     ended.push(&volume.source);
                 }

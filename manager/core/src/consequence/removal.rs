@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::NodeId;
 
 use super::anonymous::holders;
-use super::{Kind, Origin, Review};
+use super::{Kind, Review};
+use crate::rules::origin::Origin;
 use crate::store::{Key, Service};
 use crate::volume::anonymous;
 

@@ -5,8 +5,9 @@ mod tests;
 
 use shoal_proto::v1::{StackRolloutState, UpdateState};
 
-use super::{Kind, Origin, Review};
+use super::{Kind, Review};
 use crate::deploy::variables;
+use crate::rules::origin::Origin;
 use crate::rules::revision;
 use crate::stack::history;
 use crate::store::{Service, Stack};

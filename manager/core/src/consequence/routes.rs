@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::ServiceId;
 
-use super::{Kind, Origin, Review};
-use crate::rules::ingress::access::bypass::{self, Bypass, BypassConsent};
-use crate::rules::ingress::access::{self, CurrentRules};
+use super::{Kind, Review};
+use crate::ingress::access::bypass::{self, Bypass, BypassConsent};
+use crate::ingress::access::{self, CurrentRules};
+use crate::rules::origin::Origin;
 use crate::store::Service;
 
 pub(super) fn detect(review: &mut Review<'_>) {

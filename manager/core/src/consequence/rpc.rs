@@ -1,6 +1,6 @@
 //! The origin of the changes that each RPC makes, and the command that can consent to them.
 
-use super::Origin;
+use crate::rules::origin::Origin;
 
 /// The RPCs whose changes can have consequences, with their origin and their `ctl` command.
 const CALLS: &[(&str, Origin, &str)] = &[

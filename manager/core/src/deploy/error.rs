@@ -4,11 +4,11 @@ use shoal_proto::v1::PayloadKind;
 
 use super::{MirrorProblem, RouteProblem, SpecError};
 use crate::allocator::PortInUse;
+use crate::backup_policy::PolicyError;
 use crate::network::NetworkError;
 use crate::rules::lookup::LookupError;
 use crate::secrets_configs::PayloadError;
 use crate::store::Reserved;
-use crate::volume_operation::backup::PolicyError;
 
 /// Error returned when a stack or service cannot be created or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use shoal_proto::v1::{BackupPolicy, HostFeature, Mount, MountType, NodeAvailability};
 
+use crate::backup_policy::cluster_policy;
 use crate::rules::host_features::{lacks, name_nodes, required};
 use crate::rules::placement::PlacementRules;
 use crate::store::{Change, Changes, Node, Object, Store};
-use crate::volume_operation::backup::policy::cluster_policy;
 
 /// Returns the warnings for the services that `changes` creates or updates.
 pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {

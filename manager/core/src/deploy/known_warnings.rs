@@ -4,9 +4,9 @@
 //! each time, and those about what the cluster lacks are given again after a node has changed.
 
 use super::{DeploySummary, WriterOptions, check_writers, host_warnings, sharing, traefik};
+use crate::backup_policy;
 use crate::clock_random::Context;
 use crate::store::{Changes, Service, Stack, Store};
-use crate::volume_operation::backup;
 
 /// Removes the warnings from `summary` that also apply to the deployed stack `name`.
 pub(super) fn remove(
@@ -25,7 +25,7 @@ pub(super) fn remove(
     let spec = &*stack.spec;
     let services = spec.services.iter().flat_map(|declared| &declared.spec);
     let mut known = sharing::check(store, spec, services).unwrap_or_default();
-    known.extend(backup::policy::deploy_warnings(store, spec));
+    known.extend(backup_policy::deploy_warnings(store, spec));
     known.extend(writer_warnings(store, stack, &summary.updated, context));
     if !have_nodes_changed(store, stack) {
         known.extend(traefik::placement_warning(store, spec));

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::clock_random::Context;
 use crate::image::registry_auth;
+use crate::ingress::access::bypass;
 use crate::rules::cutover::{self, CutoverError};
-use crate::rules::ingress::access::bypass;
 use crate::store::{Changes, Store};
 
 /// Prefix of [`StackSpec::source`] in the deploys of a Git source.

@@ -4,7 +4,7 @@ use shoal_proto::v1::PortSpec;
 
 use super::{DeployError, STACK_LABEL};
 use crate::clock_random::Context;
-use crate::rules::ingress;
+use crate::ingress;
 use crate::store::{Change, Changes, Claim, Object, Reserved, Service, Stack, Store};
 
 /// Checks that `service` claims nothing that another stack has reserved.

@@ -6,7 +6,7 @@ use shoal_proto::v1::{HttpRoute, RouteTls, ServiceSpec};
 
 use super::validate::invalid;
 use super::{DeployError, SpecError};
-use crate::rules::ingress::{self, backends};
+use crate::ingress::{self, backends};
 use crate::store::{Change, Changes, Claim, Conflict, Key, Object, Service, Store};
 
 /// Length of a bcrypt hash in its text form.

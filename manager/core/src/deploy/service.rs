@@ -13,7 +13,7 @@ use super::network_mode::{self, mode_of};
 use super::variables::{self, ChangedVariable};
 use super::{DeployError, network_attachments, protections, restart_dependents, routes, validate};
 use crate::clock_random::Context;
-use crate::rules::ingress::access;
+use crate::ingress::access;
 use crate::rules::{lookup, revision};
 use crate::store::{Changes, Network, Revision, Service, Store};
 use crate::{allocator, secrets_configs};

@@ -14,10 +14,10 @@ use shoal_proto::{ServiceId, StackId};
 
 use self::payloads::Payloads;
 use super::{DeployError, label, mirror, routes, semantics, sharing, traefik, validate, volume};
+use crate::backup_policy;
 use crate::clock_random::Context;
-use crate::rules::ingress::forward_auth;
+use crate::ingress::forward_auth;
 use crate::store::{Changes, Meta, Service, Stack, Store};
-use crate::volume_operation::backup;
 
 /// The result of a stack deployment. Services are listed by full name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -104,7 +104,7 @@ fn validate_and_round_sizes(
     for service in spec.services.iter().flat_map(|declared| &declared.spec) {
         super::upgrade_gate::check(store, service)?;
     }
-    backup::check_stack(store, spec, now)
+    backup_policy::check_stack(store, spec, now)
         .map_err(|(name, error)| DeployError::Backup { name, error })?;
     mirror::check_declarations(store, spec)
 }
@@ -134,7 +134,7 @@ fn spec_warnings(store: &Store, spec: &StackSpec) -> Vec<String> {
     let mut warnings = semantics::change_warnings(store, spec);
     warnings.extend(forward_auth::sign_in_warning(store, spec));
     warnings.extend(traefik::placement_warning(store, spec));
-    warnings.extend(backup::policy::deploy_warnings(store, spec));
+    warnings.extend(backup_policy::deploy_warnings(store, spec));
     warnings
 }
 

@@ -126,7 +126,7 @@ impl Assignments {
                 && task.desired > TaskState::Running
                 && task.state() == TaskState::Running
                 && (!task.networks.is_empty()
-                    || crate::rules::ingress::backends::shares_namespace(&task.spec))
+                    || crate::ingress::backends::shares_namespace(&task.spec))
         };
         self.local.tasks.iter().filter(is_newly_stopping).map(|(id, _)| *id).collect()
     }

@@ -20,9 +20,9 @@ use shoal_proto::v1::{AssignmentChange, ClusterState, NodeState, PayloadKind, Pe
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
 use crate::dispatch::{standby, upcoming};
+use crate::ingress::backends::{self, SharedNamespace};
+use crate::ingress::{former_routes, forward_auth};
 use crate::rules::edge;
-use crate::rules::ingress::backends::{self, SharedNamespace};
-use crate::rules::ingress::{former_routes, forward_auth};
 use crate::rules::settings::Settings;
 use crate::store::{Event, Key, Node, Object, Service, SingletonId, Store, Task};
 
@@ -697,7 +697,7 @@ fn peer(store: &Store, node: &Node) -> Peer {
         encryption,
         private: !edge::includes(store, node),
         isolated: store.is_isolated(),
-        serves_dashboard: crate::rules::ingress::dashboard::is_served_by(store, node),
+        serves_dashboard: crate::ingress::dashboard::is_served_by(store, node),
         block_cloud_metadata: Settings::from_store(store).block_cloud_metadata,
         metadata_blocked_at: crate::rules::cloud_metadata::blocked_at(store),
         host_ports: crate::rules::host_firewall::host_ports_for(store, node),

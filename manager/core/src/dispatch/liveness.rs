@@ -9,7 +9,7 @@ use std::time::Duration;
 use shoal_proto::NodeId;
 
 use crate::clock_random::Instant;
-use crate::rules::floating_address::Contact;
+use crate::ingress::floating_address::Contact;
 
 /// Maximum expected gap between liveness checks. A longer gap means that the leader stalled or was
 /// waiting for a commit.

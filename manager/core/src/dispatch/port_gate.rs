@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{HttpRoute, PortGate, TaskSpec, TaskState, UpdateState};
 
-use crate::rules::ingress::former_routes;
+use crate::ingress::former_routes;
 use crate::store::{Service, Store, Task};
 
 /// Maximum number of a service's tasks that are examined, besides the task's predecessors.

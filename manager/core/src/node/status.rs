@@ -12,9 +12,10 @@ use shoal_proto::{NodeId, Timestamp};
 
 use super::{ObservedError, check_description};
 use crate::clock_random::Context;
+use crate::ingress::floating_address;
+use crate::rules::host_firewall;
 use crate::rules::network_path::MAX_PROBED_PEERS;
 use crate::rules::settings::Settings;
-use crate::rules::{floating_address, host_firewall};
 use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Node, Observation, Store};
 
@@ -155,7 +156,7 @@ fn sanitize_warnings(warnings: &NodeWarnings) -> NodeWarnings {
         findings: crate::rules::host_features::sanitize(&warnings.findings),
         overlay_port: warnings.overlay_port,
         disk_report: warnings.disk_report.as_ref().map(crate::rules::full_disk::sanitize),
-        failing_routes: crate::rules::ingress::health::sanitize(&warnings.failing_routes),
+        failing_routes: crate::ingress::health::sanitize(&warnings.failing_routes),
     }
 }
 

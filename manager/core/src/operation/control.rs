@@ -8,12 +8,14 @@ use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{GitSourceState, Operation, OperationKind};
 use shoal_proto::{BackupId, StackId};
 
-use super::admission::Replacement;
-use super::{git_source, stack_restore, stack_rollout};
+use super::stack_rollout;
 use crate::clock_random::Context;
-use crate::orchestrator::activity::{self, Action, Activity, Record, Request, Scope, Stage};
+use crate::conflict::admission::Replacement;
+use crate::conflict::{self, Action, Activity, Record, Request, Scope, Stage};
+use crate::restore::stack_restore;
 use crate::store::{Change, Changes, GitSource, Object, Store};
-use crate::volume_operation::{self, OperationError, backup};
+use crate::volume_operation::{self, OperationError};
+use crate::{backup, git_source};
 
 /// The reason why an operation is not canceled.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +90,7 @@ fn volume_note(store: &Store, activity: &Activity) -> String {
     }
 }
 
-/// Adds the ends of the operations of a [`activity::Turn::Replace`] to `replacement`, with a
+/// Adds the ends of the operations of a [`conflict::Turn::Replace`] to `replacement`, with a
 /// `reason` that names the request.
 pub fn replace(
     activities: &[Activity],
@@ -104,7 +106,7 @@ pub fn replace(
                 stack_rollout::end_replaced(store, *id, reason, context, &mut ending);
             }
             Record::VolumeOperation(id) => {
-                volume_operation::yield_backup(store, id, reason, context, &mut ending);
+                backup::yield_backup(store, id, reason, context, &mut ending);
             }
             // The table replaces only rollouts and the backups of volumes.
             Record::Sync(_)
@@ -209,7 +211,7 @@ fn subject(store: &Store, request: &Request, changes: &Changes) -> String {
 
 /// Returns the activities, and the commits that are queued behind them.
 fn activities(store: &Store, now: SystemTime) -> Vec<Activity> {
-    let mut all = activity::all(store, now);
+    let mut all = conflict::all(store, now);
     for source in store.git_sources() {
         let record = Record::Sync(source.status.stack.clone());
         if all.iter().all(|activity| activity.record != record) {
@@ -229,7 +231,7 @@ fn queued_commit(store: &Store, source: &GitSource, now: SystemTime) -> Option<A
     let stack = &source.status.stack;
     let request = Request { action: Action::Sync, scope: Scope::of_stack(stack) };
     let record = Record::Sync(stack.clone());
-    activity::step_blocker(store, &record, &request, now)?;
+    conflict::step_blocker(store, &record, &request, now)?;
 
     let operation = Operation {
         id: format!("sync-{stack}-{}", source.sync_number() + 1),
@@ -271,7 +273,7 @@ fn blocker(
         _ => return None,
     };
 
-    let blocker = activity::step_blocker(store, &waiter.record, &Request { action, scope }, now)?;
+    let blocker = conflict::step_blocker(store, &waiter.record, &Request { action, scope }, now)?;
     Some(blocker.operation)
 }
 

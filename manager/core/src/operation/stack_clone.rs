@@ -23,9 +23,9 @@ use crate::deploy::{
     CloneNames, DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack,
 };
 use crate::image::registry_auth;
-use crate::operation::restore_point::RestorePoint;
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
+use crate::restore::restore_point::RestorePoint;
 use crate::rules::lookup::{self, LookupError};
 use crate::rules::name::{NAME_RULE, is_name};
 use crate::stack::{self, Action, Commit, history};

@@ -91,7 +91,7 @@ fn finish(
 ) {
     let rollout = StackRollout { ended_at: Some(context.stamp()), access: None, ..rollout };
     deploy_notice::publish(store, &stack.spec.name, &rollout, context, changes);
-    crate::operation::git_source::machine::record_rollout(store, stack, &rollout, context, changes);
+    crate::git_source::machine::record_rollout(store, stack, &rollout, context, changes);
 
     changes.update(context, Stack { rollout: Some(rollout), ..stack.clone() });
 }

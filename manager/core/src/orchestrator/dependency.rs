@@ -10,13 +10,13 @@ use super::{finished_work, global, run_state};
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
 /// Describes the first unmet dependency. Returns `None` if the service may start.
-pub(super) fn unmet(store: &Store, service: &Service) -> Option<String> {
+pub(crate) fn unmet(store: &Store, service: &Service) -> Option<String> {
     unsatisfiable(store, service).or_else(|| first_unmet(store, service))
 }
 
 /// Describes a dependency that can never be met. A missing health check is only detected once a
 /// task of the dependency runs.
-pub(super) fn unsatisfiable(store: &Store, service: &Service) -> Option<String> {
+pub(crate) fn unsatisfiable(store: &Store, service: &Service) -> Option<String> {
     let mut required = service.spec.depends_on.iter().filter(|dependency| dependency.required);
     let unchecked = required.find(|dependency| {
         let is_unchecked =
@@ -51,7 +51,7 @@ pub(crate) fn pending_one_shots<'a>(
 
 /// Returns whether `service` is a one-shot that has failed or was canceled, or waits for one,
 /// directly or through other one-shots.
-pub(super) fn needs_failed_one_shot(store: &Store, service: &Service) -> bool {
+pub(crate) fn needs_failed_one_shot(store: &Store, service: &Service) -> bool {
     let is_pending = |other: &Service| is_one_shot(store, other) && !has_completed(store, other);
     if is_pending(service) && has_failed_run(store, service) {
         return true;
@@ -71,7 +71,7 @@ fn has_failed_run(store: &Store, service: &Service) -> bool {
 }
 
 /// Returns whether `service` may start, and has waited for a completed task that `is_recent`.
-pub(super) fn follows_completion(
+pub(crate) fn follows_completion(
     store: &Store,
     service: &Service,
     is_recent: impl Fn(&Task) -> bool,

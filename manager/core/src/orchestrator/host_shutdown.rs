@@ -15,7 +15,7 @@ use shoal_proto::v1::{Dependency, DependencyCondition, HostShutdownStep, TaskSta
 use super::run_state::dependencies;
 use super::{dependency, stop};
 use crate::clock_random::Context;
-use crate::rules::ingress::health::ready_tasks;
+use crate::ingress::health::ready_tasks;
 use crate::store::{Changes, Node, Service, ServiceMode, Store, Task};
 
 pub(super) const STOP_REASON: &str = "host shutdown";

@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 use super::leader_state::LeaderState;
 use super::updater;
 use crate::clock_random::Context;
-use crate::rules::ingress::access;
+use crate::ingress::access;
 use crate::rules::revision;
 use crate::store::{Changes, Node, Revision, Service, ServiceMode, Store};
 

@@ -13,7 +13,7 @@ use shoal_proto::{ServiceId, StackId, Timestamp, VolumeId};
 
 use super::{dependency, finished_work, run_state, stop};
 use crate::clock_random::Context;
-use crate::rules::ingress::backends::{namespace_spec, uses_host_network};
+use crate::ingress::backends::{namespace_spec, uses_host_network};
 use crate::rules::revision;
 use crate::store::{Changes, Service, ServiceMode, Stack, Store, Volume};
 use crate::volume::mounts;

@@ -22,10 +22,10 @@ use super::leader_state::LeaderState;
 use super::restart::{Decision, decide, is_done};
 use super::slots::{self, DesiredSlots, Slots};
 use super::update_budget::Budget;
-use crate::allocator;
 use crate::clock_random::{Context, earliest};
-use crate::rules::{ingress, revision};
+use crate::rules::revision;
 use crate::store::{Changes, Key, Revision, Service, Slot, Store, Task, container_name};
+use crate::{allocator, ingress};
 
 const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);

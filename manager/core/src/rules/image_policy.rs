@@ -1,5 +1,5 @@
 //! The rules for a service that follows its image tag: when it may be updated, and which digests it
-//! must not return to. [`crate::operation::image_update`] acts on them. See
+//! must not return to. [`crate::git_source::image_update`] acts on them. See
 //! docs/internals/stacks.md#image-updates.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The certificate of a routed host. See [`crate::rules::ingress::certificates`].
+//! The certificate of a routed host. See [`crate::ingress::certificates`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Git sources as store objects. They reference nothing, because a source exists before its stack.
-//! See [`crate::operation::git_source`].
+//! See [`crate::git_source`].
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub struct GitSource {
     pub plan: Option<StackPlan>,
     /// The end of the latest sync's log.
     pub log: String,
-    /// See [`crate::operation::git_source::inputs`].
+    /// See [`crate::git_source::inputs`].
     pub inputs: GitInputs,
 }
 

@@ -719,7 +719,7 @@ pub struct Stack {
     pub rollout: Option<shoal_proto::v1::StackRollout>,
     /// Set while the published ports and routes are closed. See [`crate::rules::cutover`].
     pub cutover: Option<shoal_proto::v1::StackCutover>,
-    /// The maintenance pages of the routes. See [`crate::rules::ingress::maintenance`].
+    /// The maintenance pages of the routes. See [`crate::ingress::maintenance`].
     pub maintenance: Vec<shoal_proto::v1::Maintenance>,
 }
 

@@ -1,5 +1,5 @@
 //! Stack restores as store objects. They reference nothing, because the stack may have been removed.
-//! See [`crate::operation::stack_restore`].
+//! See [`crate::restore::stack_restore`].
 
 use std::sync::Arc;
 

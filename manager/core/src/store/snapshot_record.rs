@@ -1,5 +1,5 @@
 //! The records of backup repositories as store objects. They reference nothing, because backups
-//! outlive their volumes. See [`crate::volume_operation::backup::record`].
+//! outlive their volumes. See [`crate::backup::record`].
 
 use std::sync::Arc;
 

@@ -137,7 +137,7 @@ impl Agent {
                     encryption: crate::rules::encryption::peer(store, node),
                     private: !crate::rules::edge::includes(store, node),
                     isolated: store.is_isolated(),
-                    serves_dashboard: crate::rules::ingress::dashboard::is_served_by(store, node),
+                    serves_dashboard: crate::ingress::dashboard::is_served_by(store, node),
                     block_cloud_metadata: crate::rules::settings::Settings::from_store(store)
                         .block_cloud_metadata,
                     metadata_blocked_at: crate::rules::cloud_metadata::blocked_at(store),

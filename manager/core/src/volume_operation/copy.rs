@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{BackupPolicy, CopyOriginal, VolumeOperationKind, VolumeState};
 
-use super::backup::policy;
 use super::{OperationError, new, start_group};
+use crate::backup_policy;
 use crate::clock_random::Context;
 use crate::store::{Changes, Store, Volume};
 use crate::volume::placement::newer_copy;
@@ -34,7 +34,7 @@ pub fn start_copy(
             return Err(OperationError::NoData(name));
         }
 
-        let own = policy::effective(store, original, None).ok();
+        let own = backup_policy::effective(store, original, None).ok();
         let policy = Some(BackupPolicy {
             // Only `stop: false` declares that the files can be read while they are in use.
             pause: own.as_ref().is_none_or(|own| own.pause || own.stop || own.dump.is_some()),

@@ -12,7 +12,7 @@ pub enum OperationError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
     #[error(transparent)]
-    Backup(#[from] super::backup::PolicyError),
+    Backup(#[from] crate::backup_policy::PolicyError),
     #[error(transparent)]
     Paused(#[from] crate::store::PausedError),
     #[error("no such volume operation; newer operations may have replaced it")]

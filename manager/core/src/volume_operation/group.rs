@@ -9,7 +9,7 @@ use super::OperationError;
 use crate::scheduler;
 use crate::store::{Node, Service, Store, Volume};
 use crate::volume::group::providers;
-pub(super) use crate::volume::group::{are_tied, closure, services, tasks};
+pub(crate) use crate::volume::group::{are_tied, closure, services, tasks};
 
 /// Checks that an operation supports the volume's storage. Data outside the agent's directory can
 /// only be backed up and restored.
@@ -28,7 +28,7 @@ pub(super) fn check_storage(
 }
 
 /// Checks that the users of `volumes` can run once the volumes are on `target`.
-pub(super) fn check_target(
+pub(crate) fn check_target(
     store: &Store,
     volumes: &[Arc<Volume>],
     target: &Node,

@@ -10,7 +10,8 @@ use shoal_proto::v1::{
 
 use super::turn::{self, Readiness};
 use super::{
-    Batch, OperationError, by_operation, epoch, group, mirrored, node_name, ready_node, switch,
+    Batch, OperationError, backup_status, by_operation, epoch, group, mirrored, node_name,
+    ready_node, switch,
 };
 use crate::clock_random::Context;
 use crate::mirror;
@@ -200,7 +201,7 @@ pub(super) fn advance(
     let target = check_nodes(store, volumes, operation)?;
     let phase = next_phase(operation.kind(), operation.phase());
     let next = VolumeOperation { phase: phase.into(), step_done: false, ..operation.clone() };
-    let mut next = super::backup::begin::reroute(next);
+    let mut next = reroute(next);
     next.waiting_since = None;
     next.awaits_protection = phase == Committed
         && volumes.iter().any(|volume| mirrored::state(volume) == MirrorState::Protected);
@@ -212,7 +213,7 @@ pub(super) fn advance(
 
         let mut volume = (**volume).clone();
         if phase == Committed {
-            super::backup::history::commit_copy(&mut volume, target, operation.kind(), context);
+            backup_status::commit_copy(&mut volume, target, operation.kind(), context);
             mirrored::commit_device(&mut volume, operation);
             if !reads_volume(operation.kind()) {
                 let time = data_time::of_operation(&volume, operation);
@@ -224,6 +225,20 @@ pub(super) fn advance(
         record(volume, next.clone(), context, changes);
     }
     Ok(())
+}
+
+/// Adjusts the transition of an offline backup to the phase in `next`. The backup ends with the step
+/// that has results. After its offline step, it is online again to upload the local copy.
+fn reroute(mut next: VolumeOperation) -> VolumeOperation {
+    if next.kind() == Kind::OfflineBackup {
+        if !next.results.is_empty() {
+            next.set_phase(VolumePhase::Succeeded);
+        } else if next.phase() == VolumePhase::Succeeded {
+            next.set_phase(VolumePhase::Online);
+            next.captured = true;
+        }
+    }
+    next
 }
 
 /// Ends a committed operation once the new copies are in place, and protected if the old ones were.
@@ -274,7 +289,7 @@ pub(super) fn abandon(
             mirror.next_standby_id.clear();
         }
         if is_repeated {
-            super::backup::make_due_again(&mut volume.backup);
+            backup_status::make_due_again(&mut volume.backup);
         }
 
         let is_withdrawn = is_canceled && failed.result(&volume.name).is_none();
@@ -294,7 +309,7 @@ fn record(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    super::backup::record_result(&mut volume, &operation, context);
+    backup_status::record_result(&mut volume, &operation, context);
     volume.operation = Some(operation);
     changes.update(context, volume);
 }

@@ -13,8 +13,7 @@ use shoal_proto::v1::{
 };
 
 use super::machine::reads_volume;
-use super::restore::reachable_node;
-use super::{OperationError, group};
+use super::{OperationError, group, reachable_node};
 use crate::clock_random::Context;
 use crate::mirror;
 use crate::store::{Node, Store, Volume};
@@ -123,7 +122,7 @@ pub(super) fn not_ready(store: &Store, volume: &Volume) -> OperationError {
 }
 
 /// Returns whether the volume's standby is about to become its primary.
-pub(super) fn is_changing_primary(store: &Store, volume: &Volume) -> bool {
+pub(crate) fn is_changing_primary(store: &Store, volume: &Volume) -> bool {
     let standby = volume.standby().and_then(|id| store.node(id));
     standby.is_some_and(|node| node.is_connected())
         && match state(volume) {

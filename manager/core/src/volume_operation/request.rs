@@ -69,7 +69,7 @@ fn move_to(
 }
 
 /// Finds the record of a volume or host path.
-pub(super) fn managed_volume<'a>(
+pub(crate) fn managed_volume<'a>(
     store: &'a Store,
     name: &str,
 ) -> Result<&'a Arc<Volume>, OperationError> {
@@ -83,7 +83,7 @@ pub(super) fn managed_volume<'a>(
 
 /// Returns the existing or new record of a volume that is to receive data. Unless `replace` is set,
 /// the volume must have none.
-pub(super) fn volume_to_fill(
+pub(crate) fn volume_to_fill(
     store: &Store,
     name: &str,
     replace: bool,
@@ -102,7 +102,7 @@ pub(super) fn volume_to_fill(
 
 /// Returns the other nodes that accept tasks, the least busy first. A mirrored volume prefers its
 /// standby, and then the nodes that can hold a mirror.
-pub(super) fn candidates<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Arc<Node>> {
+pub(crate) fn candidates<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Arc<Node>> {
     let mut nodes: Vec<&Arc<Node>> = store.nodes().collect();
     nodes.retain(|node| {
         Some(node.id) != volume.node

@@ -5,8 +5,8 @@ use shoal_proto::v1::{
     BackupJob, BackupRepository, BackupSecrets, PullPolicy, VolumeStep, VolumeSteps,
 };
 
-use super::backup::policy;
 use super::{by_operation, group, ready_node};
+use crate::backup_policy;
 use crate::store::Store;
 
 /// Returns the running operations of which `node` is the source or the target.
@@ -40,11 +40,7 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
                 .map(|volume| (volume.name.clone(), volume.copy_id.clone()))
                 .collect(),
             source_address: source.map(|node| node.status.address.clone()).unwrap_or_default(),
-            loaders: super::restore::loader::for_step(
-                store,
-                (operation, &volumes),
-                &node.to_string(),
-            ),
+            loaders: super::loader::for_step(store, (operation, &volumes), &node.to_string()),
             // The agents of the previous release read these during a rolling upgrade.
             report_capture: true,
             report_snapshots: true,
@@ -64,7 +60,8 @@ fn secrets_for(store: &Store, batch: &str, repository: &BackupRepository) -> Bac
         planned.map_or(stored, |secret| secret.data.clone())
     };
 
-    let BackupSecrets { password, credentials, earlier } = policy::secrets(store, repository);
+    let BackupSecrets { password, credentials, earlier } =
+        backup_policy::secrets(store, repository);
     BackupSecrets {
         password: or_planned(password, &repository.password_secret),
         credentials: or_planned(credentials, &repository.credentials_secret),

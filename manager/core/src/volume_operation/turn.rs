@@ -1,61 +1,26 @@
 //! Makes backups, moves and conversions wait for the operations that they would disturb. The rules
-//! are in the table of [`activity`].
+//! are in the table of [`conflict`].
 
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{OperationKind, VolumeOperation, VolumeOperationKind as Kind, VolumePhase};
+use shoal_proto::v1::{VolumeOperation, VolumeOperationKind as Kind, VolumePhase};
 
 use super::{OperationError, by_operation, find};
-use crate::orchestrator::activity::{
+use crate::conflict::{
     self, Action, Activity, RECHECK_INTERVAL, Record, Request, Scope, WAIT_TIMEOUT,
 };
 use crate::store::{Changes, Object, Store, Volume};
 
 /// Whether a waiter may take its next step.
 #[derive(Debug)]
-pub(super) enum Readiness {
+pub(crate) enum Readiness {
     Ready,
     /// The waiter must store this value as its `waiting_since`, and ask again.
     Waiting(Option<Timestamp>),
     Expired(OperationError),
-}
-
-/// A backup of a run or a schedule that has not started.
-pub(super) struct PendingBackup<'a> {
-    pub(super) volume: &'a Volume,
-    pub(super) waiting_since: Option<Timestamp>,
-}
-
-impl PendingBackup<'_> {
-    /// Returns whether the backup may start.
-    pub(super) fn readiness(&self, store: &Store, now: SystemTime) -> Readiness {
-        let request = Request { action: Action::Backup, scope: backup_scope(store, self.volume) };
-        match activity::turn(store, &[request], now).blocker() {
-            // The time limit in the other backup's policy bounds this wait.
-            Some(blocker) if blocker.operation.kind() == OperationKind::Backup => {
-                Readiness::Waiting(None)
-            }
-            Some(blocker) => wait(&blocker, self.waiting_since, now),
-            None if super::backup::awaits_return(store, self.volume, now) => {
-                Readiness::Waiting(None)
-            }
-            None => Readiness::Ready,
-        }
-    }
-}
-
-/// A backup pauses or stops its users, so it also concerns their other volumes on its node.
-fn backup_scope(store: &Store, volume: &Volume) -> Scope {
-    let mut scope = Scope::of_volumes(store, [volume]);
-    for other in volume.services().flat_map(|name| store.service_volumes(name)) {
-        if other.node == volume.node {
-            scope.volumes.insert(other.id);
-        }
-    }
-    scope
 }
 
 /// Returns whether an operation that has finished its phase may start the next.
@@ -107,11 +72,11 @@ fn step_blocker(
 ) -> Option<Activity> {
     let scope = Scope::of_volumes(store, volumes.iter().map(Arc::as_ref));
     let own = Record::VolumeOperation(operation.id.clone());
-    activity::step_blocker(store, &own, &Request { action, scope }, now)
+    conflict::step_blocker(store, &own, &Request { action, scope }, now)
 }
 
 /// Continues or ends a wait for `blocker`.
-fn wait(blocker: &Activity, stored: Option<Timestamp>, now: SystemTime) -> Readiness {
+pub(crate) fn wait(blocker: &Activity, stored: Option<Timestamp>, now: SystemTime) -> Readiness {
     let since = stored.as_ref().map_or(now, system_time);
     if now >= since + WAIT_TIMEOUT {
         return Readiness::Expired(OperationError::WaitExpired(
@@ -124,7 +89,7 @@ fn wait(blocker: &Activity, stored: Option<Timestamp>, now: SystemTime) -> Readi
 }
 
 /// Makes `changes` fail if a deploy of the volume's users commits first.
-pub(super) fn expect_stacks(store: &Store, volume: &Volume, changes: &mut Changes) {
+pub(crate) fn expect_stacks(store: &Store, volume: &Volume, changes: &mut Changes) {
     let scope = Scope::of_volumes(store, [volume]);
     for stack in scope.stacks.iter().filter_map(|name| store.stack_by_name(name)) {
         changes.expect(&Object::Stack(Arc::clone(stack)));

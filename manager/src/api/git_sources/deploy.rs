@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
-use shoal_core::operation::git_source::preview::{Draft, Question};
-use shoal_core::operation::git_source::{self, submit};
+use shoal_core::git_source::preview::{Draft, Question};
+use shoal_core::git_source::{self, submit};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{DeployStackRequest, GitSyncPreview};
 use tonic::{Code, Status};

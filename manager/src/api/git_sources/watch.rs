@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::time::Duration;
 
-use shoal_core::operation::git_source;
+use shoal_core::git_source;
 use shoal_core::store::Store;
 use shoal_proto::v1::GitSourceState::{Building, Deploying, Pending};
 use shoal_proto::v1::{WatchGitSyncRequest, WatchGitSyncResponse};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use reqwest::{Certificate, Client, ClientBuilder, Response, header, redirect};
 use rustls::CertificateError;
-use shoal_core::rules::ingress;
-use shoal_core::rules::ingress::check::{CertificateFault, Endpoint, Reply};
+use shoal_core::ingress;
+use shoal_core::ingress::check::{CertificateFault, Endpoint, Reply};
 use shoal_core::store::Store;
 use shoal_proto::api::route_check::{PROBE_PREFIX, probe_answer};
 use tokio::net::{TcpStream, lookup_host};

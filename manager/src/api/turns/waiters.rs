@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_core::orchestrator::activity::{Action, Request, WAIT_TIMEOUT};
+use shoal_core::conflict::{Action, Request, WAIT_TIMEOUT};
 use shoal_proto::api::time::abs_diff;
 use shoal_proto::v1::{NodeSpec, Operation, ServiceSpec};
 

@@ -5,9 +5,9 @@ use shoal_proto::volume::recovery_key::RecoveryKey;
 
 use super::ownership::cluster_at;
 use super::*;
+use crate::backup_policy::use_repository;
 use crate::stack::history::{self, Cause};
 use crate::store::Volume;
-use crate::volume_operation::backup::policy::use_repository;
 
 fn cluster() -> Cluster {
     let mut cluster = cluster_at(PROTOCOL_VERSION);

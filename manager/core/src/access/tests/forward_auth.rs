@@ -5,7 +5,7 @@ use shoal_proto::PROTOCOL_VERSION;
 use super::ownership::cluster_at;
 use super::*;
 use crate::dispatch::catalog::{Catalog, discovery};
-use crate::rules::ingress::list_routes;
+use crate::ingress::list_routes;
 use crate::store::{Change, Key};
 
 /// Builds stack `a`, whose service `web` has a protected and an open route.
@@ -130,7 +130,7 @@ fn sign_in_page_behind_its_own_check_causes_a_warning() {
         let mut spec = protected("http://auth");
         declared(&mut spec, "web").routes[0].forward_auth.as_mut().unwrap().sign_in = page.into();
         let warning =
-            crate::rules::ingress::forward_auth::sign_in_warning(&Cluster::default().store, &spec);
+            crate::ingress::forward_auth::sign_in_warning(&Cluster::default().store, &spec);
         assert_eq!(warning.is_some(), warns, "{page}");
     }
 }

@@ -3,7 +3,7 @@
 use shoal_proto::PROTOCOL_VERSION;
 
 use super::*;
-use crate::operation::git_source::{self as sources, Caller};
+use crate::git_source::{self as sources, Caller};
 
 const STACK: &str = "bank-base";
 const USER: &str = "git:bank-base";

@@ -232,7 +232,7 @@ fn shared_host_stays_usable_and_a_former_guest_reserves_nothing() {
     let cluster = &mut cluster_at(PROTOCOL_VERSION);
     let share = |cluster: &mut Cluster, guests: &[String]| {
         cluster.commit(|store, context, changes| {
-            crate::rules::ingress::share(store, "x.org", guests, context, changes).unwrap();
+            crate::ingress::share(store, "x.org", guests, context, changes).unwrap();
         });
     };
     for (name, hosts) in [("b", &["x.org"][..]), ("b", &[])] {
@@ -306,7 +306,7 @@ fn maintenance_is_limited_to_own_stacks() {
             let request =
                 v1::SetMaintenanceRequest { stack: String::new(), host: host.clone(), page };
             let (is_allowed, _) = cluster.propose(|store, context, changes| {
-                crate::rules::ingress::maintenance::set(store, &request, context, changes).unwrap();
+                crate::ingress::maintenance::set(store, &request, context, changes).unwrap();
                 Policy::new(store, &deployer(&[])).authorize_changes(changes).is_ok()
             });
             assert_eq!(is_allowed, is_own);

@@ -50,7 +50,7 @@ fn maintenance_page_counts_once_per_routed_service() {
     let page = Some(v1::MaintenancePage { html: "x".repeat(60_000), ..Default::default() });
     let request = v1::SetMaintenanceRequest { stack: "a".to_owned(), host: String::new(), page };
     let (verdict, _) = cluster.propose(|store, context, changes| {
-        crate::rules::ingress::maintenance::set(store, &request, context, changes).unwrap();
+        crate::ingress::maintenance::set(store, &request, context, changes).unwrap();
         authorize(store, &["quota-size=100k"], changes)
     });
     assert_eq!(verdict, "quota-size=1MiB");

@@ -22,9 +22,10 @@ use super::{Scan, subject};
 use crate::alert::cause::Cause;
 use crate::alert::next_step;
 use crate::alert::sender::Sender;
+use crate::backup::{check, record, run};
+use crate::backup_policy;
 use crate::rules::lookup;
 use crate::store::{SnapshotRecord, Volume};
-use crate::volume_operation::backup::{check, policy, record, run};
 
 /// Time by which a backup may exceed its limit.
 const OVERDUE_MARGIN: Duration = Duration::from_secs(30);
@@ -35,7 +36,7 @@ const UNKNOWN_DURATION: Duration = Duration::from_secs(5400);
 
 /// Returns the time between the next two scheduled backups after `start`.
 fn interval(policy: &BackupPolicy, start: Timestamp) -> Option<Duration> {
-    let schedule = policy::schedule(policy).ok()??;
+    let schedule = backup_policy::schedule(policy).ok()??;
     let next = schedule.after(system_time(&start))?;
     schedule.after(next)?.duration_since(next).ok()
 }
@@ -61,7 +62,7 @@ impl Scan<'_> {
 
         let is_abandoned = !volume.users.is_empty()
             && volume.services().all(|name| store.service_by_name(name).is_none());
-        let has_policy = policy::has_policy(store, volume);
+        let has_policy = backup_policy::has_policy(store, volume);
         let is_relevant = |at| has_policy || (!is_abandoned && self.is_recent(at));
         let reports_check = is_relevant(check.scheduled_at);
         let reports_backup = is_relevant(status.attempted_at);
@@ -96,7 +97,7 @@ impl Scan<'_> {
             let policy = operation.job(&volume.name).and_then(|job| job.policy.as_ref());
             time_limit(policy, &volume.backup, start)
         } else {
-            let policy = policy::effective(self.store, volume, None).ok();
+            let policy = backup_policy::effective(self.store, volume, None).ok();
             let Some(interval) = policy.and_then(|policy| interval(&policy, start)) else { return };
             interval + STALL_MARGIN
         };
@@ -125,7 +126,7 @@ impl Scan<'_> {
 
     pub(super) fn cluster_backups(&mut self) {
         let store = self.store;
-        let Some(policy) = policy::cluster_policy(store) else { return };
+        let Some(policy) = backup_policy::cluster_policy(store) else { return };
         let sender = Sender::from_store(store);
         let status = run::status(store);
         let subject = subject("cluster", &sender.id, &sender.name);

@@ -9,8 +9,9 @@ use shoal_proto::v1::{self, AlertCondition, BackupRunVolume};
 use super::effects::node_down;
 use super::{ProblemKey, Scan};
 use crate::alert::sender::Sender;
+use crate::backup::run;
+use crate::backup_policy;
 use crate::store::{Store, Volume};
-use crate::volume_operation::backup::{policy, run};
 
 /// A condition, a stack, the location of a repository and an error.
 type Failure = (AlertCondition, String, String, String);
@@ -32,7 +33,7 @@ fn has_own_result(store: &Store, last: &v1::BackupRun, entry: &BackupRunVolume) 
 
 /// Returns the location of the volume's own repository, or `None` if it uses the cluster's.
 fn own_location<'a>(store: &'a Store, volume: &Volume) -> Option<&'a str> {
-    let (_, declared) = policy::declared_for(store, volume)?;
+    let (_, declared) = backup_policy::declared_for(store, volume)?;
     Some(declared.repository.as_ref()?.location.as_str())
 }
 

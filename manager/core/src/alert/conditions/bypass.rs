@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use shoal_proto::v1::AlertCondition::RouteBypassed;
 
 use super::Scan;
-use crate::rules::ingress::access::bypass::{self, Bypass, BypassConsent};
-use crate::rules::ingress::access::stack_members;
+use crate::ingress::access::bypass::{self, Bypass, BypassConsent};
+use crate::ingress::access::stack_members;
 use crate::store::cluster_protocol;
 
 /// The first protocol version whose managers know the condition.

@@ -6,7 +6,8 @@ use shoal_proto::v1::RemedyKind;
 
 use super::{Scan, subject};
 use crate::alert::sender::Sender;
-use crate::rules::{edge, floating_address};
+use crate::ingress::floating_address;
+use crate::rules::edge;
 
 impl Scan<'_> {
     /// Reports the floating addresses that do not work. A drill is not meant to have any.

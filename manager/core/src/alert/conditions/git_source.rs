@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 };
 
 use super::{Cause, Scan, subject};
-use crate::orchestrator::activity::is_stack_stopped;
+use crate::conflict::is_stack_stopped;
 use crate::store::{GitSource, Stack};
 
 /// How long polls must fail before they raise an alert.

@@ -18,10 +18,10 @@ use super::{Scan, subject};
 use crate::alert::cause::Cause;
 use crate::alert::next_step;
 use crate::alert::planned::{self, Interruption, Interruptions};
+use crate::ingress::health::{Reports, ready_tasks};
+use crate::ingress::maintenance;
 use crate::orchestrator::diagnosis::{Diagnosis, diagnose};
 use crate::orchestrator::{counts, host_shutdown};
-use crate::rules::ingress::health::{Reports, ready_tasks};
-use crate::rules::ingress::maintenance;
 use crate::store::{Service, Store, Task};
 
 /// Time that a service gets to recover after the planned interruption of a service that it may use.

@@ -3,7 +3,7 @@
 use shoal_proto::v1::{BackupResult, VolumeOperation, VolumeOperationKind, VolumePhase};
 
 use super::*;
-use crate::volume_operation::backup::check::{self, Outcome};
+use crate::backup::check::{self, Outcome};
 
 /// Returns a cluster with a volume that has just been backed up.
 fn backed_up(edit: fn(&mut Volume)) -> Fixture {
@@ -57,7 +57,7 @@ fn damage_lasts_until_a_check_passes() {
 
 #[test]
 fn loss_outlives_its_volume_until_it_is_acknowledged() {
-    use crate::volume_operation::backup::record::acknowledge_loss;
+    use crate::backup::record::acknowledge_loss;
 
     let mut fixture = Fixture::upgraded();
     let mut record = crate::store::SnapshotRecord::new("/backups/gone");

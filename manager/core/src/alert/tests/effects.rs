@@ -5,8 +5,8 @@ use shoal_proto::v1::{self, BackupRunPhase};
 use shoal_proto::volume::recovery_key::RecoveryKey;
 
 use super::*;
+use crate::backup_policy::use_repository;
 use crate::store::BackupRun;
-use crate::volume_operation::backup::policy::use_repository;
 
 /// Adds a volume on node 1 for each error, with which its backup has just failed.
 fn fail_backups(fixture: &mut Fixture, errors: &[&str]) {

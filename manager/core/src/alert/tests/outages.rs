@@ -105,7 +105,7 @@ fn sustained_errors_raise_an_alert_that_outlasts_the_traffic() {
         assert_eq!(fixture.during(seconds), expected);
         fixture.fail_writes(false);
         assert_eq!(fixture.after(300), expected);
-        let routes = crate::rules::ingress::list_routes(&fixture.cluster.store, None);
+        let routes = crate::ingress::list_routes(&fixture.cluster.store, None);
         assert_eq!(routes[0].error.is_empty(), expected.is_empty());
     }
     fixture.set_node(1, NodeState::Ready);

@@ -3,9 +3,9 @@
 use shoal_proto::v1::StackSpec;
 
 use super::*;
-use crate::consequence::Origin;
 use crate::consequence::history_fixture::{Fixture, route_with_auth};
 use crate::deploy;
+use crate::rules::origin::Origin;
 use crate::rules::revision::set_replicas;
 use crate::testing::{declared, stack_spec};
 

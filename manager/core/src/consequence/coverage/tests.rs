@@ -2,8 +2,8 @@
 
 use shoal_proto::v1::{Mount, MountType};
 
-use crate::operation::stack_restore::tests::{Site, app};
-use crate::operation::stack_restore::{self, Requester};
+use crate::restore::stack_restore::tests::{Site, app};
+use crate::restore::stack_restore::{self, Requester};
 use crate::testing::declared;
 
 #[test]

@@ -3,8 +3,8 @@
 use shoal_proto::v1::StackSpec;
 
 use super::*;
-use crate::consequence::Origin;
 use crate::consequence::data::tests::{Site, app, asked, container, request};
+use crate::rules::origin::Origin;
 
 fn database(tag: &str, mounts: &[&str]) -> StackSpec {
     let mut spec = app(mounts);

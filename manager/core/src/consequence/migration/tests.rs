@@ -11,15 +11,16 @@ use shoal_proto::v1::{
 
 use super::*;
 use crate::clock_random::Context;
-use crate::consequence::{Origin, Request, review};
-use crate::operation::restore_point::RestorePoint;
-use crate::operation::stack_restore::tests::{MAX_STEPS, Site, app};
-use crate::operation::stack_restore::{self, Requester, RestoreError};
+use crate::consequence::{Request, review};
 use crate::orchestrator::rollout::{self, RolloutOutcome, RolloutTarget};
+use crate::restore::restore_point::RestorePoint;
+use crate::restore::stack_restore::tests::{MAX_STEPS, Site, app};
+use crate::restore::stack_restore::{self, Requester, RestoreError};
+use crate::restore::volume_restore::{Fill, fill};
+use crate::rules::origin::Origin;
 use crate::store::Changes;
 use crate::testing::{declared, stack_spec};
 use crate::volume::{adopt, reset};
-use crate::volume_operation::restore::{Fill, fill};
 use crate::volume_operation::start_import;
 
 /// Returns a site whose migration has completed, a backup, and a time before the migration.

@@ -3,8 +3,8 @@
 use shoal_proto::v1::BackupPolicy;
 
 use super::*;
-use crate::consequence::Origin;
 use crate::consequence::data::tests::{Site, app, asked, request};
+use crate::rules::origin::Origin;
 
 #[test]
 fn removed_backup_policy_needs_consent() {

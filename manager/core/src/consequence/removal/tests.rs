@@ -4,9 +4,10 @@ use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{GitSourceSpec, SetGitSourceRequest, StackSource, TaskState};
 
 use crate::clock_random::Context;
-use crate::consequence::{Kind, Origin, Request, Verdict, review};
+use crate::consequence::{Kind, Request, Verdict, review};
 use crate::deploy::{deploy_stack, remove_service, remove_stack, scale_service};
-use crate::operation::git_source::{self, Caller};
+use crate::git_source::{self, Caller};
+use crate::rules::origin::Origin;
 use crate::stack::{self, Action, Commit};
 use crate::store::{Changes, Store};
 use crate::testing::{Cluster, node, placed, stack_spec, task};

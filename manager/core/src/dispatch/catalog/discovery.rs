@@ -9,8 +9,8 @@ use shoal_proto::v1::{
     ServiceFrontend, TaskState,
 };
 
-use crate::rules::ingress::backends::{self, SharedNamespace};
-use crate::rules::ingress::{former_routes, forward_auth, maintenance};
+use crate::ingress::backends::{self, SharedNamespace};
+use crate::ingress::{former_routes, forward_auth, maintenance};
 use crate::store::{Object, Service, Store, Task};
 
 /// Describes a service's names, addresses, ports and routes.
@@ -65,12 +65,11 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
 pub(crate) fn http_ingress(object: &Object) -> Option<Change> {
     match object {
         Object::Cluster(cluster) => {
-            crate::rules::floating_address::node_settings(cluster.state.ingress.as_ref()?)
+            crate::ingress::floating_address::node_settings(cluster.state.ingress.as_ref()?)
                 .map(Change::IngressSettings)
         }
         Object::Certificate(certificate) if !certificate.unused => {
-            let is_for_dashboard =
-                crate::rules::ingress::certificates::is_for_dashboard(certificate);
+            let is_for_dashboard = crate::ingress::certificates::is_for_dashboard(certificate);
             Some(Change::Certificate(ProxyCertificate {
                 id: certificate.id.to_string(),
                 host: certificate.status.host.clone(),

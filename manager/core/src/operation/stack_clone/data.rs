@@ -8,15 +8,15 @@ use shoal_proto::volume::{SINGLE_FILE, TARGET_HASH_LEN, target_hash};
 use shoal_proto::{NodeId, TaskId, stable_hash};
 
 use super::{CloneError, Original};
+use crate::backup_policy;
 use crate::clock_random::Context;
 use crate::deploy::CloneNames;
+use crate::restore::volume_restore::{self, Fill};
 use crate::rules::lookup;
 use crate::store::{Changes, Object, Service, Store, Volume};
 use crate::volume::mounts::{self, FIRST_SLOT};
 use crate::volume::{describe, renumbering};
-use crate::volume_operation::backup::policy;
-use crate::volume_operation::restore::{self, Fill};
-use crate::volume_operation::start_copy;
+use crate::volume_operation::{self, start_copy};
 
 /// A record of the original, and the record of its copy.
 type Pair = (Arc<Volume>, Volume);
@@ -56,7 +56,8 @@ impl Original<'_> {
     pub(super) fn has_data(&self, record: &Volume) -> bool {
         match self.backup {
             Some(point) => {
-                let is_expected = policy::has_policy(self.store, record) && point.lacks(record);
+                let is_expected =
+                    backup_policy::has_policy(self.store, record) && point.lacks(record);
                 self.job(record).is_some() || is_expected
             }
             // The data of an import, or of another clone, may still be on its way.
@@ -68,7 +69,7 @@ impl Original<'_> {
     /// write yet, so only an unreachable volume is trusted to be empty.
     fn has_anonymous_data(&self, record: &Volume) -> bool {
         let is_lost = self.backup.is_none()
-            && restore::reachable_node(self.store, record).is_none()
+            && volume_operation::reachable_node(self.store, record).is_none()
             && (record.per_node || !record.holds_data());
         self.has_data(record) && !is_lost
     }
@@ -150,7 +151,7 @@ fn start_operations(
         start_copy(store, pairs, context, changes)?;
     }
     if !fills.is_empty() {
-        restore::fill(store, fills, context, changes)?;
+        volume_restore::fill(store, fills, context, changes)?;
     }
     Ok(())
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use shoal_proto::v1::{Author, CloneOrigin, VolumeState};
 
 use super::CloneError;
+use crate::backup_policy;
 use crate::clock_random::Context;
 use crate::deploy::{DeployError, DeploySummary};
 use crate::rules::lookup;
 use crate::stack::{self, Action, Commit};
 use crate::store::{Changes, Store};
-use crate::volume_operation::backup::policy;
 
 /// Records the revision that promotes the clone `name`. Its services do not change. Returns notes on
 /// what still differs from its compose files.
@@ -64,7 +64,7 @@ fn notes(store: &Store, name: &str, origin: &CloneOrigin) -> Vec<String> {
         "stack {name} keeps a clone's ports, routes, networks, mounts and limits on outbound \
          connections until its next deploy, which also applies any x-shoal-backup"
     )];
-    if policy::cluster_policy(store).is_none() {
+    if backup_policy::cluster_policy(store).is_none() {
         notes.push(
             "the cluster has no backup policy; set one with \"ctl backup policy set\"".to_owned(),
         );

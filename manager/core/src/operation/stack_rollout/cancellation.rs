@@ -8,7 +8,8 @@ use shoal_proto::{ServiceId, StackId, TaskId};
 
 use super::{finish, targets};
 use crate::clock_random::Context;
-use crate::orchestrator::{self, activity, finished_work};
+use crate::conflict;
+use crate::orchestrator::{self, finished_work};
 use crate::store::{Changes, Service, Stack, Store};
 
 /// Ends the stack's rollout, stops its unfinished migrations and pauses its updates.
@@ -25,7 +26,7 @@ pub(crate) fn cancel(
     let mut notes = Vec::new();
     let awaited = targets(rollout).filter_map(|target| store.service(target.service));
     for service in awaited.filter(|service| !service.removing && !service.is_stopped()) {
-        if activity::is_migration(stack, service) && !finished_work::is_complete(store, service) {
+        if conflict::is_migration(stack, service) && !finished_work::is_complete(store, service) {
             notes.push(stop_migration(store, service, reason, context, changes));
         } else if is_updating(service) {
             changes.update(context, paused(service, reason, context));

@@ -9,19 +9,20 @@ use shoal_proto::v1::{RolloutState, RolloutStatus, RunState, StackRollout, Stack
 
 use super::{cancellation, finish, targets, tracker};
 use crate::access::{Denied, Policy};
+use crate::backup;
 use crate::clock_random::Context;
-use crate::consequence::{self, ConsentRequired, Origin, Request};
+use crate::conflict::admission::{self, Replacement};
+use crate::conflict::{self, Activity, RECHECK_INTERVAL, Record, Turn, WAIT_TIMEOUT};
+use crate::consequence::{self, ConsentRequired, Request};
 use crate::deploy::{DeployError, DeploySummary};
 use crate::image::missing::{self, IsMissing, MissingImage};
-use crate::operation::admission::{self, Replacement};
-use crate::orchestrator::activity::{self, Activity, RECHECK_INTERVAL, Record, Turn, WAIT_TIMEOUT};
 use crate::orchestrator::rollout::{self, RolloutOutcome, Tracker};
 use crate::orchestrator::{one_shots, run_state};
+use crate::rules::origin::Origin;
 use crate::stack::history::{self, RollbackOptions};
 use crate::stack::{self, Action, Commit};
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Conflict, Object, Stack, StackRevision, Store};
-use crate::volume_operation;
 
 /// Maximum number of reasons that are stored for a failure.
 const MAX_REASONS: usize = 30;
@@ -386,8 +387,8 @@ fn judged_undo(
     let mut rollback = undo(store, stack, rollout, is_missing, context)?;
     let mut requests = admission::requests(store, &rollback, Origin::AutomaticRollback);
     for request in &mut requests {
-        if expired.rollout && request.action == activity::Action::AutomaticRollback {
-            request.action = activity::Action::TimeoutRollback;
+        if expired.rollout && request.action == conflict::Action::AutomaticRollback {
+            request.action = conflict::Action::TimeoutRollback;
         }
     }
 
@@ -406,7 +407,7 @@ fn yield_backups(
     for backup in backups {
         let Record::VolumeOperation(id) = &backup.record else { continue };
         let mut ending = Changes::default();
-        volume_operation::yield_backup(replacement.store(), id, &reason, context, &mut ending);
+        backup::yield_backup(replacement.store(), id, &reason, context, &mut ending);
         replacement.add(ending);
     }
 }
@@ -420,7 +421,7 @@ fn undo(
     context: &mut Context<'_>,
 ) -> Result<Changes, UndoError> {
     if !rollout.images.is_empty() {
-        return Ok(crate::operation::image_update::undo(store, stack, rollout, context)?);
+        return Ok(crate::git_source::image_update::undo(store, stack, rollout, context)?);
     }
 
     let number = rollout.previous_revision;
@@ -454,7 +455,7 @@ fn restore_services(
     let mut summary = history::roll_back(store, target, options, context, changes)?;
     crate::deploy::keep_stopped(store, &mut summary, changes);
 
-    let is_stopped = activity::is_stack_stopped(store, stack);
+    let is_stopped = conflict::is_stack_stopped(store, stack);
     for name in summary.created.iter().chain(&summary.updated) {
         if let Some(service) = changes.service_mut(name) {
             // The stack raises one alert, instead of each restored service.

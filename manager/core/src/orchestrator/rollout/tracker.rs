@@ -7,8 +7,8 @@ use shoal_proto::ServiceId;
 use shoal_proto::v1::{RolloutState, RolloutStatus, ServiceProgress, VolumeOperationKind};
 
 use super::{RolloutOutcome, RolloutTarget};
+use crate::ingress::health::describe_closed_moved_ports;
 use crate::orchestrator::new_ports::{PORT_CONFLICT_TIMEOUT, PORT_REPORT_DELAY};
-use crate::rules::ingress::health::describe_closed_moved_ports;
 use crate::store::{Object, Store};
 
 /// Maximum monitor period.

@@ -8,8 +8,8 @@ use shoal_proto::spec::route::AuthUrl;
 use shoal_proto::v1::{HttpRoute, ServiceSpec, StackPayload, StackService, StackSpec};
 
 use super::snapshot;
-use crate::rules::ingress::access::CurrentRules;
-use crate::rules::ingress::forward_auth::declared_routes;
+use crate::ingress::access::CurrentRules;
+use crate::ingress::forward_auth::declared_routes;
 use crate::secrets_configs::references_mut;
 use crate::store::{Store, container_name};
 use crate::volume::mounts;

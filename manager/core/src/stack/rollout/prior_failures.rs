@@ -6,10 +6,10 @@ use std::time::SystemTime;
 use shoal_proto::v1::{StackRollout, StackRolloutState};
 
 use crate::deploy::DeploySummary;
+use crate::ingress::health::describe_closed_moved_ports;
 use crate::orchestrator::diagnosis::diagnose;
 use crate::orchestrator::rollout::{RolloutOutcome, RolloutTarget, evaluate};
 use crate::orchestrator::{one_shots, run_state};
-use crate::rules::ingress::health::describe_closed_moved_ports;
 use crate::store::{Service, Stack, Store};
 
 /// The cluster before and after a request.

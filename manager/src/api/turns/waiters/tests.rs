@@ -1,4 +1,4 @@
-use shoal_core::orchestrator::activity::Scope;
+use shoal_core::conflict::Scope;
 
 use super::*;
 

@@ -4,8 +4,9 @@ use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{ClusterState, Placement, StackCutover};
 
 use super::*;
-use crate::consequence::{self, Origin};
+use crate::consequence;
 use crate::node::{check_drain, node_impact};
+use crate::rules::origin::Origin;
 use crate::store::Volume;
 
 /// Returns a stack whose service `name` has an anonymous volume at /d.

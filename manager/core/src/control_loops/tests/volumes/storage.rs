@@ -6,9 +6,9 @@ use shoal_proto::v1::{
 use shoal_proto::volume::recovery_key::RecoveryKey;
 
 use super::*;
+use crate::backup_policy::use_repository;
 use crate::control_loops::tests::host_shutdown::alerts_after;
 use crate::store::{Object, Volume};
-use crate::volume_operation::backup::policy::use_repository;
 
 impl Leader {
     fn with_backup_policy() -> Self {

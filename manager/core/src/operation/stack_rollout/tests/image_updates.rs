@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 
 use super::*;
 use crate::alert::Evaluator;
-use crate::operation::image_update::{self, ApplyError, CheckOutcome, Poller};
+use crate::git_source::image_update::{self, ApplyError, CheckOutcome, Poller};
 use crate::stack::history::drift;
 
 fn auto() -> ImageUpdatePolicy {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::alert::Evaluator;
-use crate::orchestrator::activity::{self, Record, Stage};
+use crate::conflict::{self, Record, Stage};
 
 const REASON: &str = "canceled by ann";
 
@@ -28,7 +28,7 @@ impl Site {
             let reports = tasks.iter().filter_map(|task| self.advance(task)).collect();
             self.cluster.apply(reports);
 
-            for found in activity::all(&self.cluster.store, self.cluster.now) {
+            for found in conflict::all(&self.cluster.store, self.cluster.now) {
                 if let (Stage::Migration, Record::Task(task)) = (found.stage, found.record) {
                     return task;
                 }
@@ -81,7 +81,7 @@ fn automatic_rollback_interrupts_a_migration_only_after_the_time_limit() {
 
     let mut supervisor = Supervisor::default();
     assert_eq!(site.supervise(&mut supervisor, Duration::ZERO), 0);
-    assert_eq!(supervisor.wake_at(), Some(activity::RECHECK_INTERVAL));
+    assert_eq!(supervisor.wake_at(), Some(conflict::RECHECK_INTERVAL));
     site.supervise(&mut supervisor, Duration::from_secs(60));
     assert_eq!(site.rollout().state(), StackRolloutState::RollingBack);
 }

@@ -3,8 +3,9 @@
 use shoal_proto::v1::{ClusterState, ServiceSpec, StackSource};
 
 use super::*;
-use crate::consequence::{self, Origin, Request};
+use crate::consequence::{self, Request};
 use crate::deploy::{deploy_stack, remove_service, update_service};
+use crate::rules::origin::Origin;
 use crate::rules::revision::set_replicas;
 use crate::stack::history::record;
 use crate::store::{self, Meta};

@@ -35,7 +35,7 @@ fn restored_cluster_skips_the_present_image_of_each_tag() {
     site.cluster.store = site.cluster.with(|store, context| {
         let mut store = store.clone();
         let resume = |state: &mut shoal_proto::v1::ClusterState| state.recovery = None;
-        crate::operation::recovery::begin(&mut store, Default::default(), resume, context).unwrap();
+        crate::restore::recovery::begin(&mut store, Default::default(), resume, context).unwrap();
         store
     });
     site.poll(&resolved("b", &[]));

@@ -1,0 +1,40 @@
+//! Tracks whose data a volume's snapshots hold.
+
+use std::collections::BTreeSet;
+
+use shoal_proto::v1::{BackupJob, VolumeSnapshot};
+
+use crate::backup_policy;
+use crate::store::{Store, Volume};
+use crate::volume_operation::backup_status::repository;
+
+/// Adds the owner of the snapshot to a job that already has its policy.
+pub(crate) fn stamp(store: &Store, volume: &Volume, job: &mut BackupJob) {
+    store.instance().clone_into(&mut job.instance);
+    volume.history().clone_into(&mut job.history);
+    job.restored = volume.backup.restored;
+    job.revisions = revisions(store, volume);
+    super::run::stamp(store, job);
+
+    let usual =
+        backup_policy::effective(store, volume, None).ok().and_then(|policy| policy.repository);
+    job.manual =
+        repository(job).map(|used| &used.location) != usual.as_ref().map(|usual| &usual.location);
+}
+
+fn revisions(store: &Store, volume: &Volume) -> String {
+    let stacks =
+        volume.services().filter_map(|name| store.stack(store.service_by_name(name)?.stack?));
+    let all: BTreeSet<_> =
+        stacks.map(|stack| format!("{}:{}", stack.spec.name, stack.revision)).collect();
+    Vec::from_iter(all).join(" ")
+}
+
+/// Returns whether a deploy lies between `store` and `snapshot`. It may have migrated the data.
+pub(crate) fn is_of_other_revision(
+    store: &Store,
+    volume: &Volume,
+    snapshot: &VolumeSnapshot,
+) -> bool {
+    !snapshot.revisions.is_empty() && snapshot.revisions != revisions(store, volume)
+}

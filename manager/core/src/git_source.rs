@@ -1,0 +1,133 @@
+//! Decides when the cluster deploys a commit of a stack's Git source
+//! (docs/internals/git-sources.md#syncs).
+//!
+//! Each pair of a commit and a generation of the source gets one sync. The deploy moves that sync
+//! from `Building` to `Deploying` in its own change set, so no leader can deploy it again.
+
+mod additions;
+pub mod build_node;
+pub mod commit_status;
+mod edit;
+mod error;
+mod findings;
+pub mod image_update;
+pub mod inputs;
+mod job_settings;
+pub mod machine;
+mod obstacle;
+pub mod preview;
+mod requests;
+pub mod submit;
+#[cfg(test)]
+mod tests;
+mod validate;
+
+use std::sync::Arc;
+
+use shoal_proto::v1::{Access, GitSourceState, GitSync, UserRole};
+
+pub use edit::{DeployKey, needs_deploy_key, set};
+pub use error::SourceError;
+pub(crate) use requests::{bring_back, cancel_sync, new_webhook_secret};
+pub use requests::{
+    remove, request_sync, review, suspend, suspend_after_rollback, suspend_for_revoked_tokens,
+};
+
+use crate::clock_random::Context;
+use crate::store::{GitSource, Store, Token};
+
+/// The user who makes a request.
+#[derive(Debug, Clone, Copy)]
+pub struct Caller<'a> {
+    /// The user's name.
+    pub name: &'a str,
+    /// The permissions of a deployer, or `None` for an admin.
+    pub access: Option<&'a Access>,
+}
+
+/// Returns the source of the named stack.
+///
+/// # Errors
+/// Fails if the stack has no source.
+pub fn find<'a>(store: &'a Store, stack: &str) -> Result<&'a Arc<GitSource>, SourceError> {
+    store.git_source(stack).ok_or_else(|| SourceError::Missing(stack.to_owned()))
+}
+
+/// Returns the stacks whose source was set up by the admin `old`, if that user is no longer an admin.
+/// `new` is the user's record after the change. These sources keep syncing with their grants.
+#[must_use]
+pub fn left_by_admin(store: &Store, old: &Token, new: Option<&Token>) -> Vec<String> {
+    let is_admin = |token: &Token| token.access.role() == UserRole::Admin;
+    if !is_admin(old) || new.is_some_and(is_admin) {
+        return Vec::new();
+    }
+
+    let user = old.author_name();
+    let sources = store.git_sources().filter(|source| source.status.configured_by == user);
+    let mut stacks: Vec<String> = sources.map(|source| source.status.stack.clone()).collect();
+    stacks.sort();
+    stacks
+}
+
+/// Returns a note for the cluster's status about each suspended source, and each source that cannot
+/// post its commit statuses.
+#[must_use]
+pub fn status_notes(store: &Store) -> Vec<String> {
+    let suspended =
+        store.git_sources().filter(|source| source.is_suspended() && !store.is_paused());
+    let notes = suspended.map(|source| {
+        let stack = &source.status.stack;
+        let reason = &source.status.suspension;
+        format!(
+            "stack {stack} does not sync from Git ({reason}) until \
+             `ctl stack source resume {stack}`"
+        )
+    });
+    let forge_notes = store.git_sources().filter_map(|source| forge_note(source));
+    notes.chain(forge_notes).collect()
+}
+
+fn forge_note(source: &GitSource) -> Option<String> {
+    let forge = source.status.forge.as_ref().filter(|forge| !forge.error.is_empty())?;
+    Some(format!("stack {} cannot post commit statuses: {}", source.status.stack, forge.error))
+}
+
+/// Moves the latest sync to `state`, and returns it for further changes.
+fn enter<'a>(
+    source: &'a mut GitSource,
+    state: GitSourceState,
+    context: &Context<'_>,
+) -> &'a mut GitSync {
+    source.plan = None;
+    source.status.hold.clear();
+    let sync = source.status.sync.get_or_insert_default();
+    sync.set_state(state);
+    sync.missing = None;
+    sync.waiting_since = None;
+    sync.updated_at = Some(context.stamp());
+    sync
+}
+
+/// Replaces the latest sync with `sync`, which waits for the leader to start it.
+fn queue(source: &mut GitSource, sync: GitSync, context: &Context<'_>) {
+    inputs::carry_over(source);
+    commit_status::conclude(source, sync.commit_id());
+
+    source.status.sync = Some(GitSync {
+        number: source.sync_number() + 1,
+        generation: source.status.generation,
+        attempts: 0,
+        started_at: Some(context.stamp()),
+        ..sync
+    });
+    source.log.clear();
+    enter(source, GitSourceState::Pending, context);
+}
+
+/// Ends the latest sync, unless it has already been submitted or has a result.
+fn cancel(source: &mut GitSource, context: &Context<'_>) {
+    use GitSourceState::{AwaitingApproval, Building, Canceled, Pending, Retrying};
+    if matches!(source.sync_state(), Pending | Building | Retrying | AwaitingApproval) {
+        enter(source, Canceled, context);
+    }
+}
