@@ -101,7 +101,7 @@ pub(super) fn rollback_target<'a>(
         // The status of an earlier, unfinished update must not be overwritten.
         && (previous.spec_version != service.spec_version || service.is_updated())
         && !shares_conflict(previous, service, conflicts)
-        && updater::check_rollback(store, service, previous).is_ok();
+        && updater::rollback::check_rollback(store, service, previous).is_ok();
     applies.then_some(&**previous)
 }
 
