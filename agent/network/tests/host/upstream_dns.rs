@@ -2,10 +2,10 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 
-use shoal_network::FirewallKind;
+use shoal_network::{Engine, FirewallKind};
 
 use crate::fixture::{self, in_namespace, run_in};
 use crate::switching::{container, desired};
@@ -48,6 +48,17 @@ fn resolve(namespace: &Path) -> [u8; 2] {
     [fixture::receive(&socket).unwrap().0[3] & 0xf, response[5] & 0xf]
 }
 
+/// Opens an engine with two containers. Returns it with the namespaces of the container "4", which
+/// is registered as a DNS client, and of an ordinary container.
+async fn engine_with_clients(dir: &Path) -> (Engine, PathBuf, PathBuf) {
+    let engine = fixture::engine(FirewallKind::Nftables, dir).await;
+    engine.apply(&desired()).await.unwrap();
+    let app = container(&engine, 4, &[1], true).await;
+    let ordinary = container(&engine, 5, &[1], false).await;
+    engine.register_dns_client("4", &app).await.unwrap();
+    (engine, app, ordinary)
+}
+
 pub(crate) fn queries_follow_the_routes_of_the_client() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("resolv.conf"), "nameserver 192.0.2.2\n").unwrap();
@@ -56,11 +67,7 @@ pub(crate) fn queries_follow_the_routes_of_the_client() {
         run_in(namespace, "ip", &Vec::from_iter(args.split(' ')));
     };
     fixture::block_on(async {
-        let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
-        engine.apply(&desired()).await.unwrap();
-        let app = container(&engine, 4, &[1], true).await;
-        let ordinary = container(&engine, 5, &[1], false).await;
-        engine.register_dns_client("4", &app).await.unwrap();
+        let (engine, app, ordinary) = engine_with_clients(dir.path()).await;
         assert_eq!(resolve(&app), [DIRECT; 2]);
 
         ip(&app, "rule add to 192.0.2.2 prohibit");
@@ -90,11 +97,7 @@ pub(crate) fn loopback_resolver_of_the_host_gets_no_query_that_would_bypass_a_tu
     std::fs::write(dir.path().join("resolv.conf"), servers).unwrap();
     resolver(Path::new("/proc/self/ns/net"), "127.0.0.53:53", DIRECT);
     fixture::block_on(async {
-        let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
-        engine.apply(&desired()).await.unwrap();
-        let app = container(&engine, 4, &[1], true).await;
-        let ordinary = container(&engine, 5, &[1], false).await;
-        engine.register_dns_client("4", &app).await.unwrap();
+        let (engine, app, ordinary) = engine_with_clients(dir.path()).await;
         let sh = |script: &str| run_in(&app, "sh", &["-ec", script]);
         // Like the far end of a tunnel, this resolver is reachable only from the namespace.
         sh("ip link set lo up; ip route add local 192.0.2.2 dev lo");
