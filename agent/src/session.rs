@@ -18,6 +18,7 @@ use shoal_engine::{Node, Tasks};
 use shoal_manager::ca::{Credentials, NodeCertificate};
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::time::std_duration;
+use shoal_proto::backoff::doubled;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
@@ -117,7 +118,7 @@ pub(crate) async fn run(
         let max_delay =
             if managers.is_removed() { MAX_RETRY_DELAY_REMOVED } else { MAX_RETRY_DELAY };
         tokio::time::sleep(backoff.retry).await;
-        backoff.retry = (backoff.retry * 2).min(max_delay);
+        backoff.retry = doubled(backoff.retry, 1, max_delay);
     }
 }
 

@@ -11,6 +11,7 @@ use prost::Message as _;
 use shoal_core::rules::placement::image_platforms;
 use shoal_core::store::{Changes, Event, Object, Service, Store};
 use shoal_proto::ServiceId;
+use shoal_proto::backoff::doubled;
 use shoal_proto::v1::images_client::ImagesClient;
 use shoal_proto::v1::{
     ImagePlatforms, InspectRemoteImageRequest, InspectRemoteImageResponse, RegistryAuth, TaskSpec,
@@ -163,7 +164,7 @@ impl Loop for PlatformLoop {
             let (due, interval) = self.retries.entry(key).or_insert(retry);
             if *due <= now.uptime && self.open_jobs < MAX_CONCURRENT_LOOKUPS {
                 *due = now.uptime + *interval;
-                *interval = MAX_RETRY_INTERVAL.min(*interval * 2);
+                *interval = doubled(*interval, 1, MAX_RETRY_INTERVAL);
                 let env = Arc::clone(&self.env);
                 let id = service.id;
                 let request = request(spec, stored_login(store, service));

@@ -12,6 +12,7 @@
 compile_error!("Shoal supports only x86-64 and arm64, on Linux and (for ctl) macOS");
 
 pub mod api;
+pub mod backoff;
 pub mod git_lfs;
 pub mod git_url;
 mod grpc;

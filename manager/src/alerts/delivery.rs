@@ -12,6 +12,7 @@ use shoal_core::alert::notifier::heartbeat_interval;
 use shoal_core::alert::outbox::{self, Batch};
 use shoal_core::store::{Changes, Notifier, Object, Store};
 use shoal_proto::NotifierId;
+use shoal_proto::backoff::doubled;
 
 use super::email::EmailError;
 use crate::loops::{Environment, Jobs, Loop, NotifyError, Now, Step};
@@ -74,10 +75,10 @@ fn is_delivered(result: &Result<(), NotifyError>) -> bool {
 fn next_delay(result: &Result<(), NotifyError>, delay: Duration) -> Duration {
     match result {
         Err(error) if error.downcast_ref().is_some_and(EmailError::is_permanent) => {
-            (delay * 4).min(MAX_REFUSAL_INTERVAL)
+            doubled(delay, 2, MAX_REFUSAL_INTERVAL)
         }
         _ if is_delivered(result) => GROUP_INTERVAL,
-        _ => (delay * 2).min(MAX_RETRY_INTERVAL),
+        _ => doubled(delay, 1, MAX_RETRY_INTERVAL),
     }
 }
 

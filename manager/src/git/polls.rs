@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use shoal_proto::backoff::doubled;
+
 use super::GitRemote;
 
 /// Number of running polls at which scheduled polls wait.
@@ -57,8 +59,7 @@ impl Timer {
             None => interval?,
             // Retries back off exponentially, up to five poll intervals.
             Some(earlier) => {
-                let delay = limit.min(FIRST_RETRY_DELAY) * (1_u32 << earlier.min(8));
-                delay.min(limit * 5).min(MAX_RETRY_DELAY)
+                doubled(limit.min(FIRST_RETRY_DELAY), earlier, MAX_RETRY_DELAY.min(limit * 5))
             }
         };
         // The jitter shortens the delay by up to 10%.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use shoal_proto::backoff::Backoff;
 use shoal_proto::v1::RaftFrame;
 use shoal_proto::v1::raft_client::RaftClient;
 use shoal_rpc::dial::Channel;
@@ -47,7 +48,7 @@ pub(super) async fn run(
     peers: Peers,
     mut inbox: mpsc::Receiver<Outgoing>,
 ) {
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
     let mut last_problem = None;
     let set_connected = |is_connected| {
         if let Some(raft) = peers.raft() {
@@ -74,7 +75,7 @@ pub(super) async fn run(
                 if rpc_error.as_ref().is_some_and(is_dismissal) {
                     peers.record_dismissal(to);
                 } else {
-                    backoff = INITIAL_BACKOFF;
+                    backoff.reset();
                 }
 
                 let problem =
@@ -96,8 +97,7 @@ pub(super) async fn run(
         }
 
         // Drop messages queued during the backoff, because they would be stale on arrival.
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        tokio::time::sleep(backoff.next_delay()).await;
         discard_queued(&mut inbox, &peers);
     }
 

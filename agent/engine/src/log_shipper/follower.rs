@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::backoff::{Backoff, doubled};
 use shoal_runtime::{CursorReader, LogCursor, LogEntry};
 use tokio::sync::watch;
 
@@ -61,7 +62,7 @@ pub(super) async fn run(
     mut assignment: watch::Receiver<Assignment>,
 ) {
     let mut follower = Follower::new(&shipper, &id, Arc::clone(&assignment.borrow().source));
-    let mut delay = MIN_POLL_INTERVAL;
+    let mut polls = Backoff::new(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
     while !shipper.stop.is_cancelled() {
         // Look at the phase before the log: only then is the log's end known to be final.
         let Assignment { source, phase } = assignment.borrow_and_update().clone();
@@ -76,9 +77,9 @@ pub(super) async fn run(
             // Old tasks that have a mistyped address must not keep the alert active.
             shipper.set_error(&id, None);
         }
-        delay = match result {
+        let delay = match result {
             Ok(Progress::Sent) => {
-                delay = Duration::ZERO;
+                polls.reset();
                 continue;
             }
             Ok(progress) => {
@@ -87,7 +88,7 @@ pub(super) async fn run(
                 if has_log_ended && shipper.finish(&id, &assignment) {
                     return;
                 }
-                (delay * 2).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+                polls.next_delay()
             }
             Err(error) => follower.fail(&error, phase),
         };
@@ -236,7 +237,7 @@ impl Follower {
         self.shipper.count(driver, |counters| counters.failures += 1);
         self.rewind();
         self.failures = self.failures.saturating_add(1);
-        MAX_RETRY_INTERVAL.min(MIN_RETRY_INTERVAL * 2u32.saturating_pow(self.failures - 1))
+        doubled(MIN_RETRY_INTERVAL, self.failures - 1, MAX_RETRY_INTERVAL)
     }
 
     /// Passes an error to the managers, which raise an alert if no delivery follows.

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use shoal_proto::api::time::{std_duration, system_time};
+use shoal_proto::backoff::Backoff;
 use shoal_proto::v1::{
     ContainerRecord, ContainerRestart, ContainerStateInfo, ContainerStatus, Health, ManualState,
     Removal,
@@ -242,7 +243,7 @@ async fn supervise(
     run: Arc<Run>,
     reattach_deadline: Option<Instant>,
 ) {
-    let mut wait = MIN_RESTART_DELAY;
+    let mut backoff = Backoff::new(MIN_RESTART_DELAY, MAX_RESTART_DELAY);
     loop {
         // A previous agent may already have recorded the exit.
         if !is_between_runs(&container) {
@@ -251,11 +252,11 @@ async fn supervise(
             drop(checks);
             record_exit(&standalone, &container, &run, exit).await;
             if run_time(&container.state()) >= BACKOFF_RESET_TIME {
-                wait = MIN_RESTART_DELAY;
+                backoff.reset();
             }
         }
 
-        if !restart_after_backoff(&standalone, &container, &run, &mut wait).await {
+        if !restart_after_backoff(&standalone, &container, &run, &mut backoff).await {
             break;
         }
     }
@@ -273,19 +274,20 @@ async fn supervise(
     }
 }
 
-/// Tries to start a container that is between runs, doubling `wait` for each attempt. Returns
+/// Tries to start a container that is between runs, with a longer delay each time. Returns
 /// whether the container runs again.
 async fn restart_after_backoff(
     standalone: &StandaloneContainers,
     container: &Arc<StandaloneContainer>,
     run: &Arc<Run>,
-    wait: &mut Duration,
+    backoff: &mut Backoff,
 ) -> bool {
     let mut is_running = false;
     while is_between_runs(container) && !is_running {
+        let delay = backoff.next_delay();
         // As for any start, prevent concurrent changes to networks and limits.
         let ready = async {
-            tokio::time::sleep(*wait).await;
+            tokio::time::sleep(delay).await;
             container.settings.lock().await
         };
         let settings = tokio::select! {
@@ -304,7 +306,6 @@ async fn restart_after_backoff(
             break;
         }
 
-        *wait = (*wait * 2).min(MAX_RESTART_DELAY);
         standalone.change_state(container, |state| state.restart_count += 1);
         is_running = standalone.start_once(container, None, Some(run)).await.is_ok();
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use shoal_findings::{Finding, HostCheck};
+use shoal_proto::backoff::Backoff;
 use shoal_proto::v1::{MountType, Task};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -42,7 +43,7 @@ impl Standby {
 async fn run(node: Node, templates: Arc<[Task]>) {
     let mut pending = templates.to_vec();
     let mut pins = BTreeSet::new();
-    let mut delay = RETRY_INTERVAL;
+    let mut backoff = Backoff::new(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
     loop {
         let mut findings = Vec::new();
         for task in std::mem::take(&mut pending) {
@@ -67,8 +68,7 @@ async fn run(node: Node, templates: Arc<[Task]>) {
         if pending.is_empty() {
             return;
         }
-        tokio::time::sleep(delay).await;
-        delay = (delay * 2).min(MAX_RETRY_INTERVAL);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use shoal_proto::backoff::doubled;
 use shoal_proto::v1::BuiltImage;
 
 use crate::error::ImageError;
@@ -92,7 +93,7 @@ impl ImageExpiry {
         }
 
         self.interval = match is_unchanged {
-            true => MAX_CHECK_INTERVAL.min(self.interval * 2),
+            true => doubled(self.interval, 1, MAX_CHECK_INTERVAL),
             false => MIN_CHECK_INTERVAL,
         };
         self.checked_at = Instant::now();

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use shoal_proto::backoff::doubled;
+
 /// Maximum number of consecutive failed attempts.
 const MAX_ATTEMPTS: u32 = 5;
 const INITIAL_DELAY: Duration = Duration::from_millis(200);
@@ -34,7 +36,7 @@ fn pause(failures: u32, retry_after: Option<Duration>) -> Option<Duration> {
     if failures >= MAX_ATTEMPTS {
         return None;
     }
-    let exponential = INITIAL_DELAY * 2u32.pow(failures.saturating_sub(1));
+    let exponential = doubled(INITIAL_DELAY, failures.saturating_sub(1), MAX_DELAY);
     Some(retry_after.unwrap_or(exponential)).filter(|pause| *pause <= MAX_DELAY)
 }
 

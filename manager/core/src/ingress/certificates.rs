@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{system_time, timestamp};
+use shoal_proto::backoff::doubled;
 use shoal_proto::v1::{CertificateStatus, HttpRoute, KeyPairPem, PayloadReference, RouteTls};
 use shoal_proto::{CertificateId, PayloadId};
 
@@ -448,9 +449,10 @@ fn back_off(record: &mut Certificate, failure: &Failure) -> Option<Duration> {
     status.error = failure.printable();
     record.rejections = record.rejections.saturating_add(failure.rejections);
     let delay = if failure.rejections > 0 {
-        (MIN_REJECTION_DELAY * 4_u32.saturating_pow(record.rejections - 1)).min(MAX_REJECTION_DELAY)
+        // Each further rejection doubles the delay twice.
+        doubled(MIN_REJECTION_DELAY, (record.rejections - 1).saturating_mul(2), MAX_REJECTION_DELAY)
     } else {
-        (MIN_RETRY_DELAY * 2_u32.saturating_pow(status.failures)).min(MAX_RETRY_DELAY)
+        doubled(MIN_RETRY_DELAY, status.failures, MAX_RETRY_DELAY)
     };
     let delay = delay.max(failure.retry_after.min(MAX_RETRY_AFTER));
     status.failures = status.failures.saturating_add(1);

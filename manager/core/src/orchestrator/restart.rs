@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, std_duration, system_time, timestamp};
+use shoal_proto::backoff;
 use shoal_proto::v1::{Health, RestartCondition, RestartPolicy, TaskState};
 
 use crate::clock_random::Context;
@@ -139,8 +140,7 @@ fn delay(policy: &RestartPolicy, failures: u32) -> Duration {
 
 /// Doubles `first` the given number of times, up to [`MAX_DELAY`] or `first`, whichever is longer.
 fn doubled(first: Duration, times: u32) -> Duration {
-    let factor = 2_u32.saturating_pow(times);
-    first.saturating_mul(factor).min(first.max(MAX_DELAY))
+    backoff::doubled(first, times, first.max(MAX_DELAY))
 }
 
 /// Returns the backoff deadline for a slot that was preempted repeatedly, or `None` for no delay.

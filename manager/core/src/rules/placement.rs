@@ -7,6 +7,7 @@ pub mod image_platforms;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::system_time;
+use shoal_proto::backoff::doubled;
 use shoal_proto::v1::{FormerNode, NodeState, PlacementStrategy, Platform, PullPolicy, TaskSpec};
 
 pub use constraint::{Constraint, ConstraintError, Subject, SubjectError, contradiction};
@@ -172,8 +173,8 @@ pub(crate) fn flapping_until(node: &Node, now: SystemTime) -> Option<SystemTime>
         return None;
     }
     let returned_at = system_time(node.status.changed_at.as_ref()?);
-    let doublings = (node.status.recent_down_count - 2).min(16);
-    let until = returned_at + (INITIAL_FLAP_BACKOFF * 2u32.pow(doublings)).min(MAX_FLAP_BACKOFF);
+    let doublings = node.status.recent_down_count - 2;
+    let until = returned_at + doubled(INITIAL_FLAP_BACKOFF, doublings, MAX_FLAP_BACKOFF);
     // Ignore future timestamps from a wrong clock, which would extend the backoff.
     (returned_at <= now && until > now).then_some(until)
 }

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::mount::{FsOpenFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsopen};
 use shoal_files::{SafeDir, packs_losslessly, remove_tree};
+use shoal_proto::backoff::Backoff;
 
 use super::{Command, CommandMount, MountSource, NetworkMode};
 use crate::concurrency::cancel::CancelToken;
@@ -114,7 +115,7 @@ fn is_unreferenced(snapshot: &Snapshot, empty: &Path) -> bool {
     }
 
     let deadline = Instant::now() + UNMOUNT_TIMEOUT;
-    let mut pause = Duration::from_millis(1);
+    let mut backoff = Backoff::new(Duration::from_millis(1), UNMOUNT_TIMEOUT);
     loop {
         match probe_overlay(&snapshot.work, &probe_upper, empty) {
             Ok(()) => return true,
@@ -122,8 +123,7 @@ fn is_unreferenced(snapshot: &Snapshot, empty: &Path) -> bool {
                 if Errno::from_io_error(&error) == Some(Errno::BUSY)
                     && Instant::now() < deadline =>
             {
-                thread::sleep(pause);
-                pause *= 2;
+                thread::sleep(backoff.next_delay());
             }
             Err(error) => {
                 tracing::debug!(path = %snapshot.work.display(), %error, "cannot reuse overlay work directory");

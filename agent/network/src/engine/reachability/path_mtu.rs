@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use nix::sys::socket::{setsockopt, sockopt};
+use shoal_proto::backoff::doubled;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -135,7 +136,8 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
             let before = path_mtus.clone();
             let now = peers.borrow().clone();
             let have_all_replied = probe(&paths, &now, &mut measurements, &mut path_mtus).await;
-            pause = if have_all_replied { PROBE_INTERVAL } else { PROBE_INTERVAL.min(pause * 2) };
+            pause =
+                if have_all_replied { PROBE_INTERVAL } else { doubled(pause, 1, PROBE_INTERVAL) };
 
             for (node, size) in path_mtus.iter().filter(|(node, _)| !before.contains_key(*node)) {
                 tracing::warn!(

@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use shoal_core::image::replicas::{self, ReplicatedImage};
 use shoal_core::store::Store;
 use shoal_proto::NodeId;
+use shoal_proto::backoff::Backoff;
 use shoal_proto::v1::ReplicateImageRequest;
 use shoal_proto::v1::images_client::ImagesClient;
 use shoal_rpc::dial::node_endpoint;
@@ -56,13 +57,14 @@ impl ImageReplicator {
 impl Replica {
     /// Creates the copy, and recreates it if it is removed. Never returns.
     async fn maintain(self, registry: Registry) {
-        let mut retry = CHECK_INTERVAL;
+        let mut backoff = Backoff::new(CHECK_INTERVAL, BACKOFF_INTERVAL);
         loop {
             let Err(error) = self.ensure(&registry).await else {
-                retry = CHECK_INTERVAL;
+                backoff.reset();
                 tokio::time::sleep(BACKOFF_INTERVAL).await;
                 continue;
             };
+            let retry = backoff.next_delay();
             let is_first_failure = retry == CHECK_INTERVAL;
             if is_first_failure {
                 let node = self.worker.as_ref().map_or(registry.shared.node.id, |(id, _)| *id);
@@ -76,7 +78,6 @@ impl Replica {
                 );
             }
             tokio::time::sleep(retry).await;
-            retry = BACKOFF_INTERVAL.min(retry * 2);
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::ServiceId;
+use shoal_proto::backoff::doubled;
 
 use super::check::{self, Check, CheckKey, CheckOutcome};
 use super::{group, hold, is_due, rollout};
@@ -115,7 +116,7 @@ impl Poller {
         let mut delay =
             tag.followers.iter().map(|follower| follower.interval).min().unwrap_or_default();
         if matches!(outcome, CheckOutcome::Failed(_)) {
-            delay = delay.min(RETRY_INTERVAL * 2_u32.saturating_pow(tag.failures));
+            delay = doubled(RETRY_INTERVAL, tag.failures, delay);
             tag.failures = tag.failures.saturating_add(1);
         } else {
             tag.failures = 0;
@@ -151,7 +152,7 @@ impl Poller {
 
             let mut changes = Changes::default();
             self.wake_by(uptime + HOLD_INTERVAL);
-            if hold::automatic(store, stack, &group, now).is_ok()
+            if hold::automatic(store, stack, &group, now).is_none()
                 && rollout::start(store, stack, &group, None, context, &mut changes).is_ok()
                 && admit(store, Origin::ImageUpdate, now, &mut changes) == Turn::Proceed
             {
