@@ -15,6 +15,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use procfs_core::FromRead;
+use procfs_core::process::Io;
 use shoal_proto::TaskId;
 use shoal_runtime::security::capability;
 use shoal_runtime::spec::{self, ContainerOptions, SpecError};
@@ -122,12 +124,9 @@ impl HelperProcess {
         let id = self.container.id.clone();
         let path = format!("/proc/{}/io", self.pid);
         move || {
-            let counters = fs::read_to_string(&path).ok()?;
-            let read = |name: &str| {
-                counters.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
-            };
+            let counters = Io::from_file(&path).ok()?;
             let cpu = Duration::from_nanos(runtime.usage(&id).cpu);
-            Some(Activity { bytes: read("rchar: ")? + read("wchar: ")?, cpu })
+            Some(Activity { bytes: counters.rchar + counters.wchar, cpu })
         }
     }
 

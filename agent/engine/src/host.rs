@@ -10,6 +10,7 @@ use std::fs;
 use std::io::Read;
 
 use anyhow::Context;
+use procfs_core::{FromBufRead, Meminfo};
 pub(crate) use shoal_files::kernel_file::read_lossy;
 use shoal_image::Platform;
 use shoal_proto::v1::{GenericResource, NodeDescription, Resources};
@@ -35,7 +36,7 @@ pub(crate) fn describe(
         platform: Some(platform().into()),
         resources: Some(Resources {
             nano_cpus: cpus() * 1_000_000_000,
-            memory_bytes: memory(),
+            memory_bytes: host_memory().0 as i64,
             pids: 0,
         }),
         agent_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -132,12 +133,10 @@ pub(crate) fn cpus() -> i64 {
     std::thread::available_parallelism().map_or(1, |count| count.get() as i64)
 }
 
-/// Returns the total memory in bytes, from `MemTotal` in /proc/meminfo.
-fn memory() -> i64 {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kilobytes = total.and_then(|total| total.split_whitespace().next()?.parse::<i64>().ok());
-    kilobytes.unwrap_or(0) * 1024
+/// Returns the host's total and available memory in bytes, or zeros if they cannot be read.
+pub(crate) fn host_memory() -> (u64, u64) {
+    let memory = Meminfo::from_buf_read(read_lossy("/proc/meminfo").as_bytes());
+    memory.map_or((0, 0), |memory| (memory.mem_total, memory.mem_available.unwrap_or(0)))
 }
 
 fn operating_system() -> String {

@@ -36,6 +36,7 @@ pub mod path_walk;
 pub mod platform;
 #[cfg(target_os = "linux")]
 pub mod preexisting_symlinks;
+pub mod procfs;
 #[cfg(target_os = "linux")]
 pub mod reclaim;
 #[cfg(target_os = "linux")]

@@ -58,7 +58,7 @@ impl MemoryLimits {
     /// Returns the limits for this host, given the agent's settings in bytes.
     #[must_use]
     pub fn new(helper_memory: Option<u64>, build_memory: Option<u64>) -> Self {
-        Self::for_host(super::memory().unsigned_abs(), helper_memory, build_memory)
+        Self::for_host(super::host_memory().0, helper_memory, build_memory)
     }
 
     fn for_host(host_bytes: u64, helper_memory: Option<u64>, build_memory: Option<u64>) -> Self {

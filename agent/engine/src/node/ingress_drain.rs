@@ -4,9 +4,10 @@
 //! TCP table therefore shows when all proxies are done, without any message between the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+use shoal_files::procfs::{self, TcpState};
 use shoal_lock::Mutex;
 use shoal_network::Desired;
 use shoal_proto::api::time::std_duration;
@@ -16,8 +17,8 @@ use tokio::time::{Instant, sleep};
 
 const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// `ESTABLISHED`, `SYN_RECV` and `FIN_WAIT1`, in which a response may still be unsent.
-const BUSY_STATES: [&str; 3] = ["01", "03", "04"];
+/// The states in which a response may still be unsent.
+const BUSY_STATES: [TcpState; 3] = [TcpState::Established, TcpState::SynRecv, TcpState::FinWait1];
 
 #[derive(Default)]
 pub(crate) struct IngressDrain(Mutex<State>);
@@ -89,16 +90,9 @@ impl IngressDrain {
 
 /// Returns the local port and the remote IPv4 address of a line of proc_net_tcp(5).
 fn busy_connection(line: &str) -> Option<(u16, Ipv4Addr)> {
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let (_, port) = fields.next()?.split_once(':')?;
-    let (remote, _) = fields.next()?.split_once(':')?;
-    if !BUSY_STATES.contains(&fields.next()?) {
-        return None;
-    }
-
-    // The last word of an IPv4-mapped address is the IPv4 address.
-    let word = u128::from_str_radix(remote, 16).ok()? as u32;
-    Some((u16::from_str_radix(port, 16).ok()?, word.to_ne_bytes().into()))
+    let socket = procfs::socket(line).filter(|socket| BUSY_STATES.contains(&socket.state))?;
+    let IpAddr::V4(client) = socket.remote_address.ip().to_canonical() else { return None };
+    Some((socket.local_address.port(), client))
 }
 
 #[cfg(test)]
@@ -108,7 +102,11 @@ mod tests {
     #[test]
     fn finds_open_connections_of_ipv4_and_dual_stack_servers() {
         for prefix in ["", "0000000000000000FFFF0000"] {
-            let line = |state| format!(" 1: {prefix}0200D00A:1F40 {prefix}0100D00A:9C40 {state} 0");
+            let line = |state| {
+                format!(
+                    " 1: {prefix}0200D00A:1F40 {prefix}0100D00A:9C40 {state} 0:0 00:0 0 33 0 77"
+                )
+            };
             assert_eq!(busy_connection(&line("01")), Some((8000, Ipv4Addr::new(10, 208, 0, 1))));
             assert_eq!(busy_connection(&line("08")), None, "the proxy has closed it");
         }

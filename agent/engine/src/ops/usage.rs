@@ -21,7 +21,7 @@ use shoal_proto::v1;
 
 use self::history::{FINE, History};
 pub use self::procfs::HostSample;
-pub(super) use self::procfs::{host_memory, process_interfaces, process_traffic};
+pub(super) use self::procfs::{process_interfaces, process_traffic};
 pub use self::rates::{add_service_usage, add_usage};
 pub use self::sample::{ContainerSample, Sample};
 use self::traffic::RecentCounters;

@@ -11,12 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use shoal_files::procfs::{self, TcpState};
 use shoal_proto::v1::{HttpRoute, PortGate, RoutedPort, Task, TaskState, TaskStatus};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -45,8 +46,6 @@ const MAX_OTHER_PORTS: usize = 4;
 const MAX_TLS_CHECKS: usize = 32;
 /// The result of a TLS check that has found no problem.
 const TLS_WORKS: i32 = 0;
-/// `TCP_LISTEN`, as proc_net_tcp(5) prints it.
-const LISTEN_STATE: &str = "0A";
 
 /// Publishes the routes of the local tasks to their [`PortWatcher`]s.
 pub(super) fn assign(node: &Node, assigned: &Assigned) {
@@ -336,24 +335,14 @@ fn listeners(pid: u32) -> io::Result<Vec<Listener>> {
 
 /// Returns the socket in a line of proc_net_tcp(5), if it is listening.
 fn parse(line: &str) -> Option<Listener> {
-    let mut fields = line.split_ascii_whitespace();
-    let (address, port) = fields.nth(1)?.split_once(':')?;
-    fields.nth(1).filter(|state| *state == LISTEN_STATE)?;
-    // The receive queue of a listener is the number of connections that wait to be accepted.
-    let (_, queued) = fields.next()?.split_once(':')?;
-    let has_queue = u32::from_str_radix(queued, 16).ok()? > 0;
-    let inode = fields.nth(4)?.parse().ok()?;
-
-    // Each 32-bit word is printed in the host's byte order.
-    let words = u128::from_str_radix(address, 16).ok()?;
-    let word = |shift: u32| u128::from(u32::from_be((words >> shift) as u32)) << shift;
-    let address = match address.len() {
-        // An IPv4 address has eight hex digits.
-        8 => Ipv4Addr::from_bits(word(0) as u32).into(),
-        _ => Ipv6Addr::from_bits(word(96) | word(64) | word(32) | word(0)).to_canonical(),
-    };
-    let address = SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?);
-    Some(Listener { address, has_queue, inode })
+    let socket = procfs::socket(line).filter(|socket| socket.state == TcpState::Listen)?;
+    let local = socket.local_address;
+    Some(Listener {
+        address: SocketAddr::new(local.ip().to_canonical(), local.port()),
+        // The receive queue of a listener is the number of connections that wait to be accepted.
+        has_queue: socket.rx_queue > 0,
+        inode: socket.inode,
+    })
 }
 
 #[cfg(test)]
@@ -414,7 +403,8 @@ mod tests {
             ("00000000000000000000000001000000", "[::1]:80"),
             ("0000000000000000FFFF00000100007F", "127.0.0.1:80"),
         ] {
-            let line = |state| format!(" 0: {local}:0050 0:0 {state} 0:0000000A 00:0 0 33 0 77 1");
+            let line =
+                |state| format!(" 0: {local}:0050 00000000:0 {state} 0:0000000A 00:0 0 33 0 77 1");
             let address = expected.parse().unwrap();
             assert_eq!(parse(&line("0A")), Some(Listener { address, has_queue: true, inode: 77 }));
             assert_eq!(parse(&line("01")), None);

@@ -8,14 +8,12 @@ use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use shoal_files::procfs::{self, TcpNetEntry, TcpState};
 use shoal_lock::Mutex;
 
 use scan_budget::Budget;
 
 use crate::model::desired::Protocol;
-
-/// The TCP LISTEN state in /proc/net/tcp. Listening sockets are listed first.
-const TCP_LISTEN: &str = "0A";
 
 /// How long a socket list is cached. Reading it takes milliseconds, so ports that are checked
 /// together share one.
@@ -69,17 +67,13 @@ fn listeners(protocol: Protocol, deadline: Instant) -> Result<Listeners, TimedOu
         for line in BufReader::new(table).lines().map_while(Result::ok).skip(1) {
             check_deadline(deadline)?;
 
-            // `sl local_address rem_address st … inode`; numbers in addresses are hexadecimal.
-            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-            let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else { continue };
-            if protocol == Protocol::Tcp && state != TCP_LISTEN {
+            let Some(socket) = procfs::socket(&line) else { continue };
+            // Listening sockets are listed first.
+            if protocol == Protocol::Tcp && socket.state != TcpState::Listen {
                 break;
             }
-            let port =
-                local.rsplit_once(':').and_then(|(_, port)| u16::from_str_radix(port, 16).ok());
-            if let Some((port, address)) = port.zip(address(&line)) {
-                found.entry(port).or_default().push((inode.to_owned(), address));
-            }
+            let listener = (socket.inode.to_string(), address(&socket));
+            found.entry(socket.local_address.port()).or_default().push(listener);
         }
     }
     Ok(found)
@@ -95,17 +89,9 @@ pub(crate) fn is_loopback_only(protocol: Protocol, port: u16) -> bool {
     !found.is_empty() && found.iter().all(|(_, address)| address.is_loopback())
 }
 
-/// Parses the local address in a /proc/net line, which consists of native-endian 32-bit words in
-/// hex.
-fn address(line: &str) -> Option<IpAddr> {
-    let (text, _) = line.split_ascii_whitespace().nth(1)?.rsplit_once(':')?;
-    let word = |word: &[u8]| u32::from_str_radix(std::str::from_utf8(word).ok()?, 16).ok();
-    let words: Option<Vec<u32>> = text.as_bytes().chunks(8).map(word).collect();
-    let bytes: Vec<u8> = words?.into_iter().flat_map(u32::to_ne_bytes).collect();
-    match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(v4) => Some(v4.into()),
-        Err(_) => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical()),
-    }
+/// Returns the local address of a socket, as IPv4 if it is IPv4-mapped.
+fn address(socket: &TcpNetEntry) -> IpAddr {
+    socket.local_address.ip().to_canonical()
 }
 
 /// Describes the port's listener, as in `nginx (pid 4711, nginx.service) at 0.0.0.0:80`. Returns
@@ -219,7 +205,9 @@ mod tests {
             (vec![[0; 4]], "0.0.0.0"),
         ] {
             let words = words.into_iter().map(|word| format!("{:08X}", u32::from_ne_bytes(word)));
-            let line = format!("  0: {}:1F90 00000000:0000 0A", words.collect::<String>());
+            let local: String = words.collect();
+            let line = format!("  0: {local}:1F90 00000000:0000 0A 0:0 00:0 0 33 0 77");
+            let address = |line: &str| procfs::socket(line).as_ref().map(address);
             assert_eq!(address(&line), expected.parse().ok(), "{line}");
         }
     }

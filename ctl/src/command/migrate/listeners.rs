@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::ensure;
+use shoal_files::procfs::{self, TcpState};
 use shoal_proto::v1::{ListTasksRequest, TaskState};
 use tokio::time::{Instant, sleep};
 
@@ -16,8 +17,6 @@ use crate::ui::output;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of exits after which a service is not waited for any longer.
 const MAX_EXITS: usize = 3;
-/// `TCP_LISTEN` in /proc/net/tcp.
-const LISTEN: &str = "0A";
 
 /// Returns the published TCP ports on which a container listens.
 pub(super) fn of(container: &Container) -> BTreeSet<u32> {
@@ -32,14 +31,9 @@ fn listening(pid: u64) -> BTreeSet<u32> {
     let read =
         |file: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{file}")).unwrap_or_default();
     let table = read("tcp") + &read("tcp6");
-    let port = |line: &str| {
-        // The columns are the entry's number, the local address, the remote address and the state.
-        let mut fields = line.split_whitespace();
-        let (_, port) = fields.nth(1)?.split_once(':')?;
-        let state = fields.nth(1);
-        if state == Some(LISTEN) { u32::from_str_radix(port, 16).ok() } else { None }
-    };
-    table.lines().filter_map(port).collect()
+    let sockets = table.lines().filter_map(procfs::socket);
+    let listeners = sockets.filter(|socket| socket.state == TcpState::Listen);
+    listeners.map(|socket| socket.local_address.port().into()).collect()
 }
 
 /// Waits until a task of each service on the node listens on the `expected` ports.

@@ -1,11 +1,12 @@
 //! The temporary container that runs a database while its dump is loaded.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use oci_spec::image::Config;
+use procfs_core::FromBufRead;
+use procfs_core::process::Status;
 use prost::Message;
 use shoal_image::Image;
 use shoal_proto::TaskId;
@@ -17,7 +18,7 @@ use super::mounts::{self, Mounts};
 use crate::container::health::Check;
 use crate::container::{self, CreateParams, Sandbox, UnknownMode};
 use crate::helper::scratch::Scratch;
-use crate::host::random_bits;
+use crate::host::{random_bits, read_lossy};
 use crate::node::Node;
 use crate::task::{self, file_images, secrets_configs};
 
@@ -152,18 +153,12 @@ impl Database {
     /// Returns whether the main process may react to a signal: it catches, blocks or waits for it, or
     /// has other threads that may do so (proc_pid_status(5)).
     pub(super) fn handles(&self, signal: i32) -> bool {
-        let read =
-            |file| fs::read_to_string(format!("/proc/{}/{file}", self.pid)).unwrap_or_default();
-        let status = read("status");
-        let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-        let has_signal = |name| {
-            let mask = field(name).and_then(|text| u64::from_str_radix(text, 16).ok());
-            // Signal N is bit N - 1. An unreadable mask may contain any signal.
-            mask.is_none_or(|mask| mask.rotate_right((signal - 1).unsigned_abs()) & 1 == 1)
-        };
-        has_signal("SigCgt:")
-            || has_signal("SigBlk:")
-            || field("Threads:") != Some("1")
+        let read = |file| read_lossy(format!("/proc/{}/{file}", self.pid));
+        // A process whose status is unreadable may handle any signal.
+        let Ok(status) = Status::from_buf_read(read("status").as_bytes()) else { return true };
+        // Signal N is bit N - 1.
+        (status.sigcgt | status.sigblk).rotate_right((signal - 1).unsigned_abs()) & 1 == 1
+            || status.threads != 1
             // sigtimedwait(2) unblocks the signals that it waits for, as in an init process.
             || read("syscall").starts_with(&format!("{} ", nix::libc::SYS_rt_sigtimedwait))
     }

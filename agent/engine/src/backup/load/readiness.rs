@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use shoal_files::procfs::{self, TcpState};
 use tokio::time::{sleep, timeout};
 
 use super::database::Database;
@@ -21,8 +22,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Without a health check, the time between a server's first listening and its accepting queries.
 const STARTUP_DELAY: Duration = Duration::from_secs(2);
-/// The state of a listening socket in /proc/net/tcp.
-const TCP_LISTEN: &str = "0A";
 
 /// Waits until the database appears to be ready. If it is not, the load command reports that.
 pub(super) async fn wait(database: &Database) {
@@ -53,20 +52,8 @@ async fn is_listening(pid: u32) -> bool {
 
 /// Returns the address in a line of /proc/net/tcp or tcp6, if the socket listens (proc_net(5)).
 fn listener(line: &str) -> Option<IpAddr> {
-    let mut fields = line.split_whitespace();
-    let (hex, _port) = fields.nth(1)?.split_once(':')?;
-    let state = fields.nth(1)?;
-    if state != TCP_LISTEN {
-        return None;
-    }
-
-    // The address is printed as 32-bit words in host byte order.
-    let words = (0..hex.len())
-        .step_by(8)
-        .filter_map(|at| u32::from_str_radix(hex.get(at..at + 8)?, 16).ok());
-    let bytes: Vec<u8> = words.flat_map(u32::to_ne_bytes).collect();
-    let v4 = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
-    Some(v4.or(<[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?.to_canonical())
+    let socket = procfs::socket(line).filter(|socket| socket.state == TcpState::Listen)?;
+    Some(socket.local_address.ip().to_canonical())
 }
 
 #[cfg(test)]
@@ -76,7 +63,7 @@ mod tests {
     #[test]
     fn only_a_listener_beyond_loopback_is_the_final_server() {
         let is_final = |address: &str, state| {
-            listener(&format!("0: {address}:1538 00000000:0000 {state} 0"))
+            listener(&format!("0: {address}:1538 00000000:0000 {state} 0:0 00:0 0 33 0 77"))
                 .is_some_and(|ip| !ip.is_loopback())
         };
         assert!(is_final("00000000", "0A") && is_final(&"0".repeat(32), "0A"));

@@ -12,8 +12,9 @@ use shoal_proto::v1::{
 use shoal_runtime::Usage;
 
 use super::{ContainerOps, inspect};
+use crate::host::host_memory;
 use crate::node::Node;
-use crate::ops::usage::{host_memory, process_interfaces, process_traffic};
+use crate::ops::usage::{process_interfaces, process_traffic};
 use crate::ops::{OpError, OpStream};
 use crate::standalone::{StandaloneContainers, Target};
 

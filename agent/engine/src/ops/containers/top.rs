@@ -5,19 +5,12 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use procfs_core::process::Stat;
+use procfs_core::{FromBufReadSI, FromRead, KernelStats};
+use shoal_files::procfs::SYSTEM;
 use shoal_proto::v1::Process;
 
-use crate::host::user;
-
-/// Clock ticks per second in /proc (USER_HZ, proc(5)).
-const TICKS_PER_SECOND: u64 = 100;
-
-// Positions in /proc/PID/stat, counted from the field after the name (proc_pid_stat(5)).
-const PARENT_FIELD: usize = 1;
-const TERMINAL_FIELD: usize = 4;
-const USER_TICKS_FIELD: usize = 11;
-const SYSTEM_TICKS_FIELD: usize = 12;
-const START_TICKS_FIELD: usize = 19;
+use crate::host::{read_lossy, user};
 
 /// Maximum length of one command line in bytes. ps(1) also truncates them.
 const MAX_COMMAND_LEN: u64 = 4096;
@@ -33,16 +26,8 @@ pub(super) fn processes(pids: &[i32]) -> Vec<Process> {
 /// Reads a process's details from /proc. Returns `None` if it has exited.
 fn process(pid: i32, boot: u64, budget: &mut usize) -> Option<Process> {
     let dir = format!("/proc/{pid}");
-    let stat = fs::read(format!("{dir}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    // The name may contain any character, including a closing parenthesis.
-    let (head, rest) = stat.rsplit_once(')')?;
-    let name = head.split_once('(')?.1;
-    let fields: Vec<&str> = rest.split_whitespace().collect();
-    let number = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok());
-
-    let cpu_ticks = number(USER_TICKS_FIELD)? + number(SYSTEM_TICKS_FIELD)?;
-    let started = boot + number(START_TICKS_FIELD)? / TICKS_PER_SECOND;
+    let stat = Stat::from_file(format!("{dir}/stat")).ok()?;
+    let started = boot + stat.starttime / SYSTEM.ticks_per_second;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
 
     let mut command = Vec::new();
@@ -54,20 +39,20 @@ fn process(pid: i32, boot: u64, budget: &mut usize) -> Option<Process> {
         *budget = budget.saturating_sub(command.len());
     }
     let command = match command.is_empty() {
-        true => format!("[{name}]"),
+        true => format!("[{}]", stat.comm),
         false => String::from_utf8_lossy(&command).trim_end_matches('\0').replace('\0', " "),
     };
 
     let uid = fs::metadata(&dir).map(|found| found.uid()).unwrap_or_default();
-    let cpu_ms = cpu_ticks * 1000 / TICKS_PER_SECOND;
+    let cpu_ms = (stat.utime + stat.stime) * 1000 / SYSTEM.ticks_per_second;
     let share = cpu_ms / (now.saturating_sub(started)).max(1);
     Some(Process {
         // Use the host's user name, as `docker top` does.
         user: user::name(uid),
         pid,
-        parent: number(PARENT_FIELD)? as i32,
+        parent: stat.ppid,
         started: started.to_string(),
-        terminal: terminal(number(TERMINAL_FIELD)?),
+        terminal: terminal(stat.tty_nr.cast_unsigned().into()),
         cpu_ms,
         command,
         cpu_share: u32::try_from(share).unwrap_or(u32::MAX),
@@ -75,9 +60,8 @@ fn process(pid: i32, boot: u64, budget: &mut usize) -> Option<Process> {
 }
 
 fn boot_time() -> u64 {
-    let text = fs::read_to_string("/proc/stat").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("btime "));
-    line.and_then(|time| time.trim().parse().ok()).unwrap_or(0)
+    let stat = KernelStats::from_buf_read(read_lossy("/proc/stat").as_bytes(), &SYSTEM);
+    stat.map_or(0, |stat| stat.btime)
 }
 
 /// Formats a TTY device number, such as `pts/0`, or `?` if there is none.

@@ -4,12 +4,13 @@
 use std::path::Path;
 
 use nix::sys::statvfs::statvfs;
+use procfs_core::net::InterfaceDeviceStatus;
+use procfs_core::{DiskStat, FromBufRead, FromBufReadSI, KernelStats};
+use shoal_files::procfs::SYSTEM;
 use shoal_proto::v1::PacketCounters;
 
-use crate::host::read_lossy;
+use crate::host::{host_memory, read_lossy};
 
-/// `USER_HZ`, the unit of CPU times in `/proc`.
-const TICKS_PER_SECOND: f64 = 100.0;
 /// Unit of `/proc/diskstats`, whatever the device's own sector size.
 const SECTOR_BYTES: u64 = 512;
 
@@ -71,16 +72,6 @@ impl HostSample {
     }
 }
 
-/// Returns the host's total and available memory in bytes.
-pub(crate) fn host_memory() -> (u64, u64) {
-    let text = read_lossy("/proc/meminfo");
-    let bytes = |name: &str| {
-        let value = text.lines().find_map(|line| line.strip_prefix(name));
-        column(value.unwrap_or_default(), 0) * 1024
-    };
-    (bytes("MemTotal:"), bytes("MemAvailable:"))
-}
-
 /// Returns the non-loopback interfaces in the network namespace of process `pid`.
 pub(crate) fn process_interfaces(pid: u32) -> Vec<Interface> {
     parse_interfaces(&read_lossy(format!("/proc/{pid}/net/dev")))
@@ -117,43 +108,40 @@ fn is_physical(class: &str, name: &str) -> bool {
     Path::new(&format!("/sys/class/{class}/{name}/device")).exists()
 }
 
-fn column(line: &str, index: usize) -> u64 {
-    line.split_whitespace().nth(index).and_then(|value| value.parse().ok()).unwrap_or(0)
-}
-
 /// Returns the number of CPUs, and their user, nice, system, irq and softirq time.
 fn parse_cpu(stat: &str) -> (u32, f64) {
-    let mut lines = stat.lines().take_while(|line| line.starts_with("cpu"));
-    let total = lines.next().unwrap_or_default();
-    let ticks: u64 = [1, 2, 3, 6, 7].map(|index| column(total, index)).iter().sum();
-    (lines.count() as u32, ticks as f64 / TICKS_PER_SECOND)
+    let Ok(stat) = KernelStats::from_buf_read(stat.as_bytes(), &SYSTEM) else { return (0, 0.0) };
+    let total = &stat.total;
+    let interrupts = total.irq.unwrap_or(0) + total.softirq.unwrap_or(0);
+    let ticks = total.user + total.nice + total.system + interrupts;
+    (stat.cpu_time.len() as u32, ticks as f64 / SYSTEM.ticks_per_second as f64)
 }
 
-/// Parses `/proc/net/dev`, whose rows have eight columns for receiving and then eight for sending.
+/// Returns the interfaces in `/proc/net/dev` other than loopback, sorted by name.
 fn parse_interfaces(text: &str) -> Vec<Interface> {
-    let packets = |counts: &str, first: usize| PacketCounters {
-        transferred: column(counts, first),
-        errors: column(counts, first + 1),
-        dropped: column(counts, first + 2),
+    let Ok(table) = InterfaceDeviceStatus::from_buf_read(text.as_bytes()) else {
+        return Vec::new();
     };
-    let rows = text.lines().filter_map(|line| line.trim_start().split_once(':'));
-    rows.filter(|(name, _)| *name != "lo")
-        .map(|(name, counts)| Interface {
-            name: name.to_owned(),
-            received_bytes: column(counts, 0),
-            sent_bytes: column(counts, 8),
-            received_packets: packets(counts, 1),
-            sent_packets: packets(counts, 9),
+    let packets = |transferred, errors, dropped| PacketCounters { transferred, errors, dropped };
+    let devices = table.0.into_values().filter(|device| device.name != "lo");
+    let mut interfaces: Vec<Interface> = devices
+        .map(|device| Interface {
+            name: device.name,
+            received_bytes: device.recv_bytes,
+            sent_bytes: device.sent_bytes,
+            received_packets: packets(device.recv_packets, device.recv_errs, device.recv_drop),
+            sent_packets: packets(device.sent_packets, device.sent_errs, device.sent_drop),
         })
-        .collect()
+        .collect();
+    interfaces.sort_by(|first, second| first.name.cmp(&second.name));
+    interfaces
 }
 
 /// Returns the bytes read from and written to the devices that `is_counted` accepts.
 fn parse_disks(text: &str, is_counted: impl Fn(&str) -> bool) -> (u64, u64) {
-    // Column 2 is the device name, and columns 5 and 9 are the sectors read and written.
-    let rows = text.lines().filter(|line| line.split_whitespace().nth(2).is_some_and(&is_counted));
-    rows.fold((0, 0), |(read, written), line| {
-        (read + column(line, 5) * SECTOR_BYTES, written + column(line, 9) * SECTOR_BYTES)
+    let disks = text.lines().filter_map(|line| DiskStat::from_line(line).ok());
+    disks.filter(|disk| is_counted(&disk.name)).fold((0, 0), |(read, written), disk| {
+        (read + disk.sectors_read * SECTOR_BYTES, written + disk.sectors_written * SECTOR_BYTES)
     })
 }
 
@@ -163,11 +151,20 @@ mod tests {
 
     #[test]
     fn parses_kernel_tables() {
-        let stat = "cpu  100 20 30 9000 500 1 49 7 0 0\ncpu0 1\ncpu1 1\nintr 5\n";
+        let stat = "cpu  100 20 30 9000 500 1 49 7 0 0\ncpu0 1 0 0 0\ncpu1 1 0 0 0\n\
+                    intr 5\nctxt 6\nbtime 7\nprocesses 8\n";
         assert_eq!(parse_cpu(stat), (2, 2.0));
-        let net = "Inter-| Receive\n    lo: 9 0 0 0 0 0 0 0 9\n  eth0:12 1 0 0 0 0 0 0 34 1\n";
+        let net = "Inter-| Receive\n face |bytes\n    lo: 9 0 0 0 0 0 0 0 9 0 0 0 0 0 0 0\n  \
+                   eth0: 12 1 0 0 0 0 0 0 34 1 0 0 0 0 0 0\n";
         assert_eq!(total_traffic(&parse_interfaces(net)), (12, 34));
-        let disks = " 8 0 sda 1 0 2 0 1 0 4 0\n 8 1 sda1 1 0 2 0 1 0 4 0\n";
+        let disks = " 8 0 sda 1 0 2 0 1 0 4 0 0 0 0\n 8 1 sda1 1 0 2 0 1 0 4 0 0 0 0\n";
         assert_eq!(parse_disks(disks, |name| name == "sda"), (1024, 2048));
+    }
+
+    #[test]
+    fn reads_the_tables_of_the_running_kernel() {
+        let host = HostSample::read(Path::new("/"));
+        assert!(host.cpus > 0 && host.cpu_seconds > 0.0, "{host:?}");
+        assert!((1..=host.memory_total_bytes).contains(&host.memory_available_bytes), "{host:?}");
     }
 }

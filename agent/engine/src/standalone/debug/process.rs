@@ -1,8 +1,10 @@
 //! Finds the main process of a container and the IDs that it runs with (proc_pid_status(5)).
 
-use std::fs;
-
+use procfs_core::FromBufRead;
+use procfs_core::process::Status;
 use shoal_runtime::{IdRange, Runtime};
+
+use crate::host::read_lossy;
 
 /// The process that runs a container's command, as seen from inside the container.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,39 +24,33 @@ impl MainProcess {
     pub(super) fn find(runtime: &Runtime, id: &str, first: u32, has_init: bool) -> Option<Self> {
         let pids = runtime.processes(id).into_iter();
         // A process chooses its name, which need not be UTF-8.
-        let statuses = pids.filter_map(|pid| fs::read(format!("/proc/{pid}/status")).ok());
-        let statuses = statuses.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        let field = if has_init { "PPid" } else { "Pid" };
+        let texts = pids.map(|pid| read_lossy(format!("/proc/{pid}/status")));
         let mapping = runtime.id_mapping(id);
 
         // Init also adopts orphans, which were started after the command.
-        statuses
-            .filter(|status| numbers(status, field) == [first])
+        texts
+            .filter_map(|text| Status::from_buf_read(text.as_bytes()).ok())
+            .filter(|status| {
+                u32::try_from(if has_init { status.ppid } else { status.pid }) == Ok(first)
+            })
             .filter_map(|status| Self::parse(&status, mapping))
             .min_by_key(|process| process.pid)
     }
 
-    /// Parses the host's view of a process whose container has the ID `mapping`.
-    fn parse(status: &str, mapping: Option<IdRange>) -> Option<Self> {
+    /// Translates the host's view of a process whose container has the ID `mapping`.
+    fn parse(status: &Status, mapping: Option<IdRange>) -> Option<Self> {
         let (first_uid, first_gid) = mapping.map_or((0, 0), |range| (range.uid, range.gid));
-        let uid = numbers(status, "Uid").first()?.checked_sub(first_uid)?;
-        let gid = numbers(status, "Gid").first()?.checked_sub(first_gid)?;
-        let groups = numbers(status, "Groups").into_iter();
-        let groups = groups.filter_map(|group| group.checked_sub(first_gid));
+        let uid = status.ruid.checked_sub(first_uid)?;
+        let gid = status.rgid.checked_sub(first_gid)?;
+        let groups = status.groups.iter().filter_map(|group| group.checked_sub(first_gid));
 
         Some(Self {
-            pid: *numbers(status, "NSpid").last()?,
+            pid: u32::try_from(*status.nspid.as_ref()?.last()?).ok()?,
             user: format!("{uid}:{gid}"),
             groups: groups.map(|group| group.to_string()).collect(),
             is_remapped: mapping.is_some(),
         })
     }
-}
-
-/// Returns the numbers in the line `field` of a status file.
-fn numbers(status: &str, field: &str) -> Vec<u32> {
-    let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    value.unwrap_or_default().split_whitespace().filter_map(|word| word.parse().ok()).collect()
 }
 
 #[cfg(test)]
@@ -63,8 +59,10 @@ mod tests {
 
     #[test]
     fn translates_ids_into_user_namespace() {
-        let status =
-            "Pid:\t900\nUid:\t1070\t1070\nGid:\t2071\t2071\nGroups:\t2072 \nNSpid:\t900\t7\n";
+        // Of two lines with the same name, the later one counts.
+        let text = read_lossy("/proc/self/status")
+            + "Uid:\t1070\t1\t1\t1\nGid:\t2071\t1\t1\t1\nGroups:\t2072 \nNSpid:\t900\t7\n";
+        let status = &Status::from_buf_read(text.as_bytes()).unwrap();
         let mapping = IdRange { uid: 1000, gid: 2000, count: 100 };
         for (mapping, user, group) in [(None, "1070:2071", "2072"), (Some(mapping), "70:71", "72")]
         {
