@@ -6,6 +6,7 @@ mod provider;
 use std::time::Duration;
 
 use reqwest::{Client, Url};
+use roxmltree::Document;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use shoal_proto::v1::{BucketProtection, BucketStatus};
 use shoal_proto::volume::s3_credentials;
@@ -140,8 +141,8 @@ async fn get(
     }
 
     Err(BucketError::Refused {
-        code: element(&document, "Code").map_or_else(|| status.to_string(), str::to_owned),
-        region: region.or_else(|| element(&document, "Region").map(str::to_owned)),
+        code: element(&document, "Code").unwrap_or_else(|| status.to_string()),
+        region: region.or_else(|| element(&document, "Region")),
     })
 }
 
@@ -158,12 +159,14 @@ fn classify(
     lock: Result<String, BucketError>,
 ) -> Result<BucketStatus, BucketError> {
     // A server that lacks a subresource may list the bucket instead.
-    if !versioning.contains("<VersioningConfiguration") {
+    let is_expected = Document::parse(versioning)
+        .is_ok_and(|document| document.root_element().has_tag_name("VersioningConfiguration"));
+    if !is_expected {
         return Err(BucketError::Refused { code: "with another document".into(), region: None });
     }
 
     let (protection, detail) = match lock {
-        _ if element(versioning, "Status") != Some("Enabled") => {
+        _ if element(versioning, "Status").as_deref() != Some("Enabled") => {
             (BucketProtection::None, String::new())
         }
         Ok(lock) => match default_retention(&lock) {
@@ -189,10 +192,10 @@ fn default_retention(lock: &str) -> Option<String> {
 }
 
 /// Returns the text of the first element `name`, if it is a single word.
-fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = document.split_once(&format!("<{name}>"))?;
-    let (text, _) = rest.split_once('<')?;
-    is_word(text).then_some(text)
+fn element(document: &str, name: &str) -> Option<String> {
+    let document = Document::parse(document).ok()?;
+    let text = document.descendants().find(|node| node.has_tag_name(name))?.text()?;
+    is_word(text).then(|| text.to_owned())
 }
 
 fn is_word(text: &str) -> bool {
@@ -245,7 +248,10 @@ mod tests {
                 let error = "<Error><Code>PermanentRedirect</Code></Error>";
                 ("301 Moved Permanently\r\nx-amz-bucket-region: eu-west-1", error)
             } else if head.contains("versioning") {
-                ("200 OK", "<VersioningConfiguration><Status>Enabled</Status>")
+                (
+                    "200 OK",
+                    "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>",
+                )
             } else {
                 (
                     "404 Not Found",
@@ -319,6 +325,17 @@ mod tests {
             assert_eq!((status.protection(), status.detail.as_str()), (protection, detail));
         }
         assert!(classify("<ListBucketResult/>", refused(NO_LOCK)).is_err());
+    }
+
+    #[test]
+    fn reads_documents_with_a_declaration_and_a_namespace() {
+        let versioning = r#"<?xml version="1.0" encoding="UTF-8"?>
+            <VersioningConfiguration xmlns="http://s3.amazonaws.com/doc/2006-03-01/">
+                <!-- <Status>Suspended</Status> -->
+                <Status>Enabled</Status>
+            </VersioningConfiguration>"#;
+        let status = classify(versioning, Ok(String::new())).unwrap();
+        assert_eq!(status.protection(), BucketProtection::Versioned);
     }
 
     #[test]

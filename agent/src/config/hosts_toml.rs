@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, bail};
+use http::Uri;
 use serde::Deserialize;
 use shoal_image::{ClientCertificate, HostConfig, Mirror};
 use toml::Spanned;
@@ -176,22 +177,26 @@ impl RegistryUrl {
     /// Parses a URL. With `override_path`, it includes the API path and an optional prefix
     /// (`https://HOST/v2/NAME`).
     fn parse(address: &str, override_path: bool) -> anyhow::Result<Self> {
-        let (scheme, rest) = address.split_once("://").unwrap_or(("https", address));
-        let is_plain = match scheme {
-            "http" => true,
-            "https" => false,
+        // Unlike a `Url`, a `Uri` keeps a default port, which is part of a registry's name.
+        let default_scheme = if address.contains("://") { "" } else { "https://" };
+        let url: Uri = format!("{default_scheme}{address}")
+            .parse()
+            .with_context(|| format!("invalid URL {address:?}"))?;
+        let is_plain = match url.scheme_str() {
+            Some("http") => true,
+            Some("https") => false,
             _ => bail!("invalid URL {address:?}: expected https:// or http://"),
         };
 
-        let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let path = path.trim_end_matches('/');
+        let host = url.authority().map_or("", |authority| authority.as_str());
+        let path = url.path().trim_matches('/');
         let after_v2 =
             path.strip_prefix("v2").filter(|name| name.is_empty() || name.starts_with('/'));
         let prefix = match override_path {
             true => after_v2.map(|name| name.trim_start_matches('/')),
             false => Some(path).filter(|path| path.is_empty()),
         };
-        let Some(prefix) = prefix else {
+        let Some(prefix) = prefix.filter(|_| url.query().is_none()) else {
             bail!(
                 "invalid URL {address:?}: expected https://HOST, or https://HOST/v2/NAME with \
                  override_path"
@@ -307,6 +312,18 @@ mod tests {
     }
 
     #[test]
+    fn host_keeps_its_port_as_written() {
+        for (address, host) in [
+            ("https://a.lan:443", "a.lan:443"),
+            ("http://a.lan:80/", "a.lan:80"),
+            ("a.lan/", "a.lan"),
+            ("https://[::1]:5000", "[::1]:5000"),
+        ] {
+            assert_eq!(RegistryUrl::parse(address, false).unwrap().host, host);
+        }
+    }
+
+    #[test]
     fn rejects_unsupported_options() {
         for (text, word) in [
             ("[host.\"https://a.lan\"]\nskip_verify = true", "skip_verify"),
@@ -314,6 +331,7 @@ mod tests {
             ("[host.\"https://a.lan/hub\"]", "override_path"),
             ("[host.\"https://a.lan\"]\nheader = {x = \"y\"}", "header"),
             ("[host.\"ftp://a.lan\"]", "ftp"),
+            ("[host.\"https://a.lan?x\"]", "expected https://HOST"),
             ("server = 1", "server"),
         ] {
             let error = format!("{:#}", load("r.lan", text).unwrap_err());

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use http::Uri;
 use shoal_proto::ProtoDuration;
 use shoal_proto::v1::{MaintenancePage, SetMaintenanceRequest};
 
@@ -73,13 +74,11 @@ impl Page {
 
 /// Accepts a host, or its URL as `ctl ingress ls` prints it.
 fn host_of(text: &str) -> anyhow::Result<String> {
-    let rest = text.split_once("://").map_or(text, |(_, rest)| rest).trim_end_matches('/');
-    let host = rest.split(':').next().unwrap_or_default();
-    ensure!(
-        !host.is_empty() && !rest.contains('/'),
-        "invalid host {text:?}: expected a host without a path"
-    );
-    Ok(host.to_ascii_lowercase())
+    let url = text.trim_end_matches('/').parse::<Uri>().ok();
+    let url = url.filter(|url| matches!(url.path(), "" | "/") && url.query().is_none());
+    let host = url.as_ref().and_then(Uri::host).filter(|host| !host.is_empty());
+    host.map(str::to_ascii_lowercase)
+        .with_context(|| format!("invalid host {text:?}: expected a host without a path"))
 }
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<()> {
@@ -98,4 +97,25 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     }
     output::warnings(&response.warnings);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_hosts_and_urls_without_a_path() {
+        for (text, host) in [
+            ("Shop.lan", Some("shop.lan")),
+            ("shop.lan:8443/", Some("shop.lan")),
+            ("https://shop.lan:8443/", Some("shop.lan")),
+            ("https://*.shop.lan", Some("*.shop.lan")),
+            ("https://shop.lan/api", None),
+            ("shop.lan/api", None),
+            (":80", None),
+            ("", None),
+        ] {
+            assert_eq!(host_of(text).ok().as_deref(), host, "{text}");
+        }
+    }
 }

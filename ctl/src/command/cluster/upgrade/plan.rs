@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
+use semver::Version;
 use shoal_proto::v1::{Node, NodeRole};
 use shoal_proto::{OLDEST_NODE_PROTOCOL, PROTOCOL_VERSION};
 
@@ -41,7 +42,7 @@ pub(super) fn check_versions(
         let name = &node.spec().name;
         let protocol = node.description().protocol;
         let version = &node.description().agent_version;
-        let is_newer = protocol > PROTOCOL_VERSION || precedence(version) > precedence(target);
+        let is_newer = protocol > PROTOCOL_VERSION || is_later(version, target);
         ensure!(
             !is_newer || skipped.contains(&node.id),
             "node {name} runs {version}, and this ctl would downgrade it to {target}; use the ctl of {version} or later"
@@ -54,15 +55,10 @@ pub(super) fn check_versions(
     Ok(())
 }
 
-/// Returns a key that orders versions such as 1.0.0-rc.9, 1.0.0-rc.10 and 1.0.0 (SemVer, item 11).
-fn precedence(version: &str) -> impl Ord + use<> {
-    // `Ok` sorts before `Err`, so numeric parts sort before other parts.
-    let parts = |text: &str| -> Vec<Result<u64, String>> {
-        text.split('.').map(|part| part.parse().map_err(|_| part.to_owned())).collect()
-    };
-    let version = version.split_once('+').map_or(version, |(version, _)| version);
-    let (release, preview) = version.split_once('-').unwrap_or((version, ""));
-    (parts(release), preview.is_empty(), parts(preview))
+/// Returns whether `version` follows `target` (SemVer, item 11). Text that is no version does not.
+fn is_later(version: &str, target: &str) -> bool {
+    let both = Version::parse(version).ok().zip(Version::parse(target).ok());
+    both.is_some_and(|(version, target)| version.cmp_precedence(&target).is_gt())
 }
 
 /// Lists what the operator should know before confirming.
