@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use shoal_files::atomic::{self, FileError};
-use shoal_proto::text::hex;
 use shoal_proto::v1::ClusterState;
 
 use crate::raft::DataKey;
@@ -77,12 +76,12 @@ impl UnlockKey {
 
 /// Encrypts `text` into a single hex-encoded line.
 pub(crate) fn seal_line(key: &DataKey, aad: &[u8], text: &str) -> String {
-    format!("{SEALED}{}", hex(&key.seal(aad, text.as_bytes())))
+    format!("{SEALED}{}", hex::encode(key.seal(aad, text.as_bytes())))
 }
 
 /// Decrypts the output of [`seal_line`]. Returns `None` if decryption fails.
 pub(crate) fn open_line(key: &DataKey, aad: &[u8], line: &str) -> Option<String> {
-    let sealed = line.trim().strip_prefix(SEALED).and_then(unhex)?;
+    let sealed = hex::decode(line.trim().strip_prefix(SEALED)?).ok()?;
     String::from_utf8(key.open(aad, &sealed).ok()?).ok()
 }
 
@@ -99,7 +98,7 @@ impl PartialEq for UnlockKey {
 
 impl fmt::Display for UnlockKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}", hex(self.bytes()))
+        write!(f, "{PREFIX}{}", hex::encode(self.bytes()))
     }
 }
 
@@ -114,7 +113,7 @@ impl FromStr for UnlockKey {
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
         let digits = text.trim().strip_prefix(PREFIX).ok_or(KeyError::Format)?;
-        let bytes = unhex(digits).and_then(|bytes| bytes.try_into().ok());
+        let bytes = hex::decode(digits).ok().and_then(|bytes| bytes.try_into().ok());
         bytes.map(|bytes| Self(DataKey::from_bytes(bytes))).ok_or(KeyError::Format)
     }
 }
@@ -161,7 +160,7 @@ pub fn load_or_create(dir: &Path, unlock: Option<&UnlockKey>) -> Result<DataKey,
         (true, None) => return Err(KeyError::Locked),
         (true, Some(unlock)) => open_line(&unlock.0, DATA_KEY_AAD, &text).ok_or(KeyError::Wrong)?,
     };
-    let bytes = unhex(digits.trim()).and_then(|bytes| bytes.try_into().ok());
+    let bytes = hex::decode(digits.trim()).ok().and_then(|bytes| bytes.try_into().ok());
     bytes.map(DataKey::from_bytes).ok_or(KeyError::Damaged { path })
 }
 
@@ -171,21 +170,12 @@ pub fn load_or_create(dir: &Path, unlock: Option<&UnlockKey>) -> Result<DataKey,
 ///
 /// Returns an error if the file cannot be written.
 pub fn store(dir: &Path, key: &DataKey, unlock: Option<&UnlockKey>) -> Result<(), KeyError> {
-    let digits = hex(key.bytes());
+    let digits = hex::encode(key.bytes());
     let text = match unlock {
         None => digits,
         Some(unlock) => seal_line(&unlock.0, DATA_KEY_AAD, &digits),
     };
     Ok(atomic::write(&dir.join(FILE), text)?)
-}
-
-fn unhex(digits: &str) -> Option<Vec<u8>> {
-    let digits = digits.as_bytes();
-    if !digits.len().is_multiple_of(2) || !digits.iter().all(u8::is_ascii_hexdigit) {
-        return None;
-    }
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    digits.chunks(2).map(byte).collect()
 }
 
 #[cfg(test)]

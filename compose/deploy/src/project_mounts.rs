@@ -39,7 +39,7 @@ use shoal_proto::v1::{
 };
 use shoal_rpc::client::Client;
 
-use crate::stored_source::{hex, relative};
+use crate::stored_source::relative;
 use crate::{DeployError, DeployState, Event, EventSink, ProjectSource, TreeError};
 use changes::MountChanges;
 pub(crate) use changes::list_changes;
@@ -462,7 +462,7 @@ fn check_total_size(stack: &StackSpec) -> Result<(), DeployError> {
 /// Returns a tree's SHA-256 digest. Timestamps are excluded so that a fresh checkout has the same
 /// digest.
 pub fn tree_digest(tree: &FileTree) -> String {
-    hex(&Sha256::digest(tree.encode_without_times()))
+    hex::encode(Sha256::digest(tree.encode_without_times()))
 }
 
 /// Returns whether `service` is a job, or another service waits for it to complete.

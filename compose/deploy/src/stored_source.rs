@@ -12,7 +12,6 @@ use std::path::Path;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use shoal_compose::{ServiceBuild, SourceFile, Stack, clean_path};
-pub(crate) use shoal_proto::text::hex;
 use shoal_proto::v1::{
     BuildSpec, ComposeProject, ImageOrigin, ProjectFile, SourceBuild, StackPayload, StackSource,
 };
@@ -123,7 +122,7 @@ pub(crate) fn fingerprint(build: &ServiceBuild) -> String {
     for text in [&build.context].into_iter().chain(&build.dockerfile).chain(contexts) {
         hasher.update(text.encode_length_delimited_to_vec());
     }
-    hex(&hasher.finalize())
+    hex::encode(hasher.finalize())
 }
 
 /// Returns the key of a secret or config in [`StackSource::payload_files`].

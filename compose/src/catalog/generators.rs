@@ -4,7 +4,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ring::hmac;
 use serde_json::{Map, Value as Json};
-use shoal_proto::text::hex;
 
 use super::{Entropy, TemplateError};
 
@@ -46,7 +45,7 @@ impl Generators {
             "hash" => self.text(HEX_DIGITS, length(name, argument, 8)?),
             // These two count bytes instead of characters.
             "base64" => STANDARD.encode(self.bytes(length(name, argument, 32)?)),
-            "jwt" => hex(&self.bytes(length(name, argument, 32)?)),
+            "jwt" => hex::encode(self.bytes(length(name, argument, 32)?)),
             "uuid" => self.uuid(),
             "username" => return Ok(Some(self.text(NAME_LETTERS, 10))),
             "randomPort" => return Ok(Some(self.port().to_string())),

@@ -88,7 +88,7 @@ pub fn ca_digests(roots_pem: &str) -> Vec<String> {
 }
 
 fn hex_digest(der: &[u8]) -> String {
-    Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(der))
 }
 
 /// Compares two secrets in constant time.

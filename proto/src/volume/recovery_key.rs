@@ -11,7 +11,6 @@ use std::str::FromStr;
 
 use ring::{digest, hmac};
 
-use crate::text::hex;
 use crate::v1::{BackupSecrets, EarlierRepository};
 
 /// The repository with the cluster state and images, relative to the policy's location.
@@ -51,13 +50,13 @@ impl RecoveryKey {
     /// Creates a key from the output of a cryptographic random number generator.
     #[must_use]
     pub fn from_random(bytes: [u8; 32]) -> Self {
-        Self::with_checksum(PREFIX, &hex(&bytes))
+        Self::with_checksum(PREFIX, &hex::encode(bytes))
     }
 
     /// Works like [`Self::from_random`], for a key that replaces another.
     #[must_use]
     pub fn replacement(bytes: [u8; 32]) -> Self {
-        Self::with_checksum(REPLACEMENT_PREFIX, &hex(&bytes))
+        Self::with_checksum(REPLACEMENT_PREFIX, &hex::encode(bytes))
     }
 
     fn with_checksum(prefix: &str, digits: &str) -> Self {
@@ -65,7 +64,7 @@ impl RecoveryKey {
         // The checksums differ, so that a typing error cannot turn one form into the other.
         let checked = if prefix == PREFIX { digits } else { text.as_str() };
         let checksum = digest::digest(&digest::SHA256, checked.as_bytes());
-        Self(format!("{text}{}", hex(&checksum.as_ref()[..2])))
+        Self(format!("{text}{}", hex::encode(&checksum.as_ref()[..2])))
     }
 
     /// Returns whether the key was created to replace another.
@@ -116,7 +115,7 @@ impl RecoveryKey {
     #[must_use]
     pub fn password(&self, key_name: &str) -> String {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes());
-        hex(hmac::sign(&key, key_name.as_bytes()).as_ref())
+        hex::encode(hmac::sign(&key, key_name.as_bytes()))
     }
 }
 

@@ -4,7 +4,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ring::digest::{SHA256, digest};
-use shoal_proto::text::hex;
 use shoal_tests::{Agent, Output, serial_guard, skip, until};
 
 pub(crate) const PASSWORD: &str = "correct-horse";
@@ -117,7 +116,7 @@ fn forge_key(repository: &Path, mebibytes: u64) -> PathBuf {
     // A directory is listed in any order, so the real key must not be found first.
     fs::rename(&real, repository.join("real-key")).unwrap();
     let text = key.to_string();
-    fs::write(real.with_file_name(hex(digest(&SHA256, text.as_bytes()).as_ref())), text).unwrap();
+    fs::write(real.with_file_name(hex::encode(digest(&SHA256, text.as_bytes()))), text).unwrap();
     real
 }
 

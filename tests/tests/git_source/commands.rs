@@ -1,7 +1,6 @@
 //! The commands for Git sources, and webhooks.
 
 use ring::hmac;
-use shoal_proto::text::hex;
 use shoal_tests::{GitFixture, GitServer, serial_guard, skip, until};
 
 fn compose(version: u32) -> String {
@@ -15,7 +14,7 @@ fn compose(version: u32) -> String {
 /// Returns the headers with which GitHub, Gitea and GitLab authenticate a webhook.
 pub(crate) fn webhook_headers(secret: &str) -> [String; 3] {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-    let signature = hex(hmac::sign(&key, GitServer::WEBHOOK_PAYLOAD.as_bytes()).as_ref());
+    let signature = hex::encode(hmac::sign(&key, GitServer::WEBHOOK_PAYLOAD.as_bytes()));
     [
         format!("X-Hub-Signature-256: sha256={signature}"),
         format!("X-Gitea-Signature: {signature}"),

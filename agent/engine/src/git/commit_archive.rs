@@ -14,7 +14,6 @@ use shoal_files::free_space::has_free_space;
 use shoal_proto::api::git_source::USER_PREFIX;
 use shoal_proto::git_lfs::{LfsFile, LfsObject};
 use shoal_proto::git_url::GitScheme;
-use shoal_proto::text::hex;
 use shoal_proto::v1::GitCommit;
 
 use super::cache::CachedDir;
@@ -53,7 +52,7 @@ impl CommitArchive {
         limit: u64,
     ) -> Result<(GitCommit, Self), FetchError> {
         let credentials = [remote.basic_auth.as_deref().unwrap_or_default(), &remote.private_key];
-        let credentials = hex(&Sha256::digest(credentials.concat()));
+        let credentials = hex::encode(Sha256::digest(credentials.concat()));
         let scope = format!("{stack} {} {credentials}", remote.url);
 
         let (mut downloads, mut files) = (Budget::new(limit), Budget::new(limit));

@@ -19,7 +19,6 @@ use sha2::{Digest, Sha256};
 use shoal_files::truncate_text::excerpt;
 use shoal_image::GuardedClient;
 use shoal_proto::git_lfs::{LfsFile, LfsObject};
-use shoal_proto::text::hex;
 use tokio::io::AsyncWriteExt;
 
 use self::endpoint::{Endpoint, Link};
@@ -168,7 +167,7 @@ async fn download_file(
     }
     output.flush().await?;
 
-    if received != size || hex(&hasher.finalize()) != oid {
+    if received != size || hex::encode(hasher.finalize()) != oid {
         return Err(failed(io::Error::other("the server sent other contents than the commit has")));
     }
     Ok(fs::rename(partial, dir.join(oid))?)

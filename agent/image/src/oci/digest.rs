@@ -170,15 +170,7 @@ impl Hasher {
             Self::Sha256(hasher) => (Algorithm::Sha256, hasher.finalize().to_vec()),
             Self::Sha512(hasher) => (Algorithm::Sha512, hasher.finalize().to_vec()),
         };
-        let mut text = String::with_capacity(algorithm.name().len() + 1 + bytes.len() * 2);
-        text.push_str(algorithm.name());
-        text.push(':');
-        for byte in bytes {
-            for nibble in [byte >> 4, byte & 15] {
-                text.push(char::from_digit(u32::from(nibble), 16).unwrap_or('0'));
-            }
-        }
-        Digest(text.into())
+        Digest(format!("{}:{}", algorithm.name(), hex::encode(bytes)).into())
     }
 }
 

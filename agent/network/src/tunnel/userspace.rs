@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use hex::FromHex;
 use shoal_proto::net::WIREGUARD_PORT;
 use tokio::process::Command;
 
@@ -59,8 +60,10 @@ pub(super) fn get(device: &str) -> io::Result<State> {
     let mut peer = None;
     for line in call(device, "get=1\n\n")? {
         match (line.split_once('='), peer.map(|key| state.peers.entry(key).or_default())) {
-            (Some(("private_key", key)), _) => state.private_key = from_hex(key).map(PrivateKey),
-            (Some(("public_key", key)), _) => peer = from_hex(key),
+            (Some(("private_key", key)), _) => {
+                state.private_key = FromHex::from_hex(key).ok().map(PrivateKey)
+            }
+            (Some(("public_key", key)), _) => peer = FromHex::from_hex(key).ok(),
             (Some(("allowed_ip", net)), Some(peer)) => {
                 peer.address = net.trim_end_matches("/32").parse().ok();
             }
@@ -76,13 +79,16 @@ pub(super) fn get(device: &str) -> io::Result<State> {
 pub(super) fn set(device: &str, change: &Change) -> io::Result<()> {
     let lines = match change {
         Change::Reset(key) => {
-            format!("listen_port={WIREGUARD_PORT}\nreplace_peers=true\nprivate_key={}", hex(&key.0))
+            format!(
+                "listen_port={WIREGUARD_PORT}\nreplace_peers=true\nprivate_key={}",
+                hex::encode(key.0)
+            )
         }
-        Change::RemovePeer(key) => format!("public_key={}\nremove=true", hex(key)),
+        Change::RemovePeer(key) => format!("public_key={}\nremove=true", hex::encode(key)),
         Change::AddPeer(key, address) => format!(
             "public_key={}\nendpoint={address}:{WIREGUARD_PORT}\nallowed_ip={address}/32\n\
              persistent_keepalive_interval={KEEPALIVE_INTERVAL}",
-            hex(key)
+            hex::encode(key)
         ),
     };
     call(device, &format!("set=1\n{lines}\n\n")).map(drop)
@@ -103,13 +109,4 @@ fn call(device: &str, request: &str) -> io::Result<Vec<String>> {
         }
     }
     Err(io::ErrorKind::UnexpectedEof.into())
-}
-
-fn hex(key: &[u8; 32]) -> String {
-    key.map(|byte| format!("{byte:02x}")).concat()
-}
-
-fn from_hex(text: &str) -> Option<[u8; 32]> {
-    let byte = |index: usize| u8::from_str_radix(text.get(index * 2..index * 2 + 2)?, 16).ok();
-    (0..32).map(byte).collect::<Option<Vec<u8>>>()?.try_into().ok()
 }

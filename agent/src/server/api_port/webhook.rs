@@ -9,7 +9,6 @@ use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use ring::hmac;
-use shoal_proto::text::hex;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -101,7 +100,7 @@ async fn verify(secret: Option<String>, headers: &HeaderMap, body: Body) -> Resu
 
     let header = |name: &str| headers.get(name).map(HeaderValue::as_bytes);
     let (sent, expected) = match SIGNATURE_HEADERS.into_iter().find_map(header) {
-        Some(sent) => (sent.strip_prefix(b"sha256=").unwrap_or(sent), hex(digest.sign().as_ref())),
+        Some(sent) => (sent.strip_prefix(b"sha256=").unwrap_or(sent), hex::encode(digest.sign())),
         None => (header(SECRET_HEADER).ok_or(Rejection::Unsigned)?, secret),
     };
 

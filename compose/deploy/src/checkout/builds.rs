@@ -16,7 +16,6 @@ use shoal_compose::Stack;
 use shoal_lock::Mutex;
 use shoal_proto::StatusExt as _;
 use shoal_proto::api::git_source::BuildNode;
-use shoal_proto::text::hex;
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request;
@@ -301,7 +300,7 @@ impl ListedJob {
 
         let settings = BuildSpec { secrets: Vec::new(), stack: String::new(), ..job.spec.clone() };
         hasher.update(settings.encode_to_vec());
-        Ok(Self { job, files, inputs: hex(&hasher.finalize()) })
+        Ok(Self { job, files, inputs: hex::encode(hasher.finalize()) })
     }
 
     /// Sends the spec, and then each directory's list and the files that the builder lacks.

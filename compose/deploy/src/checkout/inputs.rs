@@ -8,7 +8,6 @@ use std::os::unix::ffi::OsStrExt;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use shoal_compose::{ServiceBuild, Stack};
-use shoal_proto::text::hex;
 
 use super::builds::ListedJob;
 use super::tree::Tree;
@@ -47,7 +46,7 @@ pub(super) fn hash(checkout: &Checkout, stack: &Stack, images: &[String]) -> Opt
 
     let is_complete = checkout.tree.visit().is_ok();
     checkout.tree.reset_limits();
-    is_complete.then(|| hex(&inputs.0.finalize()))
+    is_complete.then(|| hex::encode(inputs.0.finalize()))
 }
 
 struct Inputs(Sha256);

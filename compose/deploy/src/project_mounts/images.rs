@@ -27,7 +27,7 @@ use tonic::Status;
 
 use super::volume_files;
 use crate::build::ContextWriter;
-use crate::stored_source::{hex, relative};
+use crate::stored_source::relative;
 use crate::{DeployError, Event, EventSink, ProjectSource};
 use layer::Layer;
 
@@ -91,7 +91,7 @@ impl FileImages {
 
         let path_hash = Sha256::digest(relative(source.load_options(None).working_dir, path));
         let repository = file_image::repository(&stack.spec.name);
-        let tag = format!("{repository}:{}", hex(&path_hash[..TAG_HASH_BYTES]));
+        let tag = format!("{repository}:{}", hex::encode(&path_hash[..TAG_HASH_BYTES]));
         let unchanged = self.references.get(&name);
         let earlier = self.references.values().find(|image| image.starts_with(&tag));
 

@@ -14,7 +14,7 @@ use shoal_proto::volume::{PROJECT_VERSION_BYTES, is_project_version};
 
 use super::plan::{Delivery, Location};
 use super::{Cluster, Seed, is_global, mount_of, service_of};
-use crate::stored_source::{absolute, below, hex, relative};
+use crate::stored_source::{absolute, below, relative};
 use crate::{ProjectSource, TreeError};
 
 /// Maximum length of the part of a volume name that repeats the path.
@@ -295,7 +295,7 @@ impl<S: ProjectSource> Finder<'_, S> {
         // itself.
         match slug == path {
             true => format!("{prefix}{slug}"),
-            false => format!("{prefix}{slug}.{}", hex(&Sha256::digest(&path)[..4])),
+            false => format!("{prefix}{slug}.{}", hex::encode(&Sha256::digest(&path)[..4])),
         }
     }
 
@@ -334,7 +334,7 @@ impl<S: ProjectSource> Finder<'_, S> {
         let write_archive = self.source.archive(self.stack, path, with_times)?;
         write_archive(&mut hasher)?;
 
-        let version = hex(&hasher.0.finalize()[..PROJECT_VERSION_BYTES]);
+        let version = hex::encode(&hasher.0.finalize()[..PROJECT_VERSION_BYTES]);
         Ok(format!("{}.{version}", self.volume_name(path)))
     }
 }

@@ -11,7 +11,6 @@ use shoal_proto::v1::{VolumeFile, VolumeFiles};
 use shoal_proto::volume::file_image::{LINK_PREFIX, MAX_LIST_BYTES, list_bytes};
 
 use super::remote::HashWriter;
-use crate::stored_source::hex;
 use crate::{MAX_TREE_SIZE, ProjectEntry, ProjectSource};
 
 /// Maximum number of files in a payload.
@@ -74,13 +73,13 @@ impl Lister {
             ProjectEntry::Dir => VolumeFile { is_dir: true, ..VolumeFile::default() },
             ProjectEntry::Symlink(target) => {
                 let link = text_of(target)?;
-                let digest = format!("{LINK_PREFIX}{}", hex(&Sha256::digest(&link)));
+                let digest = format!("{LINK_PREFIX}{}", hex::encode(Sha256::digest(&link)));
                 VolumeFile { digest, link, ..VolumeFile::default() }
             }
             ProjectEntry::File { mode, size, digest: Some(digest), .. }
                 if self.would_omit_contents(size) =>
             {
-                VolumeFile { digest: hex(&digest), mode, size, ..VolumeFile::default() }
+                VolumeFile { digest: hex::encode(digest), mode, size, ..VolumeFile::default() }
             }
             ProjectEntry::File { mode, size, reader, .. } => self.read_file(mode, size, reader)?,
         };
@@ -122,7 +121,7 @@ impl Lister {
         let mut hasher = HashWriter(Sha256::new_with_prefix(&content));
         let size = content.len() as u64 + io::copy(reader, &mut hasher)?;
 
-        let digest = hex(&hasher.0.finalize());
+        let digest = hex::encode(hasher.0.finalize());
         Ok(VolumeFile { digest, mode, size, content: Some(content), ..VolumeFile::default() })
     }
 }
@@ -205,7 +204,7 @@ fn digest(prefix: &str, files: &VolumeFiles) -> String {
         };
         hasher.update(version.encode_length_delimited_to_vec());
     }
-    hex(&hasher.finalize())
+    hex::encode(hasher.finalize())
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use shoal_compose::text::decode;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{PayloadKind, ProjectFile, SourceMount, StackSource};
 
-use super::{absolute, below, hex, relative};
+use super::{absolute, below, relative};
 use crate::ProjectSource;
 
 /// Maximum size in bytes of one stored path.
@@ -57,7 +57,7 @@ fn size(files: &[ProjectFile]) -> usize {
 pub(crate) fn digest(files: &[ProjectFile]) -> String {
     let mut hasher = Sha256::new();
     files.iter().for_each(|file| hasher.update(file.encode_length_delimited_to_vec()));
-    hex(&hasher.finalize())
+    hex::encode(hasher.finalize())
 }
 
 /// Returns whether tasks use the project's version of a path. A directory that they write to on a

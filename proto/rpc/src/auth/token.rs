@@ -7,7 +7,6 @@ use std::str::FromStr;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SystemRandom, generate};
 use shoal_proto::TokenId;
-use shoal_proto::text::hex;
 
 const PREFIX: &str = "SHOALAPI-1-";
 const SESSION_PREFIX: &str = "SHOALSESSION-1-";
@@ -55,8 +54,8 @@ impl BearerToken {
     /// Returns `ctl`'s half of a key and its challenge, or `None` if the system has no randomness.
     #[must_use]
     pub fn cli_secret() -> Option<(String, String)> {
-        let secret = hex(&generate::<[u8; 16]>(&SystemRandom::new()).ok()?.expose());
-        let challenge = hex(&sha256(&secret));
+        let secret = hex::encode(generate::<[u8; 16]>(&SystemRandom::new()).ok()?.expose());
+        let challenge = hex::encode(sha256(&secret));
         Some((secret, challenge))
     }
 
@@ -97,7 +96,7 @@ impl BearerToken {
             && let Some((cluster_half, cli_half)) = self.key.split_at_checked(HEX_LEN / 2)
         {
             // At login, the cluster sees only the digest of `ctl`'s half.
-            let challenge = hex(&sha256(cli_half));
+            let challenge = hex::encode(sha256(cli_half));
             return sha256(&format!("{cluster_half}{challenge}"));
         }
         sha256(&self.key)

@@ -28,8 +28,7 @@ const PIN_PREFIX: &str = "shoal-ca/";
 /// never negotiated. Unlike a special server name, it leaves routing by SNI intact.
 #[must_use]
 pub fn pin_protocol(root: &CertificateDer<'_>) -> Vec<u8> {
-    let hex = |byte: &u8| format!("{byte:02x}").into_bytes();
-    PIN_PREFIX.bytes().chain(digest(&SHA256, root).as_ref().iter().flat_map(hex)).collect()
+    format!("{PIN_PREFIX}{}", hex::encode(digest(&SHA256, root))).into_bytes()
 }
 
 /// Trusts the CAs in `ca_file` for the host's name or, by default, only the root CA whose SHA-256

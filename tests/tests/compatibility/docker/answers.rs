@@ -44,5 +44,5 @@ impl Answers {
 
 fn checksum(commands: &str) -> String {
     let sum = digest(&SHA256, commands.trim_end().as_bytes());
-    sum.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&sum.as_ref()[..8])
 }

@@ -11,7 +11,6 @@ use shoal_files::small_tree::{self, Limit};
 use shoal_files::symlink_safe_path::open_no_symlinks;
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::system_time;
-use shoal_proto::text::hex;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{FileEntry, FileTree, ReadProjectPathRequest, ReadProjectPathResponse};
 use shoal_proto::volume::file_copy::{MAX_TREE_SIZE, TREE_ENTRY_OVERHEAD};
@@ -33,7 +32,7 @@ pub(crate) fn read(request: &ReadProjectPathRequest) -> io::Result<ReadProjectPa
     let entries = small_tree::read(&fd_path, path, limit).map_err(io::Error::other)?;
     let tree = FileTree { entries: entries.into_iter().map(file_entry).collect() };
 
-    let digest = hex(&Sha256::digest(tree.encode_without_times()));
+    let digest = hex::encode(Sha256::digest(tree.encode_without_times()));
     let mut times = tree.entries.iter().filter_map(|entry| entry.modified_at.as_ref());
     let is_changing =
         times.any(|time| system_time(time).elapsed().is_ok_and(|age| age < QUIET_PERIOD));

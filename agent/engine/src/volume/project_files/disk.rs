@@ -13,7 +13,6 @@ use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 use shoal_files::platform::fd_path;
 use shoal_files::{MAX_PATH, SafeDir, Walk, split};
-use shoal_proto::text::hex;
 use shoal_proto::volume::file_image::LINK_PREFIX;
 
 /// Maximum number of files that are flushed one by one. More are flushed with their filesystem.
@@ -55,7 +54,7 @@ fn journals(root: &SafeDir, path: &Path) -> io::Result<Vec<PathBuf>> {
 pub(super) fn examine(root: &SafeDir, path: &Path, budget: &mut u64) -> io::Result<Found> {
     let (parent, name) = split(path);
     if let Ok(target) = root.open_dir_nofollow(parent).and_then(|dir| dir.read_link(name)) {
-        let digest = hex(&Sha256::digest(target.as_os_str().as_bytes()));
+        let digest = hex::encode(Sha256::digest(target.as_os_str().as_bytes()));
         return Ok(Found::File { digest: format!("{LINK_PREFIX}{digest}"), has_journal: false });
     }
 
@@ -78,7 +77,7 @@ pub(super) fn examine(root: &SafeDir, path: &Path, budget: &mut u64) -> io::Resu
         hasher.update(&buffer[..count]);
     }
     *budget = file.limit();
-    let digest = hex(&hasher.finalize());
+    let digest = hex::encode(hasher.finalize());
     Ok(Found::File { digest, has_journal: !journals(root, path)?.is_empty() })
 }
 

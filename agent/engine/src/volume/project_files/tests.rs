@@ -12,7 +12,7 @@ struct Volume(tempfile::TempDir);
 fn request(files: &[(&str, &str)]) -> CompareVolumeFilesRequest {
     let files = files.iter().map(|&(path, text)| VolumeFile {
         path: path.into(),
-        digest: Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect(),
+        digest: hex::encode(Sha256::digest(text)),
         mode: 0o644,
         content: (text != "large").then(|| text.into()),
         ..VolumeFile::default()
@@ -249,7 +249,7 @@ fn image(dir: &Path, files: &[VolumeFile]) -> FileImage {
 }
 
 fn link(path: &str, target: &str) -> VolumeFile {
-    let digest = format!("link:{}", shoal_proto::text::hex(&Sha256::digest(target)));
+    let digest = format!("link:{}", hex::encode(Sha256::digest(target)));
     VolumeFile { path: path.into(), digest, link: target.into(), ..VolumeFile::default() }
 }
 

@@ -9,7 +9,6 @@ use sha2::{Digest, Sha256};
 use shoal_proto::v1::VolumeFile;
 use shoal_proto::volume::file_image::{CHANGES_DIR, CONTENTS_DIR, FileHistory, encode_changes};
 
-use crate::stored_source::hex;
 use crate::{FileWalker, ProjectEntry};
 
 /// The differences between a project path and its image.
@@ -73,7 +72,7 @@ impl Layer {
         let mut content = HashReader { reader: reader.take(file.size), hasher: Sha256::new() };
         let name = format!("{CONTENTS_DIR}/{}", file.digest);
         archive.append_data(&mut header(file.mode & 0o777, file.size), name, &mut content)?;
-        match hex(&content.hasher.finalize()) == file.digest {
+        match hex::encode(content.hasher.finalize()) == file.digest {
             true => Ok(()),
             false => Err(changed(&file.path)),
         }

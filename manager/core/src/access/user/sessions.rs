@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use shoal_proto::text::hex;
 use shoal_proto::v1::{EndLoginSessionsRequest, LoginSession, TokenSession};
 
 use super::{Caller, UserError, find};
@@ -13,7 +12,7 @@ use crate::store::{Store, Token};
 
 /// Returns the public ID of a session. A part of the digest reveals nothing about the key.
 fn id(session: &TokenSession) -> String {
-    hex(session.hash.get(..8).unwrap_or(&session.hash))
+    hex::encode(session.hash.get(..8).unwrap_or(&session.hash))
 }
 
 /// Finds a user by `NAME` or `user:NAME`, or a token by `token:NAME`.
