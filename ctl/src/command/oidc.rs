@@ -16,6 +16,7 @@ use super::access_flags::NewAccess;
 use super::token::GRANTS_HELP;
 use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
+use crate::host::untrusted_path::read_decoded;
 use crate::ui::{confirm, output};
 
 #[derive(Debug, Subcommand)]
@@ -122,7 +123,8 @@ impl Settings {
             provider.scopes = scopes.map(str::to_owned).collect();
         }
         if let Some(file) = self.ca_file {
-            provider.ca_pem = std::fs::read_to_string(&file)
+            provider.ca_pem = std::fs::File::open(&file)
+                .and_then(read_decoded)
                 .with_context(|| format!("cannot read {}", file.display()))?;
         }
         if let Some(lifetime) = self.session_lifetime {

@@ -97,7 +97,7 @@ impl UntrustedDirs {
     ///
     /// Fails like [`Self::open_file`], and also if the file is too large or is not text.
     pub(crate) fn read_to_string(&self, path: impl AsRef<Path>) -> io::Result<String> {
-        shoal_compose::text::decode(&read_text(self.open_file(path)?)?)
+        read_decoded(self.open_file(path)?)
     }
 
     /// Opens a directory.
@@ -123,6 +123,11 @@ pub(crate) fn read_text(file: impl Read) -> io::Result<Vec<u8>> {
     let too_large =
         || io::Error::other(format!("the file is larger than {} MiB", MAX_TEXT_BYTES >> 20));
     read_all(file, MAX_TEXT_BYTES)?.ok_or_else(too_large)
+}
+
+/// Reads and decodes a text file. The caller must name the file in an error.
+pub(crate) fn read_decoded(file: impl Read) -> io::Result<String> {
+    shoal_compose::text::decode(&read_text(file)?)
 }
 
 fn identity(dir: &Path) -> Option<FileId> {
@@ -160,6 +165,21 @@ fn is_volume(dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_unicode_and_refuses_other_encodings() {
+        let rows: [(&[u8], Result<&str, &str>); 5] = [
+            (b"\xc3\xbc\r\n", Ok("ü\r\n")),
+            (b"\xef\xbb\xbf\xc3\xbc", Ok("ü")),
+            (b"\xff\xfe\xfc\0", Ok("ü")),
+            (b"\xfe\xff\0\xfc", Ok("ü")),
+            (b"a\r\n\xfc", Err("line 2 is not valid UTF-8; save the file as UTF-8")),
+        ];
+        for (bytes, expected) in rows {
+            let text = read_decoded(bytes).map_err(|error| error.to_string());
+            assert_eq!(text.as_deref().map_err(String::as_str), expected);
+        }
+    }
 
     #[test]
     fn rejects_endless_text_file() {

@@ -129,10 +129,9 @@ impl Tree {
         })
     }
 
-    /// Reads a UTF-8 file. Returns `None` if it does not exist.
+    /// Reads a Dockerfile or an ignore file. Returns `None` if it does not exist.
     pub(super) fn read_to_string(&self, path: &Path) -> io::Result<Option<String>> {
-        let text = self.read(path)?.map(String::from_utf8).transpose();
-        text.map_err(|_| io::Error::other("file is not valid UTF-8"))
+        self.read(path)?.as_deref().map(shoal_dockerfile::decode).transpose()
     }
 
     /// Reads a small file. Returns `None` if it does not exist.

@@ -91,7 +91,7 @@ fn set_dockerfile(
     } else if let Context::Dir { ignore, .. } = main {
         let name = named.or_else(|| first_existing(tree, &build.context, &DOCKERFILES));
         let path = absolute(&build.context, name.unwrap_or(DOCKERFILES[0]));
-        spec.dockerfile = Some(String::from_utf8_lossy(&read(tree, &path, MAX_TEXT_BYTES)?).into());
+        spec.dockerfile = Some(read_text(tree, &path, MAX_TEXT_BYTES)?);
         spec.dockerfile_name = relative(ROOT, &path);
         if let Some(own) = ignore_rules(tree, &format!("{path}.dockerignore"))? {
             *ignore = own;
@@ -124,10 +124,15 @@ fn read(tree: &Tree, path: &str, limit: usize) -> io::Result<Vec<u8>> {
     tree.find(path).and_then(|(_, node)| tree.load(node, limit)).map_err(with_path(path))
 }
 
+/// Reads a Dockerfile or an ignore file.
+fn read_text(tree: &Tree, path: &str, limit: usize) -> io::Result<String> {
+    shoal_dockerfile::decode(&read(tree, path, limit)?).map_err(with_path(path))
+}
+
 fn ignore_rules(tree: &Tree, path: &str) -> io::Result<Option<String>> {
-    match read(tree, path, MAX_IGNORE_BYTES) {
+    match read_text(tree, path, MAX_IGNORE_BYTES) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        data => Ok(Some(String::from_utf8_lossy(&data?).into())),
+        text => text.map(Some),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of commits as archives in memory.
 
+mod encodings;
 mod fetches;
 mod settings;
 

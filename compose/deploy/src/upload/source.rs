@@ -290,3 +290,23 @@ impl ProjectSource for Upload {
         builds.iter().map(|_| Err(not_uploaded().into())).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_unicode_and_refuses_other_encodings() {
+        crate::encoding_tests::check(|bytes| {
+            let file = ProjectFile {
+                path: "compose.yaml".into(),
+                content: bytes.into(),
+                executable: false,
+            };
+            let project = Some(ComposeProject { files: vec![file], ..ComposeProject::default() });
+            let source =
+                StackSource { directory: "/shop".into(), project, ..StackSource::default() };
+            Upload::parse("shop", source).map(|(_, stack)| stack).map_err(|error| error.to_string())
+        });
+    }
+}

@@ -261,13 +261,7 @@ pub(super) fn read_limited(file: impl Read) -> io::Result<String> {
     let too_large =
         || io::Error::other(format!("the file is larger than {} MiB", MAX_DOCKERFILE_BYTES >> 20));
     let bytes = read_all(file, MAX_DOCKERFILE_BYTES)?.ok_or_else(too_large)?;
-    // Tolerate legacy encodings in comments, such as an author's name.
-    let is_acceptable =
-        |line: &[u8]| line.trim_ascii_start().starts_with(b"#") || str::from_utf8(line).is_ok();
-    match bytes.split(|byte| *byte == b'\n').position(|line| !is_acceptable(line)) {
-        Some(line) => Err(io::Error::other(format!("line {} is not valid UTF-8", line + 1))),
-        None => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-    }
+    shoal_dockerfile::decode(&bytes)
 }
 
 /// The standard input of `ctl build -`.

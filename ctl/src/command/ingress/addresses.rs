@@ -4,6 +4,8 @@ use anyhow::{Context, bail};
 use clap::Args;
 use shoal_proto::v1::{AddressWebhook, FloatingAddressStatus, FloatingAddressUpdate};
 
+use crate::host::untrusted_path::read_decoded;
+
 #[derive(Debug, Args)]
 pub(super) struct AddressArgs {
     /// Add a floating IPv4 or IPv6 address, which one healthy edge node holds at a time
@@ -24,10 +26,10 @@ impl AddressArgs {
     /// Returns the requested change, if there is one.
     pub(super) fn into_update(self) -> anyhow::Result<Option<FloatingAddressUpdate>> {
         let token = match self.address_webhook_token_file.as_deref() {
-            Some("-") => std::io::read_to_string(std::io::stdin()).context("cannot read stdin")?,
-            Some(path) => {
-                std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?
-            }
+            Some("-") => read_decoded(std::io::stdin()).context("cannot read stdin")?,
+            Some(path) => std::fs::File::open(path)
+                .and_then(read_decoded)
+                .with_context(|| format!("cannot read {path}"))?,
             None if self.address_webhook.as_deref().is_none_or(str::is_empty) => String::new(),
             None => bail!("--address-webhook needs a token; add --address-webhook-token-file"),
         };

@@ -14,6 +14,7 @@ use shoal_proto::v1::{
 
 use crate::client::Client;
 use crate::command::cluster::time;
+use crate::host::untrusted_path::read_decoded;
 use crate::ui::listing::{ListArgs, Row, Table};
 use crate::ui::output;
 
@@ -208,8 +209,8 @@ impl Settings {
         replace: bool,
     ) -> anyhow::Result<()> {
         let read = |path: PathBuf| match path.to_str() {
-            Some("-") => io::read_to_string(io::stdin()),
-            _ => fs::read_to_string(&path),
+            Some("-") => read_decoded(io::stdin()),
+            _ => fs::File::open(&path).and_then(read_decoded),
         };
         // The error omits the path, which may be a token that was passed by mistake.
         let credentials = self.credentials.map(read).transpose();

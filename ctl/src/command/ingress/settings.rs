@@ -7,6 +7,7 @@ use shoal_proto::v1::{AcmeSettings, GetIngressRequest, IngressSettings, UpdateIn
 use super::addresses::{AddressArgs, describe};
 use crate::cli::bool_flag::parse_bool;
 use crate::client::Client;
+use crate::host::untrusted_path::read_decoded;
 use crate::ui::output;
 
 #[derive(Debug, Args)]
@@ -74,9 +75,9 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
         ca_pem: match args.acme_ca.as_deref() {
             None => acme.ca_pem,
             Some("") => String::new(),
-            Some(path) => {
-                std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?
-            }
+            Some(path) => std::fs::File::open(path)
+                .and_then(read_decoded)
+                .with_context(|| format!("cannot read {path}"))?,
         },
     };
 

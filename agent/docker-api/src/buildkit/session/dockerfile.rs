@@ -77,7 +77,8 @@ async fn read_text(call: &mut Call<Packet>, id: u32, file: &Stat) -> Result<Stri
         }
         if packet.data.is_empty() {
             check_readable(file, text.len() as u64)?;
-            return String::from_utf8(text).map_err(|_| invalid_file(file, "is not valid UTF-8"));
+            return shoal_dockerfile::decode(&text)
+                .map_err(|_| invalid_file(file, "is not valid UTF-8"));
         }
         text.extend_from_slice(&packet.data);
     }
