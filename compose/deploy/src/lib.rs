@@ -17,6 +17,8 @@
 pub mod build;
 pub mod checkout;
 pub mod default_files;
+#[cfg(test)]
+mod encoding_tests;
 mod error;
 mod event;
 mod known_notices;
