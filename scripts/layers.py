@@ -30,11 +30,11 @@ LAYERS = {
     "manager/core/src/ingress": "backends proxy_protocol floating_address < access former_routes"
     " < forward_auth+health < maintenance certificates+dashboard+dns < check",
     "manager/core/src/backup_policy": "storage validate < keys+cluster < repository warnings < gaps < coverage",
-    "manager/core/src/conflict": "scope table < backups stacks volumes < admission",
-    "manager/core/src/backup": "retention check < history+begin+turn+schedule+record+run",
+    "manager/core/src/conflict": "scope table < backups stacks standing volumes < admission",
+    "manager/core/src/backup": "retention check turn < history+begin+schedule+record+run",
     "manager/core/src/stack": "history < rollout built_images < commit",
-    "manager/core/src/git_source": "error findings inputs obstacle build_node image_update"
-    " < validate additions job_settings commit_status < machine submit < edit+requests+preview",
+    "manager/core/src/git_source": "error findings inputs build_node image_update"
+    " < obstacle validate additions job_settings commit_status < machine submit < edit+requests+preview",
     "manager/core/src/restore": "restore_point volume_restore < stack_restore recovery",
     "manager/core/src/operation": "stack_rollout stack_clone < control",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",

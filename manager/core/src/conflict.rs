@@ -2,7 +2,8 @@
 //! it. No lock is stored, so none can outlive its operation.
 //!
 //! An [`Activity`] is an operation in its current [`Stage`]. A [`Request`] concerns only the
-//! activities whose [`Scope`] overlaps its own, and [`decision`] judges each such pair.
+//! activities whose [`Scope`] overlaps its own, and [`decision`] judges each such pair. A
+//! [`Standing`] state, such as a cutover, is no operation, and [`restriction`] says what it blocks.
 //! Reconciliation, including failover and the shutdown of a host, never asks.
 
 pub mod admission;
@@ -13,6 +14,7 @@ mod design_page_tests;
 mod pair_tests;
 mod scope;
 mod stacks;
+mod standing;
 mod table;
 mod volumes;
 
@@ -25,10 +27,12 @@ use shoal_proto::v1::{Operation, OperationKind};
 use shoal_proto::{BackupId, ServiceId, StackId, TaskId, Timestamp, VolumeId};
 
 pub use scope::Scope;
-pub(crate) use stacks::{is_migration, is_stack_stopped};
-pub use table::{Action, Decision, Stage, decision};
+pub(crate) use stacks::is_migration;
+pub use standing::{Obstacle, check_standing, hold};
+pub(crate) use standing::{is_changing_primary, is_stack_stopped};
+pub use table::{Action, Decision, Restriction, Stage, Standing, decision, restriction};
 
-use crate::store::Store;
+use crate::store::{Stack, Store};
 
 /// Interval at which a waiter asks again without a change to the store, because stages also end
 /// with time.
@@ -126,6 +130,11 @@ pub fn turn(store: &Store, requests: &[Request], now: SystemTime) -> Turn {
         None if replaced.is_empty() => Turn::Proceed,
         None => Turn::Replace(replaced),
     }
+}
+
+/// Returns whether `stack` is being removed, and that refuses `action`.
+pub(crate) fn is_refused_by_removal(action: Action, stack: &Stack) -> bool {
+    stack.removing && decision(action, Stage::Removal) == Decision::Refuse
 }
 
 /// Returns the activity that delays the next step of the running operation `own`.

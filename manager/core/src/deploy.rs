@@ -4,6 +4,7 @@
 mod clone_overrides;
 mod compose_names;
 mod conflicts;
+pub mod cutover;
 mod error;
 mod followed_images;
 mod host_warnings;
@@ -60,7 +61,7 @@ pub use service::{
 };
 pub use size::check_sizes;
 pub(crate) use stack::is_from_same_source;
-pub use stack::{DeploySummary, deploy_stack, remove_stack};
+pub use stack::{DeploySummary, check_not_removing, deploy_stack, remove_stack};
 pub use validate::SpecError;
 pub use volume::missing_volume;
 pub use writers::{

@@ -28,6 +28,7 @@ use shoal_proto::v1::{Access, GitSourceState, GitSync, UserRole};
 
 pub use edit::{DeployKey, needs_deploy_key, set};
 pub use error::SourceError;
+pub use obstacle::check_syncs_allowed;
 pub(crate) use requests::{bring_back, cancel_sync, new_webhook_secret};
 pub use requests::{
     remove, request_sync, review, suspend, suspend_after_rollback, suspend_for_revoked_tokens,

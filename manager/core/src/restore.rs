@@ -1,5 +1,5 @@
 //! Brings back what [`crate::backup`] has saved: a volume ([`volume_restore`]), a stack
-//! ([`stack_restore`]), or the whole cluster, for a drill or for good ([`recovery`]).
+//! ([`stack_restore`]), or the whole cluster, for a drill or a resume ([`recovery`]).
 //!
 //! A restore deploys on behalf of a user, so this module lies above [`crate::access`], whereas the
 //! loops that make backups lie below it.

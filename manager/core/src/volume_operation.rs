@@ -13,7 +13,7 @@ mod error;
 pub(crate) mod group;
 pub(crate) mod loader;
 mod machine;
-pub(crate) mod mirrored;
+mod mirrored;
 pub(crate) mod request;
 pub mod steps;
 mod switch;

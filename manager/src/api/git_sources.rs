@@ -204,7 +204,8 @@ impl GitSources for Api {
         if parsed.scheme != GitScheme::Ssh {
             return Err(Status::invalid_argument("only an SSH server has host keys"));
         }
-        self.store().await?.check_not_paused().map_err(|error| self.source_status(error.into()))?;
+        let store = self.store().await?;
+        git_source::check_syncs_allowed(&store).map_err(|error| self.source_status(error))?;
         let is_trusted = self.caller().access.is_none();
         let remote = GitRemote { url, is_trusted, ..GitRemote::default() };
         let _permit = HELPERS.acquire().await;
@@ -218,7 +219,7 @@ impl GitSources for Api {
     ) -> Reply<v1::PollGitSourceResponse> {
         let store = self.shared.raft.store();
         // A paused loop would never take the request.
-        store.check_not_paused().map_err(|error| self.source_status(error.into()))?;
+        git_source::check_syncs_allowed(&store).map_err(|error| self.source_status(error))?;
         let source = git_source::find(&store, &request.get_ref().stack)
             .map_err(|error| self.source_status(error))?;
         self.git()?.request_poll(source.id);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use shoal_core::deploy;
 use shoal_core::rules::version::Feature;
-use shoal_core::rules::{cutover, host_firewall, lookup};
+use shoal_core::rules::{host_firewall, lookup};
 use shoal_core::stack::history;
 use shoal_core::store::{Stack, StackRevision, Store};
 use shoal_proto::NodeId;
@@ -215,10 +215,8 @@ impl Stacks for Api {
         let name = &request.get_ref().stack;
         self.change(|store, context, changes| {
             let stack = lookup::stack(store, name).map_err(not_found)?;
-            if stack.removing {
-                return Err(deploy_status(deploy::DeployError::Removing { name: name.clone() }));
-            }
-            cutover::open(stack, context, changes);
+            deploy::check_not_removing(stack).map_err(deploy_status)?;
+            deploy::cutover::open(stack, context, changes);
             Ok(())
         })
         .await?;

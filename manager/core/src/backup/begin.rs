@@ -11,6 +11,7 @@ use shoal_proto::v1::{
 use super::history;
 use crate::backup_policy;
 use crate::clock_random::Context;
+use crate::conflict::{self, Action, Scope};
 use crate::store::{Change, Changes, Object, Store, Volume};
 use crate::volume::offline;
 use crate::volume::placement::newer_copy;
@@ -32,7 +33,9 @@ pub(crate) fn begin(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Started, OperationError> {
-    store.check_not_paused()?;
+    let scope = Scope::of_volumes(store, [&volume]);
+    conflict::check_standing(store, Action::VolumeBackup, &scope, None)?;
+
     let node = volume.node.ok_or_else(|| OperationError::NoData(volume.name.clone()))?;
     // No database runs on a mirror without DRBD, so its files take the place of the dump.
     let policy = match policy.dump.is_some() && offline::primary_copy(store, &volume).is_some() {

@@ -22,9 +22,10 @@ pub(crate) use volumes::{covered, had_data, is_in_scope, uncovered};
 
 use crate::backup_policy;
 use crate::clock_random::{Context, earliest};
+use crate::conflict::{self, Action, Obstacle, Scope};
 use crate::rules::lookup::{self, LookupError};
 use crate::store::text::{MAX_TEXT_LEN, truncate};
-use crate::store::{BackupRun, Changes, Meta, Object, PausedError, Store};
+use crate::store::{BackupRun, Changes, Meta, Object, Store};
 use crate::volume_operation::cancel;
 
 /// Number of earlier runs to keep per stack, so that their clients can read the results.
@@ -46,7 +47,7 @@ pub enum RunError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
     #[error(transparent)]
-    Paused(#[from] PausedError),
+    Refused(#[from] Obstacle),
     #[error("the cluster has no backup policy; set one with \"ctl backup policy set\"")]
     NoPolicy,
     #[error("stack {0} was removed")]
@@ -67,7 +68,7 @@ pub fn start(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<String, RunError> {
-    store.check_not_paused()?;
+    conflict::check_standing(store, Action::Backup, &Scope::default(), None)?;
 
     let stack = if stack.is_empty() {
         WHOLE_CLUSTER

@@ -7,27 +7,21 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{BackupPolicy, VolumeOperationKind};
+use shoal_proto::api::time::system_time;
 use shoal_proto::{Timestamp, VolumeId};
 
 use super::begin;
-use crate::backup::turn::PendingBackup;
+use super::turn::{PendingBackup, awaits_start};
 use crate::backup_policy::{self, PolicyError};
 use crate::clock_random::{Context, earliest};
-use crate::conflict::RECHECK_INTERVAL;
-use crate::orchestrator::manual_stop;
-use crate::rules::revision::replicas;
-use crate::store::{Changes, Event, Object, Service, Store, Volume};
-use crate::volume::copy_id;
+use crate::conflict::{self, Action, RECHECK_INTERVAL, Scope};
+use crate::store::{Changes, Event, Object, Store, Volume};
+use crate::volume_operation::OperationError;
 use crate::volume_operation::backup_status::record_attempt;
 use crate::volume_operation::turn::Readiness;
-use crate::volume_operation::{OperationError, mirrored};
 
 /// Interval between checks of whether a postponed dump can run.
 const START_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a dump is postponed after its service was started, so that the database is ready.
-const START_PERIOD: Duration = Duration::from_secs(120);
 
 /// Remembers when the next backup is due, so that most passes do no work.
 #[derive(Debug, Default)]
@@ -58,61 +52,6 @@ impl BackupScheduler {
         }
         self.next_at
     }
-}
-
-/// Returns whether the volume's host has shut down, its standby is taking over, or the policy's
-/// dump command needs a service that is stopped or has just started.
-pub(super) fn awaits_start(
-    store: &Store,
-    volume: &Volume,
-    policy: &BackupPolicy,
-    now: SystemTime,
-) -> bool {
-    let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
-    let copy_at =
-        SystemTime::UNIX_EPOCH + Duration::from_millis(copy_id::generation(&volume.copy_id));
-    let has_new_primary = volume.mirror.is_some()
-        && volume.history() != volume.copy_id
-        && abs_diff(now, copy_at) < START_PERIOD;
-
-    store.is_shutting_down(volume.node)
-        || mirrored::is_changing_primary(store, volume)
-        || service.is_some_and(|service| {
-            let stopped =
-                store.service_tasks(service.id).filter(|task| task.status.is_stopped_by_host());
-            let boots = stopped.filter_map(|task| store.node(task.node?)?.status.changed_at);
-            let mut starts = boots.chain(service.run.changed_at);
-            is_meant_to_be_down(store, service)
-                || has_new_primary
-                || starts.any(|at| abs_diff(now, system_time(&at)) < START_PERIOD)
-        })
-}
-
-/// Returns whether the volume's dump needs a service that has yet to return from the volume's last
-/// operation, such as a move.
-pub(super) fn awaits_return(store: &Store, volume: &Volume, now: SystemTime) -> bool {
-    let last_kind = volume.operation.as_ref().map(|operation| operation.kind());
-    let may_have_stopped_users = last_kind.is_some_and(|kind| kind != VolumeOperationKind::Backup);
-    let is_recent = abs_diff(now, system_time(&volume.meta.updated_at)) < START_PERIOD;
-    if !may_have_stopped_users || !is_recent {
-        return false;
-    }
-
-    let dump = backup_policy::effective(store, volume, None).ok().and_then(|policy| policy.dump);
-    let Some(service) = dump.and_then(|dump| store.service_by_name(&dump.service)) else {
-        return false;
-    };
-    let mut tasks = store.service_tasks(service.id);
-    !is_meant_to_be_down(store, service) && !tasks.any(|task| task.is_live() && task.is_healthy())
-}
-
-/// Returns whether an operator has stopped, emptied or removed a service, so that no dump can run.
-pub(super) fn is_meant_to_be_down(store: &Store, service: &Service) -> bool {
-    let stack = service.stack.and_then(|id| store.stack(id));
-    service.removing
-        || stack.is_some_and(|stack| stack.removing)
-        || replicas(&service.spec) == Some(0)
-        || manual_stop::is_stopped_by_operator(store, service)
 }
 
 pub(super) fn has_own_schedule(store: &Store, volume: &Volume) -> bool {
@@ -190,7 +129,7 @@ fn reconcile(
     changes: &mut Changes,
 ) -> Option<SystemTime> {
     let now = context.now;
-    let has_schedules = !store.is_paused()
+    let has_schedules = conflict::hold(store, Action::Backup, &Scope::default()).is_none()
         && backup_policy::all(store).any(|(.., declared)| !declared.schedule.is_empty());
 
     let mut started = BTreeSet::new();

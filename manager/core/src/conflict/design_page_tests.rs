@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::ConsequenceKind;
 
-use crate::conflict::{self, Action, Stage};
+use crate::conflict::{self, Action, Stage, Standing};
 use crate::consequence;
 use crate::rules::origin::Origin;
 
@@ -50,6 +50,24 @@ fn page_has_every_conflict() {
         rows.push(row(&format!("`{action:?}`"), &cells));
     }
     assert_table(&heading, &rows);
+}
+
+#[test]
+fn page_has_every_standing_state() {
+    let is_restricted = |action: &Action| {
+        Standing::ALL.iter().any(|state| conflict::restriction(*action, *state).is_some())
+    };
+    let actions: Vec<Action> = Action::ALL.into_iter().filter(is_restricted).collect();
+    let titles: Vec<String> = actions.iter().map(|action| format!("`{action:?}`")).collect();
+
+    let rows = Standing::ALL.map(|state| {
+        let cells = actions.iter().map(|action| match conflict::restriction(*action, state) {
+            Some(restriction) => format!("{restriction:?}"),
+            None => "-".to_owned(),
+        });
+        row(&format!("`{state:?}`"), &Vec::from_iter(cells))
+    });
+    assert_table(&row("State", &titles), &rows);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use shoal_proto::v1::{
 };
 
 use super::{Activity, Record, Scope, Stage, describe, is_within};
-use crate::orchestrator::{counts, dependency, manual_stop, one_shots, run_state};
+use crate::orchestrator::{dependency, one_shots, run_state};
 use crate::store::{Service, Stack, Store, Task};
 use crate::volume::mounts;
 
@@ -24,15 +24,6 @@ const PLACEMENT_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE_PERIOD: Duration = Duration::from_secs(5);
 /// Longest time for which a start delays a sync, which may bring the fix for a failing start.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Returns whether an operator has stopped the stack: at least one service is stopped, and no other
-/// service should have a running task.
-pub(crate) fn is_stack_stopped(store: &Store, stack: &Stack) -> bool {
-    let services = || store.stack_services(stack.id).filter(|service| !service.removing);
-    let is_stopped = |service: &Service| manual_stop::is_stopped_by_operator(store, service);
-    services().any(|service| is_stopped(service))
-        && services().all(|service| is_stopped(service) || counts(store, service).desired == 0)
-}
 
 /// Returns whether a run of the service may change the stack's data: other services await its
 /// completion, or a rollout awaits it as a job that has a dependency or a volume.

@@ -1,9 +1,13 @@
 //! The table of conflicts: what a requested operation does about one that is running.
 //!
 //! Each column matches every [`Action`], so a new action or stage does not compile until all of its
-//! pairs are decided.
+//! pairs are decided. The columns for [standing states](Standing) list only what they restrict.
+
+mod standing;
 
 use shoal_proto::v1::OperationKind;
+
+pub use standing::{Restriction, Standing, restriction};
 
 /// An operation that is requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

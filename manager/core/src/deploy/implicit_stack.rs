@@ -53,9 +53,7 @@ pub fn join_labeled_stack(
         let spec = StackSpec { name: name.clone(), ..StackSpec::default() };
         new_stack(StackId::from_random(context.bits()), Arc::new(spec))
     });
-    if stack.removing {
-        return Err(DeployError::Removing { name });
-    }
+    super::check_not_removing(&stack)?;
 
     match object {
         Object::Service(service) => {

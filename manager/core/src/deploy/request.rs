@@ -4,6 +4,7 @@ use shoal_proto::api::consequence::Consent;
 use shoal_proto::stable_hash;
 use shoal_proto::v1::{ConsequenceKind, DeployStackRequest, GitSourceSpec, StackSpec};
 
+use super::cutover::{self, CutoverError};
 use super::{
     DeployError, DeploySummary, WriterOptions, apply_mirrors, check_writers, deploy_stack,
     isolate_clone, keep_followed_images, keep_rotated_secrets, keep_stopped, known_warnings,
@@ -11,7 +12,6 @@ use super::{
 use crate::clock_random::Context;
 use crate::image::registry_auth;
 use crate::ingress::access::bypass;
-use crate::rules::cutover::{self, CutoverError};
 use crate::store::{Changes, Store};
 
 /// Prefix of [`StackSpec::source`] in the deploys of a Git source.

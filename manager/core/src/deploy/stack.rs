@@ -16,6 +16,7 @@ use self::payloads::Payloads;
 use super::{DeployError, label, mirror, routes, semantics, sharing, traefik, validate, volume};
 use crate::backup_policy;
 use crate::clock_random::Context;
+use crate::conflict::{self, Action};
 use crate::ingress::forward_auth;
 use crate::store::{Changes, Meta, Service, Stack, Store};
 
@@ -64,7 +65,7 @@ pub fn deploy_stack(
     let spec = label::with_stack(spec);
 
     let current = store.stack_by_name(&spec.name).map(Arc::as_ref);
-    check_not_removing(current)?;
+    current.map(check_not_removing).transpose()?;
     let mut warnings = check_storage(store, current, &spec)?;
     warnings.extend(spec_warnings(store, &spec));
 
@@ -109,13 +110,17 @@ fn validate_and_round_sizes(
     mirror::check_declarations(store, spec)
 }
 
-fn check_not_removing(current: Option<&Stack>) -> Result<(), DeployError> {
-    match current {
-        Some(stack) if stack.removing => {
-            Err(DeployError::Removing { name: stack.spec.name.clone() })
-        }
-        _ => Ok(()),
+/// Checks that a removal does not refuse a write to `stack`. The table of conflicts is asked before
+/// the changes are built, because they could not be built on what is left of the stack.
+///
+/// # Errors
+///
+/// Fails if the stack is being removed.
+pub fn check_not_removing(stack: &Stack) -> Result<(), DeployError> {
+    if conflict::is_refused_by_removal(Action::Deploy, stack) {
+        return Err(DeployError::Removing { name: stack.spec.name.clone() });
     }
+    Ok(())
 }
 
 /// Checks the spec's volumes and mounts against the cluster's data. Returns warnings about data

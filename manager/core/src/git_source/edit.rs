@@ -11,7 +11,9 @@ use super::requests::{
     MAX_EDITORS, add_editor, new_webhook_secret, next_generation, require_grants, resume,
     set_owner_name, untrusted_editors,
 };
-use super::{Caller, SourceError, additions, commit_status, job_settings, validate};
+use super::{
+    Caller, SourceError, additions, check_syncs_allowed, commit_status, job_settings, validate,
+};
 use crate::access::{Denied, token};
 use crate::clock_random::Context;
 use crate::store::{Changes, GitSource, Meta, Store};
@@ -53,7 +55,7 @@ pub fn set(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), SourceError> {
-    store.check_not_paused()?;
+    check_syncs_allowed(store)?;
     validate::stack(&request.stack)?;
 
     let old = match store.git_source(&request.stack) {

@@ -4,7 +4,8 @@ use shoal_proto::git_url::GitUrlError;
 
 use crate::access::Denied;
 use crate::access::token::TokenError;
-use crate::store::{Conflict, PausedError};
+use crate::conflict::Obstacle;
+use crate::store::Conflict;
 
 /// The reason why a request for a Git source, or a deploy of its stack, is refused.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +56,7 @@ pub enum SourceError {
     #[error(transparent)]
     Denied(Box<Denied>),
     #[error(transparent)]
-    Paused(#[from] PausedError),
+    Refused(#[from] Obstacle),
     #[error(transparent)]
     Conflict(#[from] Conflict),
 }

@@ -17,7 +17,6 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ImageRejection, ImageUpdate, ImageUpdateMode, ImageUpdateState};
 
 pub use check::{Check, CheckOutcome, checks, record};
-pub use hold::Hold;
 pub use poller::{MAX_CONCURRENT_CHECKS, Poller};
 pub(crate) use rollout::undo;
 pub use rollout::{ApplyError, apply};
@@ -64,7 +63,6 @@ fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUp
         Available if is_due(store, service, now) => {
             let group = group(store, stack, service, |other| is_due(store, other, now));
             hold::automatic(store, stack, &group, now)
-                .err()
                 .map(|hold| format!("waiting, because {hold}"))
                 .unwrap_or_default()
         }

@@ -205,9 +205,8 @@ fn start_pending(
     }
 
     source.status.sync.get_or_insert_default().waiting_since = None;
-    let hold = hold(store, &source.status.stack);
-    hold.unwrap_or_default().clone_into(&mut source.status.hold);
-    if hold.is_none() && matches!(job, Job::Available) {
+    source.status.hold = hold(store, &source.status.stack).unwrap_or_default();
+    if source.status.hold.is_empty() && matches!(job, Job::Available) {
         source.log.clear();
         let sync = enter(source, Building, context);
         sync.attempts += 1;

@@ -1,12 +1,10 @@
-//! The reasons why a sync cannot deploy: a state of its stack, or another operation.
+//! Asks the table of conflicts whether a sync may deploy.
 
 use std::time::SystemTime;
 
-use shoal_proto::v1::DependencyCondition;
-
-use crate::conflict::{self, Action, Request, Scope, Turn};
-use crate::orchestrator::manual_stop;
-use crate::store::{Service, Store};
+use super::SourceError;
+use crate::conflict::{self, Action, Request, Scope, Standing, Turn};
+use crate::store::Store;
 
 /// Asks whether a sync may start. Before its build, it is unknown which services it changes.
 pub(super) fn turn(store: &Store, name: &str, now: SystemTime) -> Turn {
@@ -14,26 +12,31 @@ pub(super) fn turn(store: &Store, name: &str, now: SystemTime) -> Turn {
 }
 
 /// Describes the state of the named stack in which no sync deploys, however long it lasts.
-pub(super) fn hold(store: &Store, name: &str) -> Option<&'static str> {
-    let stack = store.stack_by_name(name)?;
-    if stack.cutover.is_some() {
-        return Some("the stack is being migrated");
-    }
-    if conflict::is_stack_stopped(store, stack) {
-        return Some("the stack is stopped");
-    }
+pub(super) fn hold(store: &Store, name: &str) -> Option<String> {
+    conflict::hold(store, Action::Sync, &Scope::of_stack(name)).map(|obstacle| obstacle.reason)
+}
 
-    // New tasks would wait for the dependency until the rollout times out.
-    let is_stopped = |service: &Service| manual_stop::is_stopped_by_operator(store, service);
-    let needed = store
-        .stack_services(stack.id)
-        .filter(|service| !service.removing && !is_stopped(service))
-        .flat_map(|service| &service.spec.depends_on);
-    let needed = needed.filter(|dependency| {
-        dependency.required && dependency.condition() != DependencyCondition::Completed
-    });
-    let is_blocked = needed
-        .filter_map(|dependency| store.service_by_name(&dependency.service))
-        .any(|service| is_stopped(service));
-    is_blocked.then_some("a service that others depend on is stopped")
+/// Checks that the state of the cluster allows any sync.
+///
+/// # Errors
+/// Fails if the cluster is paused.
+pub fn check_syncs_allowed(store: &Store) -> Result<(), SourceError> {
+    Ok(conflict::check_standing(store, Action::Sync, &Scope::default(), None)?)
+}
+
+/// Checks that a user may request `action` for the named stack, apart from the state `exempt`.
+pub(super) fn check_request(
+    store: &Store,
+    action: Action,
+    name: &str,
+    exempt: Option<Standing>,
+) -> Result<(), SourceError> {
+    let checked = conflict::check_standing(store, action, &Scope::of_stack(name), exempt);
+    checked.map_err(|obstacle| match obstacle.state {
+        Standing::GitSource => SourceError::Managed(name.to_owned()),
+        Standing::SuspendedSource => {
+            SourceError::Suspended { stack: name.to_owned(), reason: obstacle.reason }
+        }
+        _ => obstacle.into(),
+    })
 }

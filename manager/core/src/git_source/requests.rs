@@ -9,10 +9,13 @@ use shoal_proto::v1::{
 };
 
 use super::machine::queue_head;
-use super::{Caller, SourceError, cancel, commit_status, enter, find, inputs, queue, validate};
+use super::{
+    Caller, SourceError, cancel, commit_status, enter, find, inputs, obstacle, queue, validate,
+};
 use crate::access::source_access::{changed_access, weaker_deployers};
 use crate::access::{Denied, Policy};
 use crate::clock_random::Context;
+use crate::conflict::{Action, Standing};
 use crate::store::{Change, Changes, GitSource, Meta, Object, Store};
 
 /// Maximum number of editors that a source names.
@@ -101,11 +104,8 @@ pub fn request_sync(
     changes: &mut Changes,
 ) -> Result<(), SourceError> {
     let mut source = GitSource::clone(find(store, &request.stack)?);
-    store.check_not_paused()?;
-    let reason = source.status.suspension.clone();
-    if !reason.is_empty() && !request.resume {
-        return Err(SourceError::Suspended { stack: request.stack.clone(), reason });
-    }
+    let ended = request.resume.then_some(Standing::SuspendedSource);
+    obstacle::check_request(store, Action::Sync, &request.stack, ended)?;
 
     resume(store, &mut source, caller)?;
     next_generation(&mut source, request.choices.as_ref(), context)?;
@@ -135,7 +135,7 @@ pub fn review(
 
     let reviewed_by = caller.name.to_owned();
     if request.approve {
-        store.check_not_paused()?;
+        obstacle::check_syncs_allowed(store)?;
         require_grants(store, &source, caller, "approving a commit of")?;
         let reviewed = source.status.sync.clone().unwrap_or_default();
         let keeps_plan = super::preview::answer(store, &mut source, request, caller)?;

@@ -11,9 +11,10 @@ use shoal_proto::v1::{
 };
 
 use super::machine::describe_commit;
-use super::obstacle::hold;
+use super::obstacle::{check_request, hold};
 use super::{SourceError, enter, findings};
 use crate::clock_random::Context;
+use crate::conflict::{Action, Standing};
 use crate::consequence::{self, ImageVolumes, Request};
 use crate::deploy::{DeployError, DeploySummary, git_source_id, keep_rotated_secrets};
 use crate::rules::origin::Origin;
@@ -187,10 +188,8 @@ pub(super) fn bounded(mut plan: StackPlan) -> StackPlan {
 /// # Errors
 /// Fails if the stack has a source that is not suspended.
 pub fn check_unmanaged(store: &Store, name: &str) -> Result<(), SourceError> {
-    match store.git_source(name).is_none_or(|source| source.is_suspended()) {
-        true => Ok(()),
-        false => Err(SourceError::Managed(name.to_owned())),
-    }
+    // `cutover::apply` knows whether the deploy belongs to the cutover.
+    check_request(store, Action::Deploy, name, Some(Standing::Cutover))
 }
 
 /// Records the deploy in `changes`, whose rollout has begun, on the stack's source.

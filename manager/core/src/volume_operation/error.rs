@@ -14,7 +14,7 @@ pub enum OperationError {
     #[error(transparent)]
     Backup(#[from] crate::backup_policy::PolicyError),
     #[error(transparent)]
-    Paused(#[from] crate::store::PausedError),
+    Refused(#[from] crate::conflict::Obstacle),
     #[error("no such volume operation; newer operations may have replaced it")]
     Unknown,
     #[error(

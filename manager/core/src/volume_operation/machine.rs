@@ -14,11 +14,11 @@ use super::{
     ready_node, switch,
 };
 use crate::clock_random::Context;
-use crate::mirror;
 use crate::orchestrator::{run_state, stop};
 use crate::store::{Changes, Node, Store, Volume};
 use crate::volume::data_time;
 use crate::volume::placement::newer_copy;
+use crate::{conflict, mirror};
 
 /// Returns the phase that follows `phase` in an operation of this kind.
 pub(super) fn next_phase(kind: Kind, phase: VolumePhase) -> VolumePhase {
@@ -161,7 +161,7 @@ fn check_not_interrupted(
     let is_backup = operation.is_backup();
     if is_backup
         && let Some(volume) =
-            volumes.iter().find(|volume| mirrored::is_changing_primary(store, volume))
+            volumes.iter().find(|volume| conflict::is_changing_primary(store, volume))
     {
         return Err(OperationError::Takeover(volume.name.clone()));
     }

@@ -121,18 +121,6 @@ pub(super) fn not_ready(store: &Store, volume: &Volume) -> OperationError {
     OperationError::MirrorNotReady { name: volume.name.clone(), reason }
 }
 
-/// Returns whether the volume's standby is about to become its primary.
-pub(crate) fn is_changing_primary(store: &Store, volume: &Volume) -> bool {
-    let standby = volume.standby().and_then(|id| store.node(id));
-    standby.is_some_and(|node| node.is_connected())
-        && match state(volume) {
-            MirrorState::Switching => true,
-            MirrorState::FailingOver => crate::volume::device::is_failing_over(store, volume),
-            MirrorState::Protected => reachable_node(store, volume).is_none(),
-            MirrorState::Unspecified | MirrorState::Standalone | MirrorState::Syncing => false,
-        }
-}
-
 /// Returns whether the volume has a standby that is up to date or can be expected to catch up.
 pub(super) fn has_working_standby(store: &Store, volume: &Volume) -> bool {
     let node = volume.standby().and_then(|id| store.node(id));

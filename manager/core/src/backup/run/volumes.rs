@@ -12,14 +12,14 @@ use shoal_proto::v1::{
 
 use super::deploys;
 use super::slots::Slots;
-use crate::backup::turn::PendingBackup;
+use crate::backup::turn::{self, PendingBackup};
 use crate::backup::{begin, schedule};
 use crate::backup_policy;
 use crate::clock_random::Context;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Stack, Store, Volume};
+use crate::volume_operation::reachable_node;
 use crate::volume_operation::turn::Readiness;
-use crate::volume_operation::{mirrored, reachable_node};
 
 /// How long a scheduled run waits for a node or database to start before it tries the volume anyway.
 const POSTPONE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -151,8 +151,7 @@ pub(super) fn collect(store: &Store, run: &mut BackupRun) {
             continue;
         }
 
-        let is_interrupted =
-            store.is_shutting_down(volume.node) || mirrored::is_changing_primary(store, volume);
+        let is_interrupted = turn::is_held(store, volume);
         match operation.result(&entry.name) {
             None if !operation.cancellation.is_empty() => {
                 entry.error.clone_from(&operation.cancellation);
@@ -288,7 +287,7 @@ fn is_known_to_be_unwritten(store: &Store, volume: &Volume) -> bool {
 /// Replaces the dump of a database that is not meant to run with a backup of its files.
 fn with_feasible_method(store: &Store, policy: BackupPolicy) -> BackupPolicy {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
-    match service.filter(|service| schedule::is_meant_to_be_down(store, service)) {
+    match service.filter(|service| turn::is_meant_to_be_down(store, service)) {
         Some(_) => BackupPolicy { dump: None, pause: true, ..policy },
         None => policy,
     }
@@ -297,5 +296,5 @@ fn with_feasible_method(store: &Store, policy: BackupPolicy) -> BackupPolicy {
 /// Returns whether the volume's node or database is about to become ready.
 fn is_starting(store: &Store, volume: &Volume, policy: &BackupPolicy, now: SystemTime) -> bool {
     volume.node.and_then(|id| store.node(id)).is_some_and(|node| node.is_restarting())
-        || schedule::awaits_start(store, volume, policy, now)
+        || turn::awaits_start(store, volume, policy, now)
 }

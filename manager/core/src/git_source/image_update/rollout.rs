@@ -11,8 +11,9 @@ use shoal_proto::v1::{
     ImageUpdateState, RolloutOptions, StackRollout, StackSource, UpdateState,
 };
 
-use super::{Hold, group, hold};
+use super::{group, hold};
 use crate::clock_random::Context;
+use crate::conflict::Obstacle;
 use crate::deploy::{DeploySummary, restart_in_stack, set_image};
 use crate::orchestrator::{counts, finished_work, one_shots};
 use crate::rules::image_policy::{self, tag};
@@ -43,8 +44,8 @@ pub enum ApplyError {
     Moved,
     #[error("{0}; add --retry to use the image anyway")]
     Rejected(String),
-    #[error("{0}; try again when that has changed")]
-    Held(#[from] Hold),
+    #[error(transparent)]
+    Held(#[from] Obstacle),
     #[error(transparent)]
     Conflict(#[from] Conflict),
 }

@@ -7,7 +7,7 @@ use shoal_proto::v1::{Author, CloneOrigin, VolumeState};
 use super::CloneError;
 use crate::backup_policy;
 use crate::clock_random::Context;
-use crate::deploy::{DeployError, DeploySummary};
+use crate::deploy::{self, DeploySummary};
 use crate::rules::lookup;
 use crate::stack::{self, Action, Commit};
 use crate::store::{Changes, Store};
@@ -26,9 +26,7 @@ pub fn promote(
 ) -> Result<Vec<String>, CloneError> {
     let old = lookup::stack(store, name)?;
     let name = &old.spec.name;
-    if old.removing {
-        return Err(DeployError::Removing { name: name.clone() }.into());
-    }
+    deploy::check_not_removing(old)?;
     let origin = old.spec.clone_origin.as_ref();
     let origin = origin.ok_or_else(|| CloneError::NotClone(name.clone()))?;
     check_filled(store, origin)?;
