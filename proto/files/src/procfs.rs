@@ -1,4 +1,4 @@
-//! What `procfs-core` needs to parse the tables of /proc on the supported platforms.
+//! Adapters for `procfs-core`, which parses the tables of /proc.
 
 use std::io::Read;
 
