@@ -4,8 +4,8 @@
 //! random bits are passed in, and changes are returned. The loops never call each other; they
 //! communicate through the store ([`control_loops`] runs them in sequence over a shared view).
 //!
-//! The modules form six layers, store < rules < loops < requests < access < operations, and no
-//! import cycle. `scripts/layers.py` lists and enforces them.
+//! The modules form layers without an import cycle, which `scripts/layers.py` lists and enforces
+//! (docs/internals/code-map.md#layers).
 
 pub mod access;
 pub mod alert;
