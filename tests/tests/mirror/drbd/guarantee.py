@@ -101,7 +101,11 @@ def stale_reads(lab, stack):
 
 
 def paused_primary(_, stack):
+    # The guest's clock keeps running, so its watchdog would report a long pause as a kernel bug.
+    primary, _ = stack.roles()
+    primary.sh("echo 0 > /proc/sys/kernel/soft_watchdog")
     fail_over(stack, Guest.pause, Guest.resume)
+    primary.sh("echo 1 > /proc/sys/kernel/soft_watchdog")
 
 
 def quick_reboot(_, stack):
