@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::VolumeId;
-use shoal_proto::v1::{
-    BackupJob, BackupPolicy, VolumeOperation, VolumeOperationKind as Kind, VolumeState,
-};
+use shoal_proto::v1::{BackupJob, BackupPolicy, VolumeOperationKind as Kind, VolumeState};
 
 use super::history;
 use crate::backup_policy;

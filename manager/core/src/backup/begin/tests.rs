@@ -3,7 +3,7 @@
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{
     BackupDump, BackupRepository, BackupResult, PayloadKind, PayloadSpec, ReportVolumeStepRequest,
-    StackSpec, StackVolume, VolumePhase, VolumeUser,
+    StackSpec, StackVolume, VolumeOperation, VolumePhase, VolumeUser,
 };
 
 use super::*;
