@@ -30,7 +30,7 @@ pub(crate) struct Log {
     lines: Vec<Vec<usize>>,
     weight: usize,
     errors: Vec<(SourceLocation, String)>,
-    warnings: Vec<(SourceLocation, String)>,
+    warnings: Vec<group::Warning>,
     /// References to unset variables, which share one warning.
     unset: Vec<(SourceLocation, String)>,
     /// The variables and files that the user could supply.
@@ -116,9 +116,24 @@ impl Log {
     }
 
     pub(crate) fn warn(&mut self, location: SourceLocation, message: impl Into<String>) {
-        let message = truncate(self.secrets.mask(location, message.into()));
-        if self.reported.insert((location, message.clone())) {
-            self.warnings.push((location, message));
+        let rule = self.secrets.mask(location, message.into());
+        self.add_warning(group::Warning { location, path: None, rule });
+    }
+
+    /// Warns about the attribute at `path`. The warnings of a file that share a `rule` are merged.
+    pub(crate) fn warn_at(
+        &mut self,
+        location: SourceLocation,
+        path: &dyn std::fmt::Display,
+        rule: &dyn std::fmt::Display,
+    ) {
+        let [path, rule] = [path, rule].map(|text| self.secrets.mask(location, text.to_string()));
+        self.add_warning(group::Warning { location, path: Some(truncate(path)), rule });
+    }
+
+    fn add_warning(&mut self, warning: group::Warning) {
+        if self.reported.insert((warning.location, warning.message())) {
+            self.warnings.push(group::Warning { rule: truncate(warning.rule), ..warning });
         }
     }
 

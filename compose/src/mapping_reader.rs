@@ -70,7 +70,7 @@ impl<'a> Section<'a> {
     pub(crate) fn warn_no_effect(&mut self, key: &str, rule: &str, log: &mut Log) {
         let path = self.key_path(key);
         if let Some(node) = self.take(key).filter(|node| !is_empty(node)) {
-            log.warn(node.location, format!("{path}: has no effect: {rule}"));
+            log.warn_at(node.location, &path, &format!("has no effect: {rule}"));
         }
     }
 

@@ -292,7 +292,7 @@ impl Reader<'_> {
                 "is ignored, as in Docker Compose, because the command does not run in a shell";
             let want =
                 r#"use ["sh", "-c", "LINE"] to run a shell, or quote it to pass it as an argument"#;
-            self.log.warn(place, format!("{}: {rest:?} {rule}; {want}", self.path));
+            self.log.warn_at(place, &self.path, &format!("{rest:?} {rule}; {want}"));
         }
         // One node per word takes far more memory than the original string.
         if self.log.charge(place, words.len()).is_none() {
@@ -320,8 +320,11 @@ impl Reader<'_> {
             "n" | "no" | "off" => false,
             _ => return Err(ValueError::NotBoolean(text.to_owned())),
         };
-        self.log
-            .warn(place, format!("{}: {text} is treated as {flag}; use {flag} instead", self.path));
+        self.log.warn_at(
+            place,
+            &self.path,
+            &format!("{text} is treated as {flag}; use {flag} instead"),
+        );
         Ok(flag)
     }
 
@@ -335,7 +338,7 @@ impl Reader<'_> {
         if is_number && !text.starts_with('0') {
             let rule =
                 format!("{text} has no leading 0 and is read as decimal, giving mode 0{mode:o}");
-            self.log.warn(place, format!("{}: {rule}", self.path));
+            self.log.warn_at(place, &self.path, &rule);
         }
         Ok(format!("0{mode:o}"))
     }

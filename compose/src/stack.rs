@@ -257,9 +257,10 @@ pub(crate) struct ConvertedStack {
 /// Converts `project`, and reports all problems to `log`.
 pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
     for (key, _) in top_level(project, "models") {
-        log.warn(
+        log.warn_at(
             key.location,
-            format!("models.{}: has no effect: models are not supported", key.name),
+            &format!("models.{}", key.name),
+            &"has no effect: models are not supported",
         );
     }
     check_names(project, log);

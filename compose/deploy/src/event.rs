@@ -261,6 +261,24 @@ impl Event {
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_warning() && !matches!(self, Self::NewerBuildUnused { .. }) {
+            f.write_str("warning: ")?;
+        }
+        EventText(self).fmt(f)
+    }
+}
+
+/// Displays an event without the label of a warning.
+pub(crate) struct EventText<'a>(pub(crate) &'a Event);
+
+impl fmt::Display for EventText<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.write_text(f)
+    }
+}
+
+impl Event {
+    fn write_text(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Mounts { notice, sources } => {
                 let entries: Vec<String> = sources
@@ -275,25 +293,25 @@ impl fmt::Display for Event {
                 f.write_str(&notice.describe(&entries.join(", ")))
             }
             Self::PathDeleted { path } => {
-                write!(f, "warning: {path} no longer exists and will be created empty")
+                write!(f, "{path} no longer exists and will be created empty")
             }
             Self::PathEmpty { path } => write!(
                 f,
-                "warning: {path} is not in the repository, so it is mounted as an empty directory; \
+                "{path} is not in the repository, so it is mounted as an empty directory; \
                  to fill it, commit files or store them with the source (--secret-file PATH=FILE)"
             ),
             Self::PathOmitted { path } => write!(
                 f,
-                "warning: {path} is mounted but not in the project, so it keeps its deployed files"
+                "{path} is mounted but not in the project, so it keeps its deployed files"
             ),
             Self::PathUntracked { path, reason } => write!(
                 f,
-                "warning: cannot deliver changes to {path}: {reason}; add \":ro\" to the mount if \
+                "cannot deliver changes to {path}: {reason}; add \":ro\" to the mount if \
                  services only read it"
             ),
             Self::DeletionsUnchecked { path, host_path } => write!(
                 f,
-                "warning: {host_path} on its node may still have files that were deleted from \
+                "{host_path} on its node may still have files that were deleted from \
                  {path} before this commit; update that checkout, or add \":ro\" to the mount if \
                  services only read it"
             ),
@@ -301,7 +319,7 @@ impl fmt::Display for Event {
                 write!(f, "Changed files for volume {volume}: {files}")
             }
             Self::FilesDiscarded { files, volume } => {
-                write!(f, "warning: the deploy discards the copy of {files} in volume {volume}")
+                write!(f, "the deploy discards the copy of {files} in volume {volume}")
             }
             Self::StoringFiles { path, bytes } => {
                 write!(f, "Storing the changes to {path} ({} kB)", bytes.div_ceil(1000))
@@ -309,13 +327,12 @@ impl fmt::Display for Event {
             Self::Seeding { path, volume } => write!(f, "Copying {path} to volume {volume}"),
             Self::MountsUnchecked { node } => write!(
                 f,
-                "warning: cannot check node {node} for replaced or modified mounts; deploy again \
+                "cannot check node {node} for replaced or modified mounts; deploy again \
                  when it responds"
             ),
-            Self::DigestKept { service, image: name } => write!(
-                f,
-                "warning: cannot resolve {name} in a registry; {service} keeps its current image"
-            ),
+            Self::DigestKept { service, image: name } => {
+                write!(f, "cannot resolve {name} in a registry; {service} keeps its current image")
+            }
             Self::ImageKept { image, services, reason } => write!(
                 f,
                 "The new image of {image} is not applied to {}, {}",
@@ -323,11 +340,11 @@ impl fmt::Display for Event {
                 reason.explain(image, services)
             ),
             Self::TagUnchecked { image, reason } => {
-                write!(f, "warning: {reason}; the services of {image} keep their current image")
+                write!(f, "{reason}; the services of {image} keep their current image")
             }
             Self::ImageUnresolved { image: name, reason } => write!(
                 f,
-                "warning: {}; each node will resolve {name} itself, so nodes may run different \
+                "{}; each node will resolve {name} itself, so nodes may run different \
                  versions",
                 reason.as_str()
             ),
@@ -346,7 +363,7 @@ impl fmt::Display for Event {
             ),
             Self::ImageOnOtherNode { image, node, digest } => write!(
                 f,
-                "warning: {image} was built on node {node:?}, and other nodes cannot pull it by \
+                "{image} was built on node {node:?}, and other nodes cannot pull it by \
                  its tag; to use that image everywhere, run \"ctl pull {image}@{digest} && ctl tag \
                  {image}@{digest} {image}\" here and deploy again"
             ),
@@ -354,12 +371,12 @@ impl fmt::Display for Event {
             Self::PullingPrivateImage { image } => write!(f, "pulling {image} with your login"),
             Self::PrivatePullFailed { image, reason } => write!(
                 f,
-                "warning: cannot pull {image} for the other nodes: {reason}; deploy again, or \
+                "cannot pull {image} for the other nodes: {reason}; deploy again, or \
                  pass --with-registry-auth"
             ),
             Self::MissingCredentials { registry } => write!(
                 f,
-                "warning: no credentials to send for {registry}; log in with \"ctl login \
+                "no credentials to send for {registry}; log in with \"ctl login \
                  {registry}\""
             ),
         }

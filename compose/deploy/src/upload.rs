@@ -215,7 +215,7 @@ impl Notes {
 
     fn report(&self, loader: &Loader, warnings: &mut Vec<String>, notes: &mut Vec<String>) {
         for event in self.0.lock().drain(..) {
-            let text = loader.shorten(event.to_string().trim_start_matches("warning: "));
+            let text = loader.shorten(&crate::event::EventText(&event).to_string());
             if event.is_warning() { warnings.push(text) } else { notes.push(text) }
         }
     }

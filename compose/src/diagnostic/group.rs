@@ -26,25 +26,41 @@ pub(crate) fn unset_variables(names: &[&str]) -> String {
     }
 }
 
-/// Merges the warnings of a file that differ only in the attribute path that precedes them. The
-/// first occurrence is kept and lists the others.
-pub(super) fn merge(warnings: &[(SourceLocation, String)]) -> Vec<(SourceLocation, String)> {
-    let mut groups: Vec<(SourceLocation, &str, Vec<String>)> = Vec::new();
+/// A warning before it is merged.
+#[derive(Debug, Clone)]
+pub(super) struct Warning {
+    pub(super) location: SourceLocation,
+    /// The path of the attribute, if the warning is about one.
+    pub(super) path: Option<String>,
+    pub(super) rule: String,
+}
+
+impl Warning {
+    pub(super) fn message(&self) -> String {
+        super::truncate(match &self.path {
+            Some(path) => format!("{path}: {}", self.rule),
+            None => self.rule.clone(),
+        })
+    }
+}
+
+/// Merges the warnings of a file that differ only in their attribute. The first occurrence is kept
+/// and lists the others.
+pub(super) fn merge(warnings: &[Warning]) -> Vec<(SourceLocation, String)> {
+    let mut groups: Vec<(SourceLocation, String, Vec<String>)> = Vec::new();
     let mut indexes = BTreeMap::new();
-    for (location, message) in warnings {
-        let (place, rule) = match message.split_once(": ") {
-            Some((path, rule)) if !path.contains(' ') => (path.to_owned(), rule),
-            _ => (format!("line {}", location.line), message.as_str()),
-        };
+    for warning in warnings {
+        let Warning { location, path, rule } = warning;
+        let place = path.clone().unwrap_or_else(|| format!("line {}", location.line));
         let index = *indexes.entry((location.file, rule)).or_insert(groups.len());
         match groups.get_mut(index) {
             Some((_, _, others)) => others.push(place),
-            None => groups.push((*location, message, Vec::new())),
+            None => groups.push((*location, warning.message(), Vec::new())),
         }
     }
     let merged = groups.into_iter().map(|(location, message, others)| {
         match list(others.iter().map(String::as_str)).as_str() {
-            "" => (location, message.to_owned()),
+            "" => (location, message),
             others => (location, format!("{message} (also at {others})")),
         }
     });

@@ -78,7 +78,7 @@ fn exposed_ports(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
         match port::check_expose(text) {
             Ok(()) => ports.push(text.to_owned()),
             Err(rule) => {
-                log.warn(item.location, format!("{path}: {text:?} is ignored: {rule}"));
+                log.warn_at(item.location, &path, &format!("{text:?} is ignored: {rule}"));
             }
         }
     }

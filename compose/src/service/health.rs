@@ -40,9 +40,10 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<HealthChe
                 "as in Docker, the shell runs only {first:?} and receives the remaining items as \
                  $0, $1, etc."
             );
-            log.warn(
+            log.warn_at(
                 test.location,
-                format!("{path}: {rule}; write the command as a single string"),
+                &path,
+                &format!("{rule}; write the command as a single string"),
             );
         }
         (Some(test), _) => {

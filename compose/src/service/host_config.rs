@@ -145,7 +145,11 @@ fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {
         let name = &key.name;
         let value = value.unwrap_or_default();
         if let Some(reason) = logs::no_effect_reason(&driver.name, name) {
-            log.warn(key.location, format!("{path}.{name}: has no effect: {reason}"));
+            log.warn_at(
+                key.location,
+                &format!("{path}.{name}"),
+                &format!("has no effect: {reason}"),
+            );
             continue;
         }
         match logs::validate_option(&driver.name, name, value) {
@@ -153,7 +157,11 @@ fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {
                 driver.options.insert(name.clone(), value.to_owned());
             }
             Err(logs::LogConfigError::UnknownOption) => {
-                log.warn(key.location, format!("{path}.{name}: has no effect: unknown log option"));
+                log.warn_at(
+                    key.location,
+                    &format!("{path}.{name}"),
+                    &"has no effect: unknown log option",
+                );
             }
             Err(rule) => log.error(key.location, format!("{path}.{name}: {rule}")),
         }

@@ -16,7 +16,7 @@ pub(super) fn check(
     log: &mut Log,
 ) {
     let mut warn = |key: &str, rule: &str| {
-        log.warn(deploy.location(), format!("{}: {rule}", deploy.key_path(key)));
+        log.warn_at(deploy.location(), &deploy.key_path(key), &rule);
     };
     let mode = spec.mode.and_then(|mode| mode.mode);
     let is_job = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));

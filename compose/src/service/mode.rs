@@ -101,7 +101,7 @@ fn check(
     if let ModeKind::Global | ModeKind::GlobalJob = kind {
         let rule = "has no effect: a global service runs one task per node";
         for number in replicas {
-            log.warn(number.location, format!("{}: {rule}", number.path));
+            log.warn_at(number.location, &number.path, &rule);
         }
     }
     let mut reject = |number: &LocatedCount, rule: &str| {

@@ -40,7 +40,7 @@ pub(super) fn check_mode(service: &Section<'_>, mode: &str, log: &mut Log) {
         }
         if let Some(place) = service.location_of(key) {
             let path = service.key_path(key);
-            log.warn(place, format!("{path}: has no effect with network_mode {mode}"));
+            log.warn_at(place, &path, &format!("has no effect with network_mode {mode}"));
         }
     }
 }
@@ -76,7 +76,7 @@ fn check_name(
     let is_label = |label: &str| label.len() <= 63 && !label.contains(char::is_whitespace);
     if name.len() > 253 || !name.split('.').all(is_label) {
         let rule = "DNS labels are limited to 63 characters and cannot contain spaces";
-        log.warn(place, format!("{path}: {name:?} will not resolve: {rule}"));
+        log.warn_at(place, &path, &format!("{name:?} will not resolve: {rule}"));
     }
 }
 
@@ -166,7 +166,7 @@ fn read_interface(section: &mut Section<'_>, log: &mut Log) -> Option<InterfaceS
         match interface::set(&mut interface, &key.name, value.unwrap_or_default()) {
             Ok(()) => {}
             Err(interface::InterfaceError::UnknownOption) => {
-                log.warn(key.location, format!("{path}: has no effect: unknown driver option"));
+                log.warn_at(key.location, &path, &"has no effect: unknown driver option");
             }
             Err(rule) => log.error(key.location, format!("{path}: {rule}")),
         }

@@ -16,9 +16,11 @@ pub(crate) fn volume(reader: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(text) = &node.value {
         let mut ignore = |option: &str| {
             let rule = "is ignored, as in Docker Compose; only \"ro\" makes a mount read-only";
-            reader
-                .log
-                .warn(node.location, format!("{}: unknown option {option:?} {rule}", reader.path));
+            reader.log.warn_at(
+                node.location,
+                &reader.path,
+                &format!("unknown option {option:?} {rule}"),
+            );
         };
         match parse_short(text, &mut ignore) {
             Ok(entries) => node.value = Node::map(node.location, entries).value,

@@ -138,9 +138,10 @@ fn convert(
             true => "; for a project directory, put the key on its bind mount",
             false => "",
         };
-        log.warn(
+        log.warn_at(
             node.location,
-            format!("{path}: has no effect: no enabled service mounts the volume{hint}"),
+            &path,
+            &format!("has no effect: no enabled service mounts the volume{hint}"),
         );
         return None;
     }

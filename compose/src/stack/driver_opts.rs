@@ -33,7 +33,7 @@ pub(super) fn read(
         match bridge::set_option(spec, &key.name, value) {
             Ok(Outcome::Applied) => continue,
             Ok(Outcome::Ignored(rule)) => {
-                log.warn(key.location, format!("{path}: has no effect: {rule}"));
+                log.warn_at(key.location, &path, &format!("has no effect: {rule}"));
                 continue;
             }
             Err(error) => {
@@ -53,7 +53,7 @@ pub(super) fn read(
             Ok(mtu) => requested = mtu,
             // Docker's drivers also ignore options that they do not know.
             Err(MtuError::Unknown { .. }) => {
-                log.warn(key.location, format!("{path}: has no effect: unknown driver option"));
+                log.warn_at(key.location, &path, &"has no effect: unknown driver option");
             }
             Err(error) => log.error(key.location, format!("{path}: {error}")),
         }

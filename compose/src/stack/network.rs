@@ -121,10 +121,7 @@ fn read_network(key: &Key, node: &Node, log: &mut Log) -> StackNetwork {
         match lan.apply_to(&mut spec) {
             Err(error) => log.error(key.location, format!("{path}: {error}")),
             Ok(()) if spec.lan.is_none() => {
-                log.warn(
-                    key.location,
-                    format!("{path}: no parent is set, so the network is internal"),
-                );
+                log.warn_at(key.location, &path, &"no parent is set, so the network is internal");
             }
             Ok(()) => {}
         }
@@ -220,7 +217,7 @@ fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
 fn apply_ipv6_entry(path: &str, range: IpamEntry, spec: &mut NetworkSpec, log: &mut Log) {
     if !spec.enable_ipv6 {
         // Docker also ignores it.
-        log.warn(range.place, format!("{path}: has no effect without enable_ipv6: true"));
+        log.warn_at(range.place, &path, &"has no effect without enable_ipv6: true");
         return;
     }
 

@@ -158,7 +158,7 @@ fn check(section: &Section<'_>, owner: &ServiceSpec, is_per_replica: bool, log: 
         } else {
             continue;
         };
-        log.warn(section.location(), format!("{}: {rule}", section.path()));
+        log.warn_at(section.location(), &section.path(), &rule);
     }
 }
 

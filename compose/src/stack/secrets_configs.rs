@@ -39,8 +39,9 @@ pub(super) struct DeclaredPayload {
     file: Option<PayloadFile>,
     /// The variable that holds the data, if any.
     variable: Option<String>,
-    /// The error for an unset source variable, which matters only if the payload is used.
-    unset: Option<(SourceLocation, String)>,
+    /// The location, attribute path and error of an unset source variable, which matters only if the
+    /// payload is used.
+    unset: Option<(SourceLocation, String, String)>,
 }
 
 pub(super) fn read<'a>(
@@ -106,12 +107,12 @@ pub(super) fn retain_used(
             || payload.spec.as_ref().is_some_and(|spec| for_backups.contains(&(kind, &spec.name)));
 
         match unset {
-            Some((location, message)) if is_used => {
+            Some((location, path, rule)) if is_used => {
                 let name = variable.clone().unwrap_or_default();
                 log.record_missing(MissingInput::RequiredVariable { name, hint: String::new() });
-                log.error(location, message);
+                log.error(location, format!("{path}: {rule}"));
             }
-            Some((location, message)) => log.warn(location, message),
+            Some((location, path, rule)) => log.warn_at(location, &path, &rule),
             None => {}
         }
         if is_used {
@@ -181,7 +182,7 @@ fn read_payload(
     let variable = section.entries().find(|(key, _)| *key == "environment");
     let unset = variable.and_then(|(key, node)| {
         let name = node.as_text().filter(|name| environment.peek(name).is_none())?;
-        Some((node.location, format!("{}: the variable {name} is not set", section.key_path(key))))
+        Some((node.location, section.key_path(key), format!("the variable {name} is not set")))
     });
     let variable = variable.and_then(|(_, node)| node.as_text()).map(str::to_owned);
 

@@ -52,7 +52,7 @@ pub(crate) fn warn_of_bypasses(spec: &ServiceSpec, service: &Section<'_>, log: &
         }
     }
     for warning in warnings {
-        log.warn(service.location(), format!("{}: {warning}", service.path()));
+        log.warn_at(service.location(), &service.path(), &warning);
     }
 }
 
