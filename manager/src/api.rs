@@ -37,6 +37,7 @@ mod secrets_configs;
 mod server;
 mod services;
 mod shutdown;
+mod stack_admission;
 mod stack_clone;
 mod stack_history;
 mod stack_restore;
@@ -285,6 +286,22 @@ impl Api {
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
     ) -> Result<((T, Vec<String>), Store), Status> {
         let mut place = self.place();
+        let committed = self.in_turn(&mut place, images, decide, |_| ()).await?;
+        place.finish();
+
+        let Granted { decided, warnings, store, concluded: () } = committed;
+        Ok(((decided, warnings), store))
+    }
+
+    /// Judges the changes of `decide` until they are granted or refused. Commits what `conclude`
+    /// leaves of the granted changes.
+    async fn in_turn<T, C>(
+        &self,
+        place: &mut turns::Place<'_>,
+        images: Option<&ImageVolumes>,
+        decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
+        conclude: impl Fn(&mut Changes) -> C,
+    ) -> Result<Granted<T, C>, Status> {
         loop {
             let attempt = self.transact(|store, context, changes| {
                 place.check_open(store)?;
@@ -306,7 +323,7 @@ impl Api {
                             self.add_records(store, context, changes);
                             self.follow_grants(store, context, changes)?;
                             replacement.include_in(changes);
-                            return Ok(ControlFlow::Break((decided, warnings)));
+                            return Ok(ControlFlow::Break((decided, warnings, conclude(changes))));
                         }
                     }
                 }
@@ -315,9 +332,8 @@ impl Api {
             let (outcome, store) = attempt.await?;
             match outcome {
                 ControlFlow::Continue(delay) => place.wait(delay, store).await?,
-                ControlFlow::Break(decided) => {
-                    place.finish();
-                    return Ok((decided, store));
+                ControlFlow::Break((decided, warnings, concluded)) => {
+                    return Ok(Granted { decided, warnings, concluded, store });
                 }
             }
         }
@@ -344,10 +360,8 @@ impl Api {
         if !self.user.as_ref().is_some_and(User::is_admin) {
             return Ok(());
         }
-        placement::follow_grants(store, context, changes).map_err(|denied| {
-            let message = denied.to_string();
-            Status::failed_precondition(message.trim_start_matches("permission denied: "))
-        })
+        placement::follow_grants(store, context, changes)
+            .map_err(|denied| Status::failed_precondition(denied.describe_for_admin()))
     }
 
     /// Runs `decide` on the latest state and commits its changes, retrying on conflicts.
@@ -365,6 +379,16 @@ impl Api {
         };
         transaction::commit_for(self.author(), &self.shared.raft, self.store().await?, decide).await
     }
+}
+
+/// The result of [`Api::in_turn`].
+struct Granted<T, C> {
+    decided: T,
+    /// The consequences that need no consent, or have it.
+    warnings: Vec<String>,
+    concluded: C,
+    /// The state after the commit, or the state of the decision if nothing was committed.
+    store: Store,
 }
 
 /// Returns whether the request accepts this manager's local state, even during a partition.

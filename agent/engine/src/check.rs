@@ -12,7 +12,8 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use shoal_proto::v1::{Finding, HostCheck};
+use shoal_proto::advice;
+use shoal_proto::v1::{Finding, HostCheck, RemedyKind};
 use shoal_spawn::sync::Modify as _;
 
 use crate::node::{Node, disk};
@@ -90,7 +91,8 @@ pub(crate) async fn node(standalone: &StandaloneContainers) -> Vec<Finding> {
     }
     if !warnings.unreachable_node_ids.is_empty() {
         let problem = "containers cannot reach some of the other nodes";
-        findings.push(HostCheck::Network.warning(problem, "run \"ctl network check\""));
+        let fix = advice!("run \"{check}\"", check = RemedyKind::CheckPaths.of(""));
+        findings.push(HostCheck::Network.warning(problem, fix));
     }
     shoal_findings::sort(&mut findings);
     findings

@@ -56,6 +56,10 @@ use crate::store::{Conflict, Key, Object, Payload, Store};
 /// The label that assigns a secret or config to a stack that does not declare it.
 const OWNER_LABEL: &str = "shoal.owner";
 
+fn violation(subject: &str, constraint: &str, remedy: &str) -> String {
+    format!("{subject} would violate the imposed constraint {constraint}; {remedy}")
+}
+
 /// A missing permission.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)] // the messages describe the variants
@@ -77,10 +81,7 @@ pub enum Denied {
         "permission denied: {subject} belongs to {owner}, and no grant overrides that; {remedy}"
     )]
     Owned { subject: String, owner: String, remedy: String },
-    #[error(
-        "permission denied: {subject} would violate the imposed constraint \
-         {constraint}; {remedy}"
-    )]
+    #[error("permission denied: {}", violation(.subject, .constraint, .remedy))]
     Placement { subject: String, constraint: String, remedy: String },
     #[error(
         "permission denied: {subject} is not open to a viewer of certain stacks; \
@@ -95,6 +96,17 @@ pub enum Denied {
 }
 
 impl Denied {
+    /// Describes the refusal for an admin, who can violate a constraint but lacks no permission.
+    #[must_use]
+    pub fn describe_for_admin(&self) -> String {
+        match self {
+            Self::Placement { subject, constraint, remedy } => {
+                violation(subject, constraint, remedy)
+            }
+            other => other.to_string(),
+        }
+    }
+
     /// Returns the message for the caller named `user`, whose token a suggested command refers to.
     #[must_use]
     pub fn message_for(&self, user: &str) -> String {

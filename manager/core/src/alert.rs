@@ -60,7 +60,7 @@ pub fn has_announced_error(store: &Store, node: NodeId) -> bool {
 
     let findings = store.node(node).into_iter().flat_map(|node| node.status.findings());
     let mut urgent = findings.filter(|finding| conditions::is_urgent(finding));
-    if !urgent.any(|finding| alert.summary.contains(&finding.problem)) {
+    if !urgent.any(|finding| alert.facts.contains(&conditions::finding_fact(finding))) {
         return false;
     }
 

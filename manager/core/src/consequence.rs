@@ -35,6 +35,7 @@ use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{Access, Consequence, ConsequenceKind as Kind, VolumeOperation};
 
 pub use images::{ImageVolumes, images_to_inspect};
+pub(crate) use routes::rules_lost_by_restore;
 pub use rpc::Call;
 pub use shoal_proto::api::consequence::ConsentRequired;
 pub use table::{Decision, decision};

@@ -64,6 +64,7 @@ pub(crate) use stack::is_from_same_source;
 pub use stack::{DeploySummary, check_not_removing, deploy_stack, remove_stack};
 pub use validate::SpecError;
 pub use volume::missing_volume;
+pub(crate) use writers::check_writers_with_remedies;
 pub use writers::{
     PathSurvey, WriterOptions, adopt_existing_paths, check_exclusive_mounts,
     check_orphaned_writers, check_writers, images_of_writers, new_host_paths,

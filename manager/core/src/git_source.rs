@@ -24,7 +24,8 @@ mod validate;
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{Access, GitSourceState, GitSync, UserRole};
+use shoal_proto::v1::{Access, GitSourceState, GitSync, RemedyKind, UserRole};
+use shoal_proto::{Advice, advice};
 
 pub use edit::{DeployKey, needs_deploy_key, set};
 pub use error::SourceError;
@@ -73,19 +74,19 @@ pub fn left_by_admin(store: &Store, old: &Token, new: Option<&Token>) -> Vec<Str
 /// Returns a note for the cluster's status about each suspended source, and each source that cannot
 /// post its commit statuses.
 #[must_use]
-pub fn status_notes(store: &Store) -> Vec<String> {
+pub fn status_notes(store: &Store) -> Vec<Advice> {
     let suspended =
         store.git_sources().filter(|source| source.is_suspended() && !store.is_paused());
     let notes = suspended.map(|source| {
         let stack = &source.status.stack;
         let reason = &source.status.suspension;
-        format!(
-            "stack {stack} does not sync from Git ({reason}) until \
-             `ctl stack source resume {stack}`"
+        advice!(
+            "stack {stack} does not sync from Git ({reason}) until `{resume}`",
+            resume = RemedyKind::ResumeSource.of(stack)
         )
     });
     let forge_notes = store.git_sources().filter_map(|source| forge_note(source));
-    notes.chain(forge_notes).collect()
+    notes.chain(forge_notes.map(Advice::from)).collect()
 }
 
 fn forge_note(source: &GitSource) -> Option<String> {

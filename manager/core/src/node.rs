@@ -14,7 +14,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use shoal_proto::api::time::{std_duration, system_time, timestamp};
-use shoal_proto::v1::{NodeAvailability, NodeRole, NodeState, RemovedNode, TaskState};
+use shoal_proto::v1::{NodeAvailability, NodeRole, NodeState, RemedyKind, RemovedNode, TaskState};
 
 use crate::clock_random::Context;
 use crate::rules::edge::{self, EdgeError};
@@ -66,8 +66,9 @@ pub enum NodeError {
     },
     /// A manager must be demoted before it is removed.
     #[error(
-        "node {name} is a manager; demote it first with \"ctl node demote {name}\", or use \
-         --force if it is permanently lost"
+        "node {name} is a manager; demote it first with \"{demote}\", or use --force if it is \
+         permanently lost",
+        demote = RemedyKind::DemoteNode.of(.name)
     )]
     Manager {
         /// The node.
@@ -75,8 +76,8 @@ pub enum NodeError {
     },
     /// A running manager cannot be removed, even by force.
     #[error(
-        "node {name} is a running manager; demote it first with \"ctl node demote {name}\", or \
-         stop its agent"
+        "node {name} is a running manager; demote it first with \"{demote}\", or stop its agent",
+        demote = RemedyKind::DemoteNode.of(.name)
     )]
     LiveManager {
         /// The node.

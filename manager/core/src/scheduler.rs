@@ -30,6 +30,7 @@ use crate::clock_random::{Context, earliest};
 use crate::rules::full_disk;
 use crate::rules::placement::image_platforms;
 use crate::store::{Changes, ColocatedTask, Event, Node, Object, Store, Task};
+use crate::volume::unavailable::WaitReason;
 use crate::volume::{claim, placement};
 pub use capacity::{NodeCapacity, node_capacity};
 use colocation::Colocations;
@@ -117,7 +118,7 @@ impl Scheduler {
         for task in due {
             if needs_platforms && image_platforms::is_awaited(store, task) {
                 let reason = "looking up the image's platforms".to_owned();
-                Pass::hold(task, reason, context, changes);
+                Pass::hold(task, reason.into(), context, changes);
                 continue;
             }
             if !group.as_ref().is_some_and(|group| group.contains(task)) {
@@ -175,7 +176,7 @@ impl Pass<'_> {
         group.volumes = match placement::for_task_cached(&self.with_claims, task, written) {
             Ok(requirements) => requirements,
             Err(reason) => {
-                let reason = storage_wait.unwrap_or_else(|| reason.to_string());
+                let reason = storage_wait.map_or_else(|| reason.reason(), WaitReason::from);
                 return Self::hold(task, reason, context, changes);
             }
         };
@@ -186,10 +187,8 @@ impl Pass<'_> {
 
         let state = (self.store, self.provisional.as_slice());
         let found = match &storage_wait {
-            Some(reason) => Err(reason.clone()),
-            None => {
-                group.find(state, task, self.loads, context.now).map_err(|error| error.to_string())
-            }
+            Some(reason) => Err(WaitReason::from(reason.clone())),
+            None => group.find(state, task, self.loads, context.now).map_err(WaitReason::from),
         };
         let on_full_node = |reason| {
             let node = full_disk::last_resort(self.store, task);
@@ -217,17 +216,26 @@ impl Pass<'_> {
             // Reserve the capacity so that lower-priority tasks cannot take it.
             self.loads.add(&plan.promised);
             self.provisional.push(plan.promised);
-            reason = plan.message;
+            reason = plan.message.into();
         }
         Self::hold(task, reason, context, changes);
     }
 
     /// Records why the task stays pending.
-    fn hold(task: &Task, reason: String, context: &Context<'_>, changes: &mut Changes) {
-        if reason != task.status.error {
+    fn hold(task: &Task, reason: WaitReason, context: &Context<'_>, changes: &mut Changes) {
+        let error = reason.to_string();
+        let (cause, remedy) = match reason.advice {
+            Some(advice) => (reason.cause, advice.remedies.into_iter().next()),
+            None => (String::new(), None),
+        };
+
+        let old = &task.status;
+        if error != old.error || cause != old.cause || remedy != old.remedy {
             let mut held = task.clone();
             held.status.message = "waiting for a node".to_owned();
-            held.status.error = reason;
+            held.status.error = error;
+            held.status.cause = cause;
+            held.status.remedy = remedy;
             changes.update(context, held);
         }
     }
@@ -264,6 +272,8 @@ impl Pass<'_> {
         placed.status.since = Some(context.stamp());
         placed.status.message = format!("assigned to {}", load.node.spec.name);
         placed.status.error.clear();
+        placed.status.cause.clear();
+        placed.status.remedy = None;
         placed.volume_warning =
             volume_warning::for_placement(self.store, task, &node).unwrap_or_default();
 

@@ -13,7 +13,6 @@ use shoal_core::alert::{archive, silence};
 use shoal_core::orchestrator::manual_stop::is_stopped_by_operator;
 use shoal_core::rules::lookup::{self, LookupError};
 use shoal_core::store::{Alert, Node, Notifier, Object, Store};
-use shoal_proto::StatusExt;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::alerts_server::Alerts;
 use shoal_proto::v1::{
@@ -22,6 +21,7 @@ use shoal_proto::v1::{
     ListNotifiersResponse, NotifierKind, RemoveNotifierRequest, RemoveNotifierResponse,
     TestNotifierRequest, TestNotifierResponse,
 };
+use shoal_proto::{Advice, StatusExt};
 use tonic::{Request, Response, Status};
 
 use super::cluster::cluster;
@@ -48,7 +48,7 @@ impl Alerts for Api {
             let lost = lost.ok_or_else(|| crate::linearizable_read::no_leader(raft))?;
             let mut status = status(&store, self.scope(&store), &unreachable_managers(raft));
             // This request does not know when the outage began.
-            status.alerts.insert(0, v1::Alert { meta: None, ..(&lost).into() });
+            status.alerts.insert(0, v1::Alert { meta: None, ..lost.view() });
             return Ok(Response::new(status));
         };
 
@@ -235,13 +235,15 @@ fn status(
         stopped_services: services()
             .map(|service| u32::from(is_stopped_by_operator(store, service)))
             .sum(),
-        alerts: alerts.into_iter().map(v1::Alert::from).collect(),
+        alerts: alerts.into_iter().map(Alert::view).collect(),
         ..GetClusterStatusResponse::default()
     };
     if !visible.is_unlimited() {
         return summary;
     }
 
+    let mut remedies = Vec::new();
+    let notes = status_notes(store).into_iter().map(|note| note.into_text(&mut remedies)).collect();
     GetClusterStatusResponse {
         floating_addresses: shoal_core::ingress::floating_address::statuses(store),
         mirrors: shoal_core::view::mirrors(store),
@@ -249,25 +251,27 @@ fn status(
         recovery: store.recovery().cloned(),
         silences: silence::active(store, SystemTime::now()).cloned().collect(),
         backup_coverage: Some(shoal_core::backup::coverage(store)),
-        notes: status_notes(store),
+        notes,
+        remedies,
         notifiers: Some(count(store.notifiers().map(|notifier| notifier.outbox.error.is_empty()))),
         ..summary
     }
 }
 
-fn status_notes(store: &Store) -> Vec<String> {
+fn status_notes(store: &Store) -> Vec<Advice> {
+    let plain = |notes: Vec<String>| Vec::from_iter(notes.into_iter().map(Advice::from));
     [
-        shoal_core::restore::recovery::drill_notes(store),
-        shoal_core::rules::raft_membership::status_notes(store),
-        shoal_core::ingress::floating_address::status_notes(store),
-        shoal_core::rules::edge::port_warnings(store, store.services()),
-        shoal_core::ingress::maintenance::notes(store),
+        plain(shoal_core::restore::recovery::drill_notes(store)),
+        plain(shoal_core::rules::raft_membership::status_notes(store)),
+        plain(shoal_core::ingress::floating_address::status_notes(store)),
+        plain(shoal_core::rules::edge::port_warnings(store, store.services())),
+        plain(shoal_core::ingress::maintenance::notes(store)),
         shoal_core::git_source::status_notes(store),
-        shoal_core::git_source::image_update::status_notes(store),
-        shoal_core::rules::node_shutdown::notes(store),
+        plain(shoal_core::git_source::image_update::status_notes(store)),
+        plain(shoal_core::rules::node_shutdown::notes(store)),
         shoal_core::orchestrator::single_node_notes(store),
         shoal_core::rules::host_features::status_notes(store),
-        shoal_core::rules::cloud_metadata::status_notes(store),
+        plain(shoal_core::rules::cloud_metadata::status_notes(store)),
     ]
     .concat()
 }

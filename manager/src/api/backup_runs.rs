@@ -95,6 +95,7 @@ impl BackupRuns for Api {
             .map(|record| BackupRun {
                 volumes: Vec::new(),
                 warnings: Vec::new(),
+                partly_migrated_stacks: Vec::new(),
                 omissions: Vec::new(),
                 ..record.run.clone()
             })

@@ -159,7 +159,7 @@ impl Api {
                 let warning = stack.and_then(|stack| {
                     self.suspend_source(store, &stack.spec.name, &action, context, changes)
                 });
-                notes.extend(warning);
+                notes.extend(warning.map(|warning| warning.text));
                 Ok((service.id, revision, unchanged, notes))
             })
             .await?;

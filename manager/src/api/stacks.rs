@@ -31,7 +31,7 @@ use crate::raft::ProposeError;
 use crate::random;
 
 /// Limits the plans that are computed at once, because each runs the scheduler.
-static PLANS: Semaphore = Semaphore::const_new(1);
+pub(super) static PLANS: Semaphore = Semaphore::const_new(1);
 
 /// A change to a whole stack, which can be committed or planned.
 pub(super) enum StackChange {
@@ -45,7 +45,7 @@ pub(super) enum StackChange {
 }
 
 impl StackChange {
-    fn stack(&self) -> &str {
+    pub(super) fn stack(&self) -> &str {
         match self {
             Self::Deploy(request) => request.spec.as_ref().map_or("", |spec| &spec.name),
             Self::Rollback { target, .. } => &target.snapshot.name,
@@ -71,12 +71,16 @@ impl StackChange {
 
     /// Returns the volumes of the images to review. A rollback has none: it returns to an image and
     /// mounts that have run together, and must not wait for a registry.
-    fn image_volumes<'a>(&self, images: &'a FoundImages) -> Option<&'a ImageVolumes> {
+    pub(super) fn image_volumes<'a>(&self, images: &'a FoundImages) -> Option<&'a ImageVolumes> {
         matches!(self, Self::Deploy(_)).then_some(&images.volumes)
     }
 
     /// Returns `intent` with the origin and the consent that the request's fields imply.
-    fn intent(&self, mut intent: Intent) -> Intent {
+    pub(super) fn intent(&self, mut intent: Intent) -> Intent {
+        if let Self::Deploy(request) = self {
+            intent.admission_ticket.clone_from(&request.admission_ticket);
+        }
+
         let mut accept_if = |is_accepted: bool, kind| {
             if is_accepted {
                 intent.consent = intent.consent.with(kind);
@@ -208,7 +212,7 @@ fn check_revision(store: &Store, name: &str, expected: Option<u64>) -> Result<()
     }
 }
 
-fn conflict_status(conflict: Conflict) -> Status {
+pub(super) fn conflict_status(conflict: Conflict) -> Status {
     ProposeError::Conflict(conflict).into()
 }
 
@@ -244,6 +248,7 @@ pub(super) fn response(
         removed: summary.removed,
         warnings: summary.warnings,
         notes: summary.notes,
+        remedies: summary.remedies,
         orphaned_services: summary.orphaned,
         renamed: renamed.collect(),
         previous_revision: undo.unwrap_or(0),
@@ -257,16 +262,23 @@ impl Api {
         &self,
         mut request: DeployStackRequest,
     ) -> Result<DeployStackResponse, Status> {
+        let warning = self.complete_deploy(&mut request).await?;
+        let mut deployed = self.commit_stack(StackChange::Deploy(Box::new(request))).await?;
+        deployed.warnings.extend(warning);
+        Ok(deployed)
+    }
+
+    /// Makes `request` ready to be decided. Returns a warning if its source is too large to store.
+    pub(super) async fn complete_deploy(
+        &self,
+        request: &mut DeployStackRequest,
+    ) -> Result<Option<String>, Status> {
         if let Some(spec) = &request.spec {
             // A newly created volume takes a moment to be reported.
             self.await_report(|store| deploy::missing_volume(store, spec).is_none()).await;
         }
-        self.admit_sync(&mut request).await?;
-
-        let warning = history::limit_source(&mut request.source);
-        let mut deployed = self.commit_stack(StackChange::Deploy(Box::new(request))).await?;
-        deployed.warnings.extend(warning);
-        Ok(deployed)
+        self.admit_sync(request).await?;
+        Ok(history::limit_source(&mut request.source))
     }
 
     pub(super) async fn handle_rollback_stack(
@@ -318,16 +330,27 @@ impl Api {
 
         let volumes = change.image_volumes(&images);
         let committed = api.change_with_warnings(volumes, |store, context, changes| {
-            let (mut summary, undo) = self.decide_stack(store, &change, context, changes)?;
-            self.check_stack_data(store, (&change, &images), &mut summary, context, changes)?;
-            summary.warnings.extend(images.record(store, changes));
-            self.update_git_source(store, &change, &mut summary, context, changes)?;
-            Ok((summary, undo))
+            self.decide_commit(store, (&change, &images), context, changes)
         });
 
         let (((mut summary, undo), warnings), store) = committed.await?;
         summary.warnings.splice(..0, warnings);
         response(&store, change.stack(), summary, undo)
+    }
+
+    /// Adds all that the commit of `change` writes to `changes`. Also returns the revision that undoes it.
+    pub(super) fn decide_commit(
+        &self,
+        store: &Store,
+        (change, images): (&StackChange, &FoundImages),
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<(DeploySummary, Option<u64>), Status> {
+        let (mut summary, undo) = self.decide_stack(store, change, context, changes)?;
+        self.check_stack_data(store, (change, images), &mut summary, context, changes)?;
+        summary.warnings.extend(images.record(store, changes));
+        self.update_git_source(store, change, &mut summary, context, changes)?;
+        Ok((summary, undo))
     }
 
     /// Adds `change` to `changes` as a new revision. Also returns the revision that undoes it.
@@ -400,7 +423,9 @@ impl Api {
         } else {
             let warning =
                 self.suspend_source(store, change.stack(), "rolled back", context, changes);
-            summary.warnings.extend(warning);
+            summary
+                .warnings
+                .extend(warning.map(|warning| warning.into_text(&mut summary.remedies)));
         }
         Ok(())
     }

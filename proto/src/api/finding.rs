@@ -1,29 +1,31 @@
 //! Creating and displaying the findings of host checks.
 
+use super::remedy::Advice;
 use crate::v1::{ContainerSpec, Finding, FindingSeverity, HostCheck, HostFeature, NodeStatus};
 
 impl HostCheck {
     /// Returns a finding about something that keeps containers or their traffic from working.
-    pub fn error(self, problem: impl Into<String>, fix: impl Into<String>) -> Finding {
+    pub fn error(self, problem: impl Into<String>, fix: impl Into<Advice>) -> Finding {
         self.finding(FindingSeverity::Error, problem.into(), fix.into())
     }
 
     /// Returns a finding about something that is impaired or at risk.
-    pub fn warning(self, problem: impl Into<String>, fix: impl Into<String>) -> Finding {
+    pub fn warning(self, problem: impl Into<String>, fix: impl Into<Advice>) -> Finding {
         self.finding(FindingSeverity::Warning, problem.into(), fix.into())
     }
 
     /// Returns a finding that raises no alert.
-    pub fn note(self, problem: impl Into<String>, fix: impl Into<String>) -> Finding {
+    pub fn note(self, problem: impl Into<String>, fix: impl Into<Advice>) -> Finding {
         self.finding(FindingSeverity::Note, problem.into(), fix.into())
     }
 
-    fn finding(self, severity: FindingSeverity, problem: String, fix: String) -> Finding {
+    fn finding(self, severity: FindingSeverity, problem: String, fix: Advice) -> Finding {
         Finding {
             check: self.into(),
             severity: severity.into(),
             problem,
-            fix,
+            fix: fix.text,
+            remedies: fix.remedies,
             ..Finding::default()
         }
     }

@@ -4,8 +4,12 @@
 //! action, so no client needs to parse it.
 
 use std::fmt;
+use std::ops::Deref;
 
 use crate::v1::{Remedy, RemedyKind};
+
+/// Maximum length of a list of remedies that several messages share. Further commands remain text.
+const MAX_SHARED_REMEDIES: usize = 64;
 
 /// Formats an [`Advice`]. Each named argument is a [`Remedy`], which appears as its command, or other
 /// advice. The result has the remedies of all of them.
@@ -19,7 +23,7 @@ macro_rules! advice {
 }
 
 /// The steps that solve a problem.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Advice {
     /// Complete sentences, with commands in backticks.
     pub text: String,
@@ -33,6 +37,27 @@ impl Advice {
     pub fn with_action(mut self, kind: RemedyKind, name: &str) -> Self {
         self.remedies.push(kind.with_command(name, ""));
         self
+    }
+
+    /// Returns the text, and adds its actions to `remedies`, which several messages share.
+    #[must_use]
+    pub fn into_text(self, remedies: &mut Vec<Remedy>) -> String {
+        self.remedies.into_iter().for_each(|remedy| remedy.add_to(remedies));
+        self.text
+    }
+}
+
+impl Deref for Advice {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
+}
+
+impl PartialEq<&str> for Advice {
+    fn eq(&self, text: &&str) -> bool {
+        self.text == *text
     }
 }
 
@@ -66,7 +91,33 @@ impl From<&str> for Advice {
     }
 }
 
+/// Displays the command.
+impl fmt::Display for Remedy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.command)
+    }
+}
+
 impl Remedy {
+    /// Returns the action that moves a volume to a node of the user's choice.
+    #[must_use]
+    pub fn move_volume(volume: &str) -> Self {
+        RemedyKind::MoveVolume.with_command(volume, &format!("ctl volume move {volume} --to NODE"))
+    }
+
+    /// Returns the action that runs a job again after it has failed.
+    #[must_use]
+    pub fn rerun_job(job: &str) -> Self {
+        RemedyKind::RunJob.with_command(job, &format!("ctl service update --force {job}"))
+    }
+
+    /// Adds this action to `remedies`, unless they have it or are full.
+    pub fn add_to(self, remedies: &mut Vec<Self>) {
+        if remedies.len() < MAX_SHARED_REMEDIES && !remedies.contains(&self) {
+            remedies.push(self);
+        }
+    }
+
     /// Marks a passage of the message that only explains the command, such as its flags.
     #[must_use]
     pub fn with_note(self, note: &str) -> Self {
@@ -155,5 +206,18 @@ mod tests {
 
         assert_eq!(both.text, "Read `ctl service logs web`. See `ctl node ls`.");
         assert_eq!(both.remedies, [logs, nodes]);
+    }
+
+    #[test]
+    fn messages_share_a_bounded_list_of_distinct_remedies() {
+        let mut remedies = Vec::new();
+        for number in 0..1000 {
+            let logs = RemedyKind::ServiceLogs.of(&(number / 2).to_string());
+            let text = advice!("See `{logs}`.", logs = logs).into_text(&mut remedies);
+            assert_eq!(text, format!("See `ctl service logs {}`.", number / 2));
+        }
+
+        assert_eq!(remedies.len(), MAX_SHARED_REMEDIES);
+        assert_eq!(remedies[..2], ["0", "1"].map(|name| RemedyKind::ServiceLogs.of(name)));
     }
 }

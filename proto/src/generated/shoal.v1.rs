@@ -992,6 +992,12 @@ pub struct BackupGap {
     /// Why it is not protected, and the remedy.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
+    /// Volume name or host path. Empty if the subject is something else.
+    #[prost(string, tag = "3")]
+    pub volume: ::prost::alloc::string::String,
+    /// Name of the node. Empty if the gap applies to every copy of the volume.
+    #[prost(string, tag = "4")]
+    pub node: ::prost::alloc::string::String,
 }
 impl ::prost::Name for BackupGap {
     const NAME: &'static str = "BackupGap";
@@ -4648,7 +4654,8 @@ pub struct Remedy {
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     /// The `ctl` command that the message quotes for this action, which a client may replace with its
-    /// own control. Empty if the message quotes none.
+    /// own control. Empty if the message quotes none. Where several messages share a list of remedies,
+    /// a remedy applies only in the place of its command.
     #[prost(string, tag = "3")]
     pub command: ::prost::alloc::string::String,
     /// A passage of the message that only explains `command`, and that a client omits along with it.
@@ -4916,6 +4923,9 @@ pub struct Alert {
     /// When the problem ended. Unset while the alert is active.
     #[prost(message, optional, tag = "31")]
     pub resolved_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The parts of `summary` on which notifications depend. For the managers; clients can ignore it.
+    #[prost(message, optional, tag = "380")]
+    pub facts: ::core::option::Option<AlertFacts>,
 }
 impl ::prost::Name for Alert {
     const NAME: &'static str = "Alert";
@@ -4925,6 +4935,43 @@ impl ::prost::Name for Alert {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.Alert".into()
+    }
+}
+/// The parts of an alert's summary on which its notifications depend.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlertFacts {
+    /// The facts.
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<AlertFact>,
+}
+impl ::prost::Name for AlertFacts {
+    const NAME: &'static str = "AlertFacts";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AlertFacts".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AlertFacts".into()
+    }
+}
+/// A part of an alert's summary.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlertFact {
+    /// What is reported.
+    #[prost(enumeration = "AlertFactKind", tag = "1")]
+    pub kind: i32,
+    /// Tells the facts of one kind apart.
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AlertFact {
+    const NAME: &'static str = "AlertFact";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AlertFact".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AlertFact".into()
     }
 }
 /// A destination for alerts.
@@ -5049,6 +5096,9 @@ pub struct GetClusterStatusResponse {
         ::prost::alloc::string::String,
         MirrorStatus,
     >,
+    /// The actions for the commands in `notes`.
+    #[prost(message, repeated, tag = "380")]
+    pub remedies: ::prost::alloc::vec::Vec<Remedy>,
 }
 impl ::prost::Name for GetClusterStatusResponse {
     const NAME: &'static str = "GetClusterStatusResponse";
@@ -5755,6 +5805,56 @@ impl AlertSeverity {
             "ALERT_SEVERITY_UNSPECIFIED" => Some(Self::Unspecified),
             "ALERT_SEVERITY_WARNING" => Some(Self::Warning),
             "ALERT_SEVERITY_CRITICAL" => Some(Self::Critical),
+            _ => None,
+        }
+    }
+}
+/// What a part of an alert's summary reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AlertFactKind {
+    Unspecified = 0,
+    /// The objects that the problem also affects.
+    Effects = 1,
+    /// The largest users of a disk.
+    LargestUsers = 2,
+    /// A finding of a host, whose `problem` is the key.
+    Finding = 3,
+    /// The certificate of a node has expired.
+    CertificateExpired = 4,
+    /// The certificate of a node is not valid yet.
+    CertificateNotYetValid = 5,
+    /// The copies of a mirror differ, and have not been repaired.
+    Unrepaired = 6,
+}
+impl AlertFactKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ALERT_FACT_KIND_UNSPECIFIED",
+            Self::Effects => "ALERT_FACT_KIND_EFFECTS",
+            Self::LargestUsers => "ALERT_FACT_KIND_LARGEST_USERS",
+            Self::Finding => "ALERT_FACT_KIND_FINDING",
+            Self::CertificateExpired => "ALERT_FACT_KIND_CERTIFICATE_EXPIRED",
+            Self::CertificateNotYetValid => "ALERT_FACT_KIND_CERTIFICATE_NOT_YET_VALID",
+            Self::Unrepaired => "ALERT_FACT_KIND_UNREPAIRED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ALERT_FACT_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "ALERT_FACT_KIND_EFFECTS" => Some(Self::Effects),
+            "ALERT_FACT_KIND_LARGEST_USERS" => Some(Self::LargestUsers),
+            "ALERT_FACT_KIND_FINDING" => Some(Self::Finding),
+            "ALERT_FACT_KIND_CERTIFICATE_EXPIRED" => Some(Self::CertificateExpired),
+            "ALERT_FACT_KIND_CERTIFICATE_NOT_YET_VALID" => {
+                Some(Self::CertificateNotYetValid)
+            }
+            "ALERT_FACT_KIND_UNREPAIRED" => Some(Self::Unrepaired),
             _ => None,
         }
     }
@@ -6509,6 +6609,9 @@ pub struct BackupRun {
     /// the volumes are backed up.
     #[prost(message, repeated, tag = "370")]
     pub omissions: ::prost::alloc::vec::Vec<BackupOmission>,
+    /// The stacks whose saved data may be partly migrated, because a deploy had not completed.
+    #[prost(string, repeated, tag = "380")]
+    pub partly_migrated_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for BackupRun {
     const NAME: &'static str = "BackupRun";
@@ -6579,6 +6682,9 @@ pub struct BackupRunVolume {
     /// Since when an operation other than a backup delays the volume's backup.
     #[prost(message, optional, tag = "202")]
     pub waiting_since: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether `error` is a cancellation, and not a failure.
+    #[prost(bool, tag = "380")]
+    pub canceled: bool,
 }
 impl ::prost::Name for BackupRunVolume {
     const NAME: &'static str = "BackupRunVolume";
@@ -9815,7 +9921,7 @@ pub struct TaskStatus {
     /// applies, but an update does not count the task as a failure of its spec.
     #[prost(bool, tag = "191")]
     pub lost_in_host_failure: bool,
-    /// The action that `error` recommends, if only the node knows it.
+    /// The action that `error` recommends.
     #[prost(message, optional, tag = "192")]
     pub remedy: ::core::option::Option<Remedy>,
     /// Targets of the writable mounts that hold a VOLUME of the image and are not declared as shared, or
@@ -9825,6 +9931,9 @@ pub struct TaskStatus {
     /// ID of the task on the same node that writes to this task's data, and that must stop first.
     #[prost(string, tag = "361")]
     pub awaited_writer: ::prost::alloc::string::String,
+    /// Why the scheduler holds the task, if `error` continues with advice.
+    #[prost(string, tag = "380")]
+    pub cause: ::prost::alloc::string::String,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";
@@ -10801,7 +10910,7 @@ pub mod blobs_server {
 crate::grpc::wire_message!(ReadBlobRequest);
 crate::grpc::wire_message!(ReadBlobResponse);
 /// A problem of a host, or an optional feature that the host lacks.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Finding {
     /// The check that the finding belongs to.
     #[prost(enumeration = "HostCheck", tag = "1")]
@@ -10824,6 +10933,9 @@ pub struct Finding {
     /// The service that could not start on this node, the standby of its mirror, after a failover.
     #[prost(string, tag = "190")]
     pub standby_service: ::prost::alloc::string::String,
+    /// The actions for the commands in `fix`.
+    #[prost(message, repeated, tag = "380")]
+    pub remedies: ::prost::alloc::vec::Vec<Remedy>,
 }
 impl ::prost::Name for Finding {
     const NAME: &'static str = "Finding";
@@ -17334,6 +17446,9 @@ pub struct StackRollout {
     /// `services`, and do not affect the result.
     #[prost(string, repeated, tag = "210")]
     pub already_failing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The actions for the commands in `reasons` and `rollback_reasons`.
+    #[prost(message, repeated, tag = "380")]
+    pub remedies: ::prost::alloc::vec::Vec<Remedy>,
 }
 impl ::prost::Name for StackRollout {
     const NAME: &'static str = "StackRollout";
@@ -18138,6 +18253,9 @@ pub struct GitSync {
     /// inputs. Manual changes then stay. It is FAILED if those inputs were rolled back, or else SYNCED.
     #[prost(bool, tag = "80")]
     pub unchanged: bool,
+    /// The actions for the commands in `error`.
+    #[prost(message, repeated, tag = "380")]
+    pub remedies: ::prost::alloc::vec::Vec<Remedy>,
 }
 impl ::prost::Name for GitSync {
     const NAME: &'static str = "GitSync";
@@ -21045,6 +21163,9 @@ pub struct DeployStackRequest {
     /// What the sync has found out about its project. Ignored without `git_sync`.
     #[prost(message, optional, tag = "260")]
     pub git_findings: ::core::option::Option<GitSyncFindings>,
+    /// The ticket that Stacks.AdmitStack has returned for this deploy, if any.
+    #[prost(string, tag = "261")]
+    pub admission_ticket: ::prost::alloc::string::String,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -21089,6 +21210,9 @@ pub struct DeployStackResponse {
     /// Routine information that needs no action.
     #[prost(string, repeated, tag = "30")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The actions for the commands in `warnings` and `notes`.
+    #[prost(message, repeated, tag = "380")]
+    pub remedies: ::prost::alloc::vec::Vec<Remedy>,
 }
 impl ::prost::Name for DeployStackResponse {
     const NAME: &'static str = "DeployStackResponse";
@@ -22273,6 +22397,9 @@ pub struct RolloutStatus {
     /// The leader's record, without `services`, if the request selects a stack's rollout.
     #[prost(message, optional, tag = "15")]
     pub rollout: ::core::option::Option<StackRollout>,
+    /// The actions for the commands in `reasons`.
+    #[prost(message, repeated, tag = "380")]
+    pub remedies: ::prost::alloc::vec::Vec<Remedy>,
 }
 impl ::prost::Name for RolloutStatus {
     const NAME: &'static str = "RolloutStatus";
@@ -31507,6 +31634,9 @@ pub struct StackRestorePlan {
     /// `anonymous_mounts` and `users`.
     #[prost(message, repeated, tag = "371")]
     pub anonymous: ::prost::alloc::vec::Vec<ClusterVolume>,
+    /// The access rules whose loss the user has accepted. Unset in formats before 12.
+    #[prost(message, optional, tag = "380")]
+    pub accepted_routes: ::core::option::Option<OpenedRoutes>,
 }
 impl ::prost::Name for StackRestorePlan {
     const NAME: &'static str = "StackRestorePlan";
@@ -31516,6 +31646,46 @@ impl ::prost::Name for StackRestorePlan {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.StackRestorePlan".into()
+    }
+}
+/// The routes and ports that a change opens to more clients.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OpenedRoutes {
+    /// The routes and ports.
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<OpenedRoute>,
+}
+impl ::prost::Name for OpenedRoutes {
+    const NAME: &'static str = "OpenedRoutes";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OpenedRoutes".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OpenedRoutes".into()
+    }
+}
+/// A route or a port that loses access rules.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenedRoute {
+    /// The host and path, or the container port.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// The names of the lost rules.
+    #[prost(string, repeated, tag = "2")]
+    pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The host and path of a protected route whose application may listen at `address`.
+    #[prost(string, tag = "3")]
+    pub guarded_by: ::prost::alloc::string::String,
+}
+impl ::prost::Name for OpenedRoute {
+    const NAME: &'static str = "OpenedRoute";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OpenedRoute".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OpenedRoute".into()
     }
 }
 /// The temporary container in which a node loads a dump.
@@ -31901,6 +32071,13 @@ pub struct StackPlan {
     /// other consequences are among the warnings.
     #[prost(message, repeated, tag = "195")]
     pub consequences: ::prost::alloc::vec::Vec<Consequence>,
+    /// What a deploy of a project does between its admission and its commit, in that order. Only the
+    /// plan of a project has steps, because they depend on its files.
+    #[prost(message, repeated, tag = "260")]
+    pub steps: ::prost::alloc::vec::Vec<DeployStep>,
+    /// The actions for the commands in `warnings` and `notes`.
+    #[prost(message, repeated, tag = "380")]
+    pub remedies: ::prost::alloc::vec::Vec<Remedy>,
 }
 impl ::prost::Name for StackPlan {
     const NAME: &'static str = "StackPlan";
@@ -31910,6 +32087,29 @@ impl ::prost::Name for StackPlan {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.StackPlan".into()
+    }
+}
+/// A write that puts a project's files in place before its stack changes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeployStep {
+    /// What the step does.
+    #[prost(enumeration = "DeployStepKind", tag = "1")]
+    pub kind: i32,
+    /// The project path, relative to the project directory if it is inside. Empty for a deletion.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Name of the volume that changes, if any.
+    #[prost(string, tag = "3")]
+    pub volume: ::prost::alloc::string::String,
+}
+impl ::prost::Name for DeployStep {
+    const NAME: &'static str = "DeployStep";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DeployStep".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DeployStep".into()
     }
 }
 /// The predicted effect on the tasks of one service.
@@ -32013,6 +32213,51 @@ impl ::prost::Name for PlanStackResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.PlanStackResponse".into()
+    }
+}
+/// A deploy that is about to change volumes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AdmitStackRequest {
+    /// The request as it would be sent to Control.DeployStack.
+    #[prost(message, optional, tag = "1")]
+    pub deploy: ::core::option::Option<DeployStackRequest>,
+    /// Full names of the services whose volumes change. The deploy also waits for the operations on
+    /// these services if their specs stay the same.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for AdmitStackRequest {
+    const NAME: &'static str = "AdmitStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AdmitStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AdmitStackRequest".into()
+    }
+}
+/// The admission of a deploy. It locks nothing.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AdmitStackResponse {
+    /// ID of the node that each of the stack's volumes would be on, by volume name.
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub volume_nodes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Set if the deploy has waited. Pass it as `admission_ticket`, so that the deploy keeps its place
+    /// among the requests that waited with it.
+    #[prost(string, tag = "2")]
+    pub ticket: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AdmitStackResponse {
+    const NAME: &'static str = "AdmitStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AdmitStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AdmitStackResponse".into()
     }
 }
 /// Selects the stacks and services that are about to stop.
@@ -32413,6 +32658,54 @@ impl DiffAction {
         }
     }
 }
+/// The kinds of DeployStep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DeployStepKind {
+    Unspecified = 0,
+    /// Stores the files of a large path in an image.
+    StoreFiles = 1,
+    /// Creates the volume, and copies the path into it.
+    FillVolume = 2,
+    /// Notes beside the volume's data which files its next tasks may write or must keep.
+    RecordChanges = 3,
+    /// Notes which files of a commit a node's checkout has at the path.
+    RecordCommit = 4,
+    /// Stops tracking a path that was deleted while no service mounted it.
+    ForgetPath = 5,
+    /// Deletes a volume with an old version of a read-only path, which no revision uses.
+    DeleteVolume = 6,
+}
+impl DeployStepKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DEPLOY_STEP_KIND_UNSPECIFIED",
+            Self::StoreFiles => "DEPLOY_STEP_KIND_STORE_FILES",
+            Self::FillVolume => "DEPLOY_STEP_KIND_FILL_VOLUME",
+            Self::RecordChanges => "DEPLOY_STEP_KIND_RECORD_CHANGES",
+            Self::RecordCommit => "DEPLOY_STEP_KIND_RECORD_COMMIT",
+            Self::ForgetPath => "DEPLOY_STEP_KIND_FORGET_PATH",
+            Self::DeleteVolume => "DEPLOY_STEP_KIND_DELETE_VOLUME",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DEPLOY_STEP_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "DEPLOY_STEP_KIND_STORE_FILES" => Some(Self::StoreFiles),
+            "DEPLOY_STEP_KIND_FILL_VOLUME" => Some(Self::FillVolume),
+            "DEPLOY_STEP_KIND_RECORD_CHANGES" => Some(Self::RecordChanges),
+            "DEPLOY_STEP_KIND_RECORD_COMMIT" => Some(Self::RecordCommit),
+            "DEPLOY_STEP_KIND_FORGET_PATH" => Some(Self::ForgetPath),
+            "DEPLOY_STEP_KIND_DELETE_VOLUME" => Some(Self::DeleteVolume),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 pub mod stacks_client {
     #![allow(
@@ -32550,6 +32843,22 @@ pub mod stacks_client {
         {
             let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stacks/PlanStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Judges a deploy as Control.DeployStack does, and waits for its turn, but commits nothing. Call it
+        /// before changing a volume for the deploy. Control.DeployStack judges the deploy again.
+        pub fn admit_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AdmitStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::AdmitStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/AdmitStack",
                 request.into_request(),
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
@@ -32833,6 +33142,15 @@ pub mod stacks_server {
             tonic::Response<super::PlanStackResponse>,
             tonic::Status,
         >;
+        /// Judges a deploy as Control.DeployStack does, and waits for its turn, but commits nothing. Call it
+        /// before changing a volume for the deploy. Control.DeployStack judges the deploy again.
+        async fn admit_stack(
+            &self,
+            request: tonic::Request<super::AdmitStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AdmitStackResponse>,
+            tonic::Status,
+        >;
         /// Reports the consequences of stopping or removing several stacks and services together, and
         /// changes nothing.
         async fn plan_shutdown(
@@ -33076,6 +33394,13 @@ pub mod stacks_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Stacks/AdmitStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::admit_stack(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Stacks/PlanShutdown" => {
                     call.with_message(
                         inner,
@@ -33229,6 +33554,8 @@ crate::grpc::wire_message!(GetStackRevisionRequest);
 crate::grpc::wire_message!(GetStackRevisionResponse);
 crate::grpc::wire_message!(PlanStackRequest);
 crate::grpc::wire_message!(PlanStackResponse);
+crate::grpc::wire_message!(AdmitStackRequest);
+crate::grpc::wire_message!(AdmitStackResponse);
 crate::grpc::wire_message!(PlanShutdownRequest);
 crate::grpc::wire_message!(PlanShutdownResponse);
 crate::grpc::wire_message!(RollbackStackRequest);
@@ -40084,6 +40411,10 @@ pub struct Revision {
     /// Whether the revision adds ingress ports, and has not yet converged without a conflict for them.
     #[prost(bool, tag = "8")]
     pub has_new_ports: bool,
+    /// The revision that this rollback has restored, or 0 if it is no rollback. Unset in formats before
+    /// 12.
+    #[prost(uint64, optional, tag = "9")]
+    pub restored_revision: ::core::option::Option<u64>,
 }
 impl ::prost::Name for Revision {
     const NAME: &'static str = "Revision";
@@ -40123,6 +40454,12 @@ pub struct StackRevision {
     pub description: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "30")]
     pub edits: ::core::option::Option<StackEdits>,
+    /// What `origin` describes. Unspecified in formats before 12.
+    #[prost(enumeration = "StackRevisionKind", tag = "31")]
+    pub kind: i32,
+    /// The revision that a rollback has restored.
+    #[prost(uint64, tag = "32")]
+    pub restored_revision: u64,
 }
 impl ::prost::Name for StackRevision {
     const NAME: &'static str = "StackRevision";
@@ -40963,6 +41300,54 @@ impl RecordedSnapshotState {
             "RECORDED_SNAPSHOT_STATE_UNSPECIFIED" => Some(Self::Unspecified),
             "RECORDED_SNAPSHOT_STATE_RELEASED" => Some(Self::Released),
             "RECORDED_SNAPSHOT_STATE_LOST" => Some(Self::Lost),
+            _ => None,
+        }
+    }
+}
+/// How a stack's revision came about, or how it ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StackRevisionKind {
+    Unspecified = 0,
+    /// A deploy, a restore, a clone or an image update.
+    Deployed = 1,
+    /// The return to an earlier revision.
+    Rollback = 2,
+    /// The changes made by hand since a deploy.
+    Edited = 3,
+    /// It was rolled back because its rollout failed.
+    Failed = 4,
+    /// It was replaced before its services could run.
+    Incomplete = 5,
+    /// The changes made by hand to an incomplete revision.
+    EditedIncomplete = 6,
+}
+impl StackRevisionKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "STACK_REVISION_KIND_UNSPECIFIED",
+            Self::Deployed => "STACK_REVISION_KIND_DEPLOYED",
+            Self::Rollback => "STACK_REVISION_KIND_ROLLBACK",
+            Self::Edited => "STACK_REVISION_KIND_EDITED",
+            Self::Failed => "STACK_REVISION_KIND_FAILED",
+            Self::Incomplete => "STACK_REVISION_KIND_INCOMPLETE",
+            Self::EditedIncomplete => "STACK_REVISION_KIND_EDITED_INCOMPLETE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STACK_REVISION_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "STACK_REVISION_KIND_DEPLOYED" => Some(Self::Deployed),
+            "STACK_REVISION_KIND_ROLLBACK" => Some(Self::Rollback),
+            "STACK_REVISION_KIND_EDITED" => Some(Self::Edited),
+            "STACK_REVISION_KIND_FAILED" => Some(Self::Failed),
+            "STACK_REVISION_KIND_INCOMPLETE" => Some(Self::Incomplete),
+            "STACK_REVISION_KIND_EDITED_INCOMPLETE" => Some(Self::EditedIncomplete),
             _ => None,
         }
     }

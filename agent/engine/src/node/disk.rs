@@ -8,8 +8,8 @@ use std::time::Duration;
 use nix::sys::statvfs::statvfs;
 use rustix::fs::{FallocateFlags, fallocate, ftruncate};
 use shoal_image::{ImageExpiry, ImageStore};
-use shoal_proto::ByteSize;
-use shoal_proto::v1::{Finding, HostCheck, NodeCondition, UnschedulableReason};
+use shoal_proto::v1::{Finding, HostCheck, NodeCondition, RemedyKind, UnschedulableReason};
+use shoal_proto::{ByteSize, advice};
 use shoal_spawn::sync::Modify as _;
 
 use super::Node;
@@ -106,11 +106,15 @@ fn update_warning(node: &Node) {
 
 /// Returns a finding if the filesystem of `dir` is full or nearly full.
 pub(crate) fn check_space(dir: &Path) -> Option<Finding> {
-    let fix = "see what fills it in \"ctl status\", run \"ctl system df\" and \"ctl system prune\", \
-               or enlarge the disk";
-    let full =
-        full_reason(dir, FULL_THRESHOLD).map(|full| HostCheck::Disk.error(full.message, fix));
-    full.or_else(|| Some(HostCheck::Disk.warning(usage_warning(dir, WARNING_PERCENT)?, fix)))
+    let note = "\"ctl system df\" and ";
+    let fix = advice!(
+        "see what fills it in \"ctl status\", run {note}\"{prune}\", or enlarge the disk",
+        prune = RemedyKind::PruneImages.with_command("", "ctl system prune").with_note(note)
+    );
+    match full_reason(dir, FULL_THRESHOLD) {
+        Some(full) => Some(HostCheck::Disk.error(full.message, fix)),
+        None => Some(HostCheck::Disk.warning(usage_warning(dir, WARNING_PERCENT)?, fix)),
+    }
 }
 
 /// Returns a finding if the mirror of `volume`, which is mounted at `dir`, is nearly full.

@@ -36,8 +36,9 @@ pub enum RegistryError {
     #[error("registry {host} refused the user name and password{}", detail(.reason))]
     LoginRefused { host: String, reason: String },
     #[error(
-        "mirror {mirror} denies access (log in with \"ctl login --cluster {mirror}\") and its \
-         registry is unavailable: {registry_error}"
+        "mirror {mirror} denies access (log in with \"{login}\") and its registry is unavailable: \
+         {registry_error}",
+        login = cluster_login(.mirror)
     )]
     MirrorDenied { registry_error: Box<RegistryError>, mirror: String },
     #[error(
@@ -118,6 +119,10 @@ fn login_remedy(host: &str) -> Remedy {
     ))
 }
 
+fn cluster_login(host: &str) -> Remedy {
+    RemedyKind::AddRegistryLogin.with_command(host, &format!("ctl login --cluster {host}"))
+}
+
 fn login_hint(host: &str) -> String {
     let Remedy { command, command_note, .. } = login_remedy(host);
     format!("\"{command}\"{command_note}")
@@ -137,10 +142,7 @@ impl RegistryError {
         match self {
             Self::Denied { host, .. } if host != CLUSTER => Some(login_remedy(host)),
             Self::BadCredentials { host, .. } => Some(login_remedy(host)),
-            Self::MirrorDenied { mirror, .. } => {
-                let command = format!("ctl login --cluster {mirror}");
-                Some(RemedyKind::AddRegistryLogin.with_command(mirror, &command))
-            }
+            Self::MirrorDenied { mirror, .. } => Some(cluster_login(mirror)),
             _ => None,
         }
     }

@@ -473,6 +473,7 @@ fn revision_records_only_builds_of_tags_that_the_deployer_may_write() {
             author: None,
             edits: v1::StackEdits::default(),
             origin: String::new(),
+            kind: crate::store::RevisionKind::Deployed,
             description: String::new(),
         });
 

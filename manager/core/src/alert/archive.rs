@@ -61,7 +61,7 @@ fn run_entry(run: &v1::JobRun) -> Entry<'_> {
 
 /// Records that `alert` has been resolved.
 pub(super) fn add(alert: &Alert, context: &Context<'_>, changes: &mut Changes) {
-    let resolved = v1::Alert { resolved_at: Some(context.stamp()), ..alert.into() };
+    let resolved = v1::Alert { resolved_at: Some(context.stamp()), ..alert.view() };
     changes.create(context, PastAlert { id: alert.id, meta: Meta::default(), alert: resolved });
 }
 
@@ -72,7 +72,7 @@ pub fn alerts(
     filter: &ArchiveFilter,
     is_visible: &dyn Fn(&str) -> bool,
 ) -> ListAlertsResponse {
-    let active: Vec<v1::Alert> = store.alerts().map(|alert| (&**alert).into()).collect();
+    let active: Vec<v1::Alert> = store.alerts().map(|alert| alert.view()).collect();
     let all = active.iter().chain(store.past_alerts().map(|past| &past.alert));
     let all = all.filter(|alert| is_visible(alert_entry(alert).stack));
     let (alerts, omitted) = select(all.collect(), alert_entry, filter);

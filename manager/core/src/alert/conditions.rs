@@ -31,17 +31,19 @@ use shoal_proto::v1::AlertCondition::{
     NetworkPathBroken, NodeDown, QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy,
     ServiceUnschedulable, VolumeOperationSlow,
 };
-use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeState, RemedyKind};
+use shoal_proto::v1::{
+    AlertFact, AlertFactKind, AlertSeverity, AlertSubject, NodeAvailability, NodeState, RemedyKind,
+};
 use shoal_proto::{Advice, AlertId, Timestamp, advice};
 
-pub(super) use host::is_urgent;
+pub(super) use host::{finding_fact, is_urgent};
 
 use super::cause::Cause;
 use super::planned::Interruptions;
 use super::{ProblemKey, key};
 use crate::ingress::health::Reports;
 use crate::orchestrator::finished_work;
-use crate::rules::lockout::lockout;
+use crate::rules::lockout::{Lockout, lockout};
 use crate::rules::network_path;
 use crate::rules::node_shutdown::RETURN_TIMEOUT;
 use crate::rules::settings::Settings;
@@ -88,18 +90,19 @@ pub(super) struct Problem {
     pub(super) grace_period: Duration,
     /// Whether a planned operation explains the problem at present, which pauses the grace period.
     pub(super) is_expected: bool,
-    /// Parts of the summary whose addition to an active alert is announced again.
-    pub(super) news: Vec<String>,
     /// The problems that explain this problem if they exist. Causes must not form a cycle.
     causes: Vec<ProblemKey>,
 }
 
 impl Problem {
-    /// Returns whether the problem has [news](Self::news) that its active alert lacks.
+    /// Returns whether the problem has a fact that its active alert lacks, and that is announced.
     pub(super) fn has_news(&self, active: &Alert) -> bool {
-        let is_added =
-            |text: &str| self.alert.summary.contains(text) && !active.summary.contains(text);
-        self.news.iter().any(|text| is_added(text))
+        let mut added = self.alert.facts.iter().filter(|fact| !active.facts.contains(fact));
+        added.any(|fact| fact.kind() != AlertFactKind::Effects)
+    }
+
+    fn add_fact(&mut self, kind: AlertFactKind) {
+        self.alert.facts.push(AlertFact { kind: kind.into(), key: String::new() });
     }
 }
 
@@ -188,6 +191,7 @@ fn problem(
         next_step,
         remedies,
         silenced: false,
+        facts: Vec::new(),
     }
 }
 
@@ -214,13 +218,7 @@ impl Scan<'_> {
         let key = key(&alert);
         let grace_period = grace_period(self.store, alert.condition);
         self.problems.remove(&key);
-        let problem = Problem {
-            alert,
-            grace_period,
-            is_expected: false,
-            news: Vec::new(),
-            causes: Vec::new(),
-        };
+        let problem = Problem { alert, grace_period, is_expected: false, causes: Vec::new() };
         self.problems.entry(key).or_insert(problem)
     }
 
@@ -324,7 +322,10 @@ impl Scan<'_> {
                 "is down, and cannot reconnect because {cause}; unless the host was lost or stolen, \
                  run `ctl node reclaim {name}`"
             );
-            self.report(NodeDown, subject(), &text, step).news = vec![cause.to_string()];
+            self.report(NodeDown, subject(), &text, step).add_fact(match cause {
+                Lockout::Expired => AlertFactKind::CertificateExpired,
+                Lockout::NotYetValid => AlertFactKind::CertificateNotYetValid,
+            });
             return;
         }
 

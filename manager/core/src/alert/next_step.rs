@@ -70,11 +70,6 @@ fn task_errors(service: &str) -> Remedy {
     RemedyKind::ServiceTasks.with_command(service, &format!("ctl service ps --no-trunc {service}"))
 }
 
-/// Returns the action that moves a volume to a node of the user's choice.
-fn move_volume(volume: &str) -> Remedy {
-    RemedyKind::MoveVolume.with_command(volume, &format!("ctl volume move {volume} --to NODE"))
-}
-
 /// Returns the next step for a task that fails its health check.
 pub(super) fn unhealthy(task: &Task) -> Advice {
     advice!(
@@ -109,8 +104,7 @@ pub(super) fn failed_job(store: &Store, job: &Service) -> Advice {
             && matches!(task.state(), TaskState::Failed | TaskState::Rejected)
     });
     let name = &job.spec.name;
-    let rerun =
-        RemedyKind::RunJob.with_command(name, &format!("ctl service update --force {name}"));
+    let rerun = Remedy::rerun_job(name);
     let last = failed.max_by_key(|task| task.order());
     let step = last.map_or_else(|| read_logs(name), |task| exited(task));
     advice!("{step} Rerun the job with `{rerun}`.", step = step, rerun = rerun)
@@ -230,7 +224,7 @@ fn with_data_advice(
             advice!(
                 "{step} Or run `{relocate}`.",
                 step = step,
-                relocate = move_volume(&volume.unique_name())
+                relocate = Remedy::move_volume(&volume.unique_name())
             )
         }
         _ => step,
@@ -239,16 +233,11 @@ fn with_data_advice(
 
 /// Returns a waiting task's error without the advice about its data. A recovery message repeats the
 /// alert's summary, and must not suggest replacing a volume that is back.
-pub(super) fn without_advice<'a>(store: &Store, task: &'a Task) -> &'a str {
-    let error = task.status.error.as_str();
-    let cause = match placement::for_task(store, task) {
-        Ok(data) => data
-            .iter()
-            .find_map(|requirement| requirement.remedy(store))
-            .and(error.rsplit_once("; ")),
-        Err(_) => error.split_once("; "),
-    };
-    cause.map_or(error, |(cause, _)| cause)
+pub(super) fn without_advice(task: &Task) -> &str {
+    match task.status.cause.as_str() {
+        "" => &task.status.error,
+        cause => cause,
+    }
 }
 
 /// Returns the next step for a task that does not fit on its nodes, or `None` if none of its

@@ -27,7 +27,7 @@ pub struct Batch {
 /// Returns the notification that announces `alert`.
 #[must_use]
 pub fn raised(alert: &Alert) -> Notification {
-    Notification { alert: Some(alert.into()), ..Notification::default() }
+    Notification { alert: Some(alert.view()), ..Notification::default() }
 }
 
 fn is_held(notification: &Notification, now: SystemTime) -> bool {

@@ -48,7 +48,10 @@ pub enum RunError {
     Lookup(#[from] LookupError),
     #[error(transparent)]
     Refused(#[from] Obstacle),
-    #[error("the cluster has no backup policy; set one with \"ctl backup policy set\"")]
+    #[error(
+        "the cluster has no backup policy; set one with \"{}\"",
+        v1::RemedyKind::SetBackupPolicy.of("")
+    )]
     NoPolicy,
     #[error("stack {0} was removed")]
     StackRemoved(String),
@@ -250,8 +253,9 @@ fn advance(
         }
         Phase::Volumes => {
             for stack in store.stacks() {
-                let warning = deploys::warning(&run, stack);
-                deploys::add_warning(&mut run.warnings, warning);
+                if deploys::warning(&run, stack).is_some() {
+                    deploys::record(&mut run, &stack.spec.name);
+                }
             }
             add_gaps(store, &mut run);
             run.set_phase(Phase::State);
@@ -339,6 +343,7 @@ pub fn cancel_run(
     for entry in run.volumes.iter_mut().filter(|entry| entry.is_pending()) {
         operations.insert(entry.operation_id.clone());
         reason.clone_into(&mut entry.error);
+        entry.canceled = true;
         entry.waiting_since = None;
     }
     for operation in operations.iter().filter(|id| !id.is_empty()) {
@@ -382,7 +387,7 @@ fn end(run: &mut v1::BackupRun, error: Option<&RunError>, context: &Context<'_>)
     let mut problems = Vec::from_iter(error.map(|why| format!("cannot save the state: {why}")));
     // Viewers can read the summary in an alert, and a volume's error may quote a command's output.
     let failed = run.volumes.iter().filter(|entry| !entry.error.is_empty());
-    let failed = failed.filter(|entry| entry.error != run.cancellation);
+    let failed = failed.filter(|entry| !entry.canceled);
     let failed: Vec<&str> = failed.map(|entry| entry.name.as_str()).collect();
     if !failed.is_empty() {
         problems.push(format!("cannot back up {}", failed.join(", ")));

@@ -14,6 +14,9 @@ use crate::volume::mounts;
 /// Maximum number of gaps in a response.
 const MAX_GAPS: usize = 1000;
 
+/// The gaps by subject.
+type Gaps = BTreeMap<String, BackupGap>;
+
 /// Returns the cluster's policy and what it does not cover. The data of a clone is ignored while
 /// its original exists.
 #[must_use]
@@ -26,20 +29,16 @@ pub(crate) fn coverage(store: &Store, last_intact_backup: Option<Timestamp>) -> 
             Protection::Pending => pending += 1,
             Protection::Ignored => {}
             Protection::Gap(reason) | Protection::Omitted(reason) => {
-                let subject = match volume.is_path() || volume.per_node {
-                    true => format!("{volume} on node {}", volume.node_name),
-                    false => volume.to_string(),
-                };
-                gaps.insert(subject, reason);
+                let node = (volume.is_path() || volume.per_node).then_some(&*volume.node_name);
+                add_volume_gap(&mut gaps, &volume.name, node, reason);
             }
         }
     }
     add_service_gaps(store, &mut gaps);
     add_unmounted_copies(store, &mut gaps);
 
-    let mut gaps = local_directory(store).into_iter().chain(gaps);
-    let listed =
-        gaps.by_ref().take(MAX_GAPS).map(|(subject, reason)| BackupGap { subject, reason });
+    let mut gaps = local_directory(store).map(other_gap).into_iter().chain(gaps.into_values());
+    let listed = gaps.by_ref().take(MAX_GAPS);
     BackupCoverage {
         policy: cluster_policy(store).cloned(),
         backed_up_at: last_intact_backup.or_else(|| {
@@ -61,20 +60,38 @@ fn access_key_id(store: &Store) -> Option<String> {
     s3_credentials::key_id(&config(store)?.repositories.last()?.credentials)
 }
 
-/// Adds the data of services that has no record. `gaps` maps each subject to its reason.
-fn add_service_gaps(store: &Store, gaps: &mut BTreeMap<String, String>) {
+/// Adds the gap of a volume or host path, or only of its copy on `node`.
+fn add_volume_gap(gaps: &mut Gaps, name: &str, node: Option<&str>, reason: String) {
+    let subject = match node {
+        Some(node) => format!("{} on node {node}", describe(name)),
+        None => describe(name),
+    };
+    let node = node.unwrap_or_default().to_owned();
+    gaps.insert(subject.clone(), BackupGap { subject, reason, volume: name.to_owned(), node });
+}
+
+fn other_gap((subject, reason): (String, String)) -> BackupGap {
+    BackupGap { subject, reason, ..BackupGap::default() }
+}
+
+/// Adds the data of services that has no record.
+fn add_service_gaps(store: &Store, gaps: &mut Gaps) {
     for service in gaps::services(store, "") {
-        let named = mounts::of_service(service)
-            .map(|mount| (describe(&mount.source), gaps::of_mount(store, service, mount)));
-        for (subject, protection) in named.chain(gaps::unrecorded_anonymous_volumes(store, service))
+        for mount in mounts::of_service(service) {
+            if let Some(reason) = gaps::of_mount(store, service, mount).into_reason() {
+                add_volume_gap(gaps, &mount.source, None, reason);
+            }
+        }
+        if let Some((subject, protection)) = gaps::unrecorded_anonymous_volumes(store, service)
+            && let Some(reason) = protection.into_reason()
         {
-            gaps.extend(protection.into_reason().map(|reason| (subject, reason)));
+            gaps.insert(subject.clone(), other_gap((subject, reason)));
         }
     }
 }
 
 /// Adds the volumes that no service mounts, which are mostly those of standalone containers.
-fn add_unmounted_copies(store: &Store, gaps: &mut BTreeMap<String, String>) {
+fn add_unmounted_copies(store: &Store, gaps: &mut Gaps) {
     let mut mounted = BTreeSet::new();
     for service in store.services() {
         mounted.extend(mounts::of_service(service).map(|mount| mount.source.as_str()));
@@ -90,7 +107,7 @@ fn add_unmounted_copies(store: &Store, gaps: &mut BTreeMap<String, String>) {
                 && !mounted.contains(name.as_str())
                 && store.volumes_named(name).next().is_none()
             {
-                gaps.insert(format!("volume {name} on node {}", node.spec.name), UNUSED.to_owned());
+                add_volume_gap(gaps, name, Some(&node.spec.name), UNUSED.to_owned());
             }
         }
     }

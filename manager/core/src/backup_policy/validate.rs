@@ -16,19 +16,25 @@ use crate::store::Store;
 const MAX_LOCATION_LEN: usize = 1024;
 /// The retention rules, named after the `--keep-*` options of `restic forget`.
 const KEEP_RULES: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+/// The alternative to a policy on the command line.
+const OWN_REPOSITORY: &str = ", or use --repository and --password-secret";
+
+fn set_repository() -> Remedy {
+    RemedyKind::SetBackupPolicy.with_command("", "ctl backup policy set REPOSITORY")
+}
 
 /// A missing or invalid backup policy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)] // the messages describe the variants
 pub enum PolicyError {
     #[error(
-        "{0} has no backup policy; run \"ctl backup policy set\", or use --repository and \
-         --password-secret"
+        "{0} has no backup policy; run \"{set}\"{OWN_REPOSITORY}",
+        set = RemedyKind::SetBackupPolicy.of("")
     )]
     Missing(String),
     #[error("{subject} is not backed up: {reason}")]
     Excluded { subject: String, reason: super::Exclusion },
-    #[error("the cluster has no backup policy; run \"ctl backup policy set REPOSITORY\"")]
+    #[error("the cluster has no backup policy; run \"{}\"", set_repository())]
     NoClusterPolicy,
     #[error(transparent)]
     RecoveryKey(#[from] RecoveryKeyError),
@@ -46,7 +52,8 @@ pub enum PolicyError {
     )]
     Location,
     #[error(
-        "the backup repository needs the secret {0:?}, which does not exist; create it with \"ctl secret create\""
+        "the backup repository needs the secret {0:?}, which does not exist; create it with \"{create}\"",
+        create = RemedyKind::CreateSecret.of("")
     )]
     Secret(String),
     #[error(transparent)]
@@ -67,14 +74,9 @@ impl PolicyError {
     /// Returns the action that the message recommends, if any.
     #[must_use]
     pub fn remedy(&self) -> Option<Remedy> {
-        let set_policy = RemedyKind::SetBackupPolicy;
         match self {
-            Self::Missing(_) => {
-                Some(set_policy.of("").with_note(", or use --repository and --password-secret"))
-            }
-            Self::NoClusterPolicy => {
-                Some(set_policy.with_command("", "ctl backup policy set REPOSITORY"))
-            }
+            Self::Missing(_) => Some(RemedyKind::SetBackupPolicy.of("").with_note(OWN_REPOSITORY)),
+            Self::NoClusterPolicy => Some(set_repository()),
             Self::Secret(_) => Some(RemedyKind::CreateSecret.of("")),
             _ => None,
         }

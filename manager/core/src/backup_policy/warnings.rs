@@ -1,7 +1,8 @@
 //! Warns about deploys that leave data with less protection than the user may expect.
 
-use shoal_proto::v1::{BackupPolicy, StackSpec};
+use shoal_proto::v1::{BackupPolicy, RemedyKind, StackSpec};
 use shoal_proto::volume::describe;
+use shoal_proto::{Advice, advice};
 
 use super::cluster_policy;
 use crate::store::Store;
@@ -10,7 +11,7 @@ pub(super) const NO_LOAD: &str = "a restore of the stack or the cluster cannot l
     its dumps; add \"load\" beside \"dump\"";
 
 /// Returns a warning for each backup policy that `new` cannot put into full effect.
-pub(crate) fn deploy_warnings(store: &Store, new: &StackSpec) -> Vec<String> {
+pub(crate) fn deploy_warnings(store: &Store, new: &StackSpec) -> Vec<Advice> {
     if new.clone_origin.is_some() {
         return Vec::new();
     }
@@ -22,15 +23,17 @@ pub(crate) fn deploy_warnings(store: &Store, new: &StackSpec) -> Vec<String> {
     for volume in
         new.volumes.iter().filter(|volume| !has_default && volume.backup.iter().any(needs_default))
     {
-        warnings.push(format!(
-            "{} is not backed up: its x-shoal-backup has no repository, and the cluster has no \
-             policy; run \"ctl backup policy set\"",
-            describe(&volume.name)
+        let volume = describe(&volume.name);
+        warnings.push(advice!(
+            "{volume} is not backed up: its x-shoal-backup has no repository, and the cluster has no \
+             policy; run \"{set}\"",
+            set = RemedyKind::SetBackupPolicy.of("")
         ));
     }
 
     let unloadable = new.volumes.iter().filter(|volume| volume.backup.iter().any(lacks_load));
-    warnings.extend(unloadable.map(|volume| format!("{}: {NO_LOAD}", describe(&volume.name))));
+    let unloadable = unloadable.map(|volume| format!("{}: {NO_LOAD}", describe(&volume.name)));
+    warnings.extend(unloadable.map(Advice::from));
     warnings
 }
 

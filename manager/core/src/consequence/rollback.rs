@@ -8,7 +8,6 @@ use shoal_proto::v1::{StackRolloutState, UpdateState};
 use super::{Kind, Review};
 use crate::deploy::variables;
 use crate::rules::origin::Origin;
-use crate::rules::revision;
 use crate::stack::history;
 use crate::store::{Service, Stack};
 
@@ -74,7 +73,7 @@ fn service_revision(review: &mut Review<'_>, service: &Service) {
     let Review { before, after, .. } = *review;
     let latest = after.revisions(service.id).next_back();
     let added = latest.filter(|new| !before.revisions(service.id).any(|old| old.id == new.id));
-    let Some(number) = added.and_then(|added| revision::restored_number(added)) else { return };
+    let Some(number) = added.and_then(|added| added.restored) else { return };
     let mut since = before.revisions(service.id).skip_while(|old| old.id.number != number);
     let (Some(target), Some(successor)) = (since.next(), since.next()) else { return };
 
@@ -87,7 +86,7 @@ fn service_revision(review: &mut Review<'_>, service: &Service) {
         UpdateState::RollingBack | UpdateState::RolledBack if is_previous && has_other_tasks => {
             true
         }
-        _ => revision::restored_number(successor).is_some(),
+        _ => successor.restored.is_some(),
     };
     if target.failed || was_rolled_back {
         add_revision(review, "service", &service.spec.name, number);

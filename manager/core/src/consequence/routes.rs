@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::ServiceId;
 
-use super::{Kind, Review};
+use super::{Kind, Review, applied};
 use crate::ingress::access::bypass::{self, Bypass, BypassConsent};
-use crate::ingress::access::{self, CurrentRules};
+use crate::ingress::access::{self, CurrentRules, LostRules};
 use crate::rules::origin::Origin;
-use crate::store::Service;
+use crate::store::{Changes, Conflict, Key, Service, Store};
 
 pub(super) fn detect(review: &mut Review<'_>) {
     if review.wants(Kind::PublicRoute) {
@@ -23,13 +23,39 @@ pub(super) fn detect(review: &mut Review<'_>) {
 }
 
 fn lost_rules(review: &mut Review<'_>) {
-    let Review { before, after, .. } = *review;
-    let written: BTreeSet<ServiceId> = review.written_services().collect();
+    let written = review.written_services().collect();
+    for lost in find_lost(review.before, review.after, &written, review.request.origin) {
+        review.add(Kind::PublicRoute, &lost.address, &lost.to_string());
+    }
+}
+
+/// Returns the access rules that are lost if a restore commits `changes`.
+///
+/// # Errors
+/// Fails if `changes` cannot be applied to `store`.
+pub(crate) fn rules_lost_by_restore(
+    store: &Store,
+    changes: &Changes,
+) -> Result<Vec<LostRules>, Conflict> {
+    let written = changes.as_slice().iter().filter_map(|change| match change.changed()? {
+        Key::Service(id) => Some(id),
+        _ => None,
+    });
+    Ok(find_lost(store, &applied(store, changes)?, &written.collect(), Origin::Restore))
+}
+
+fn find_lost(
+    before: &Store,
+    after: &Store,
+    written: &BTreeSet<ServiceId>,
+    origin: Origin,
+) -> Vec<LostRules> {
     let mut by_owner: BTreeMap<&str, Vec<&Service>> = BTreeMap::new();
     for service in written.iter().filter_map(|id| after.service(*id)) {
         by_owner.entry(after.host_owner(service)).or_default().push(service);
     }
 
+    let mut lost = Vec::new();
     for services in by_owner.into_values() {
         let first = services[0];
         let old = before.service(first.id).map_or(first, |old| &**old);
@@ -39,14 +65,12 @@ fn lost_rules(review: &mut Review<'_>) {
 
         let remaining = services.into_iter().filter(|service| !service.removing);
         let restored: Vec<_> = remaining.map(|service| &*service.spec).collect();
-        let lost = match review.request.origin {
+        lost.extend(match origin {
             Origin::Deploy | Origin::GitSync | Origin::Edit => current.removed(&restored),
             _ => current.lost(&restored),
-        };
-        for lost in lost {
-            review.add(Kind::PublicRoute, &lost.address, &lost.to_string());
-        }
+        });
     }
+    lost
 }
 
 fn bypassed_rules(review: &mut Review<'_>) {

@@ -3,8 +3,9 @@
 use shoal_proto::spec::image_name::short_digest;
 use shoal_proto::v1::{
     DependencyCondition, DeployStackRequest, ImageOrigin, ImageRejection, ImageUpdateMode,
-    ServiceSpec, StackSpec,
+    RemedyKind, ServiceSpec, StackSpec,
 };
+use shoal_proto::{Advice, advice};
 
 use crate::rules::image_policy::{self, digest, is_local, tag};
 use crate::store::Store;
@@ -15,8 +16,8 @@ pub fn keep_followed_images(
     store: &Store,
     request: &DeployStackRequest,
     spec: &mut StackSpec,
-) -> Vec<String> {
-    let mut warnings = policy_warnings(request, spec);
+) -> Vec<Advice> {
+    let mut warnings = Vec::from_iter(policy_warnings(request, spec).into_iter().map(Advice::from));
     let Some(stack) = store.stack_by_name(&spec.name) else { return warnings };
 
     let services = spec.services.iter_mut().flat_map(|declared| &mut declared.spec);
@@ -32,11 +33,11 @@ pub fn keep_followed_images(
             matches!(rejection.reason(), ImageRejection::Failed | ImageRejection::RolledBack)
         });
         if is_rejected {
-            warnings.push(format!(
-                "service {0} keeps its image, because the latest image of {followed} ({1}) was \
-                 rolled back; to use it anyway, run \"ctl image updates apply --retry {0}\"",
-                new.name,
-                short_digest(digest(new))
+            let (name, latest) = (&new.name, short_digest(digest(new)));
+            warnings.push(advice!(
+                "service {name} keeps its image, because the latest image of {followed} ({latest}) \
+                 was rolled back; to use it anyway, run \"{retry}\"",
+                retry = RemedyKind::RetryImage.of(name)
             ));
         }
 

@@ -3,15 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::v1::{BackupPolicy, HostFeature, Mount, MountType, NodeAvailability};
+use shoal_proto::v1::{BackupPolicy, HostFeature, Mount, MountType, NodeAvailability, Remedy};
 
 use crate::backup_policy::cluster_policy;
-use crate::rules::host_features::{lacks, name_nodes, required};
+use crate::rules::host_features::{lacks, name_nodes, required, see_checks};
 use crate::rules::placement::PlacementRules;
 use crate::store::{Change, Changes, Node, Object, Store};
 
-/// Returns the warnings for the services that `changes` creates or updates.
-pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
+/// Returns the warnings for the services that `changes` creates or updates, and adds their actions
+/// to `remedies`.
+pub(super) fn collect(store: &Store, changes: &Changes, remedies: &mut Vec<Remedy>) -> Vec<String> {
     let mut services = BTreeMap::new();
     let mut networks = BTreeMap::new();
     let mut policies = BTreeMap::new();
@@ -71,7 +72,7 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
     }
 
     let warnings = problems.into_iter().map(|((cause, effect), names)| {
-        format!("{cause}, so {} {effect}; see \"ctl node check\"", names.join(", "))
+        see_checks(&format!("{cause}, so {} {effect}", names.join(", "))).into_text(remedies)
     });
     warnings.chain(ports).collect()
 }
@@ -121,7 +122,7 @@ mod tests {
                 let mut changes = Changes::default();
                 changes.put(context, new.clone());
                 changes.put(context, service.clone());
-                collect(store, &changes).join("\n")
+                collect(store, &changes, &mut Vec::new()).join("\n")
             })
         };
         let mut web = service(1, "web", 1);

@@ -25,7 +25,9 @@ pub(super) fn remove(
     let spec = &*stack.spec;
     let services = spec.services.iter().flat_map(|declared| &declared.spec);
     let mut known = sharing::check(store, spec, services).unwrap_or_default();
-    known.extend(backup_policy::deploy_warnings(store, spec));
+    known.extend(
+        backup_policy::deploy_warnings(store, spec).into_iter().map(|warning| warning.text),
+    );
     known.extend(writer_warnings(store, stack, &summary.updated, context));
     if !have_nodes_changed(store, stack) {
         known.extend(traefik::placement_warning(store, spec));
@@ -51,7 +53,7 @@ fn writer_warnings(
     let mut warnings = checked.unwrap_or_default();
 
     if have_nodes_changed(store, stack) {
-        let about_hosts = host_warnings::collect(store, &unchanged);
+        let about_hosts = host_warnings::collect(store, &unchanged, &mut Vec::new());
         warnings.retain(|warning| !about_hosts.contains(warning));
     }
     warnings

@@ -8,7 +8,7 @@ mod tests;
 mod users;
 
 use shoal_proto::ByteSize;
-use shoal_proto::v1::{StackSpec, StackVolume, VolumeOperationKind};
+use shoal_proto::v1::{RemedyKind, StackSpec, StackVolume, VolumeOperationKind};
 use shoal_proto::volume::protection::{InvalidSize, mirror_size};
 
 pub(super) use users::check_users;
@@ -155,6 +155,10 @@ pub fn apply_mirrors(
 
     let mirrored = owned_volumes().filter(|volume| volume.mirror_bytes > 0);
     summary.warnings.extend(mirrored.filter_map(|volume| new_volume_warning(store, &volume.name)));
+    // The reasons for a missing standby refer to the checks of the nodes.
+    if owned_volumes().any(|volume| volume.mirror_bytes > 0) {
+        RemedyKind::NodeChecks.of("").add_to(&mut summary.remedies);
+    }
 
     if let Some(name) = conversions.first().map(|first| first.name.clone()) {
         volume_operation::start_conversion(store, conversions, context, changes)

@@ -1,13 +1,14 @@
 //! Turns a deploy request into changes. Deploys and their plans share this path.
 
 use shoal_proto::api::consequence::Consent;
-use shoal_proto::stable_hash;
 use shoal_proto::v1::{ConsequenceKind, DeployStackRequest, GitSourceSpec, StackSpec};
+use shoal_proto::{Advice, stable_hash};
 
 use super::cutover::{self, CutoverError};
 use super::{
-    DeployError, DeploySummary, WriterOptions, apply_mirrors, check_writers, deploy_stack,
-    isolate_clone, keep_followed_images, keep_rotated_secrets, keep_stopped, known_warnings,
+    DeployError, DeploySummary, WriterOptions, apply_mirrors, check_writers_with_remedies,
+    deploy_stack, isolate_clone, keep_followed_images, keep_rotated_secrets, keep_stopped,
+    known_warnings,
 };
 use crate::clock_random::Context;
 use crate::image::registry_auth;
@@ -45,7 +46,8 @@ pub fn decide_deploy(
 ) -> Result<DeploySummary, RequestError> {
     let spec = request.spec.as_ref().ok_or(RequestError::MissingSpec)?;
     let mut merged = merge_with_deployed(store, request, spec)?;
-    merged.warnings.extend(confine_ports(store, &mut merged.spec, consent));
+    let confined = confine_ports(store, &mut merged.spec, consent);
+    merged.warnings.extend(confined.into_iter().map(Advice::from));
     let mut summary = deploy_stack(store, merged.spec, request.prune, context, changes)?;
 
     if request.git_sync != 0 {
@@ -53,10 +55,14 @@ pub fn decide_deploy(
     }
     cutover::apply(store, request.cutover.as_ref(), changes)?;
 
-    let warnings = check_writers(store, writer_options(request), context, changes)?;
+    let options = writer_options(request);
+    let warnings =
+        check_writers_with_remedies(store, options, &mut summary.remedies, context, changes)?;
     summary.warnings.splice(..0, warnings);
     known_warnings::remove(store, &spec.name, &mut summary, context);
-    summary.warnings.extend(merged.warnings);
+    for warning in merged.warnings {
+        summary.warnings.push(warning.into_text(&mut summary.remedies));
+    }
     apply_mirrors(store, &mut summary, context, changes)?;
     summary.notes.extend(merged.notes);
 
@@ -70,7 +76,7 @@ pub fn decide_deploy(
 /// The spec to deploy, with messages about its differences from the requested spec.
 struct MergedSpec {
     spec: StackSpec,
-    warnings: Vec<String>,
+    warnings: Vec<Advice>,
     notes: Vec<String>,
 }
 

@@ -23,18 +23,21 @@ pub enum RunStateError {
     /// The named service still depends on tasks that a restart would not bring back.
     #[error(
         "cannot restart: the update of service {0} has not finished, and its new version may not \
-         work; finish the update, or run \"ctl service rollback {0}\""
+         work; finish the update, or run \"{rollback}\"",
+        rollback = RemedyKind::RollBackService.of(.0)
     )]
     UnfinishedUpdate(String),
     /// The first service would wait for the second, a one-shot that has failed or is still running.
     #[error(
-        "cannot restart: service {0} would not start again until {1} has completed; see \"ctl \
-         service ps {1}\", then deploy a fix or roll back"
+        "cannot restart: service {0} would not start again until {1} has completed; see \
+         \"{tasks}\", then deploy a fix or roll back",
+        tasks = RemedyKind::ServiceTasks.of(.1)
     )]
     IncompleteDependency(String, String),
     /// The service runs on the node, which would not take its tasks back.
     #[error(
-        "cannot restart: service {0} runs on node {1}, which accepts no new tasks; see \"ctl node ls\""
+        "cannot restart: service {0} runs on node {1}, which accepts no new tasks; see \"{nodes}\"",
+        nodes = RemedyKind::Nodes.of("")
     )]
     UnschedulableNode(String, String),
 }

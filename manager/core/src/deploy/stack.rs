@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_proto::net::port::canonicalize;
-use shoal_proto::v1::{PayloadKind, StackSpec};
+use shoal_proto::v1::{PayloadKind, Remedy, StackSpec};
 use shoal_proto::{ServiceId, StackId};
 
 use self::payloads::Payloads;
@@ -37,6 +37,8 @@ pub struct DeploySummary {
     pub warnings: Vec<String>,
     /// Routine information that needs no action.
     pub notes: Vec<String>,
+    /// The actions for the commands in the warnings and notes.
+    pub remedies: Vec<Remedy>,
     /// Renamed services, as (old name, new name).
     pub renamed: Vec<(String, String)>,
     /// Volumes that are being copied onto a mirror, or back into a plain directory.
@@ -67,7 +69,8 @@ pub fn deploy_stack(
     let current = store.stack_by_name(&spec.name).map(Arc::as_ref);
     current.map(check_not_removing).transpose()?;
     let mut warnings = check_storage(store, current, &spec)?;
-    warnings.extend(spec_warnings(store, &spec));
+    let mut remedies = Vec::new();
+    warnings.extend(spec_warnings(store, &spec, &mut remedies));
 
     let obsolete = obsolete_services(store, current, &spec, prune);
     let stack = current.map_or_else(|| StackId::from_random(context.bits()), |current| current.id);
@@ -83,6 +86,7 @@ pub fn deploy_stack(
 
     summary.warnings.extend(warnings);
     summary.notes.extend(overrides);
+    summary.remedies = remedies;
     Ok(summary)
 }
 
@@ -135,11 +139,12 @@ fn check_storage(
 }
 
 /// Returns warnings about settings that may not work as the operator expects.
-fn spec_warnings(store: &Store, spec: &StackSpec) -> Vec<String> {
+fn spec_warnings(store: &Store, spec: &StackSpec, remedies: &mut Vec<Remedy>) -> Vec<String> {
     let mut warnings = semantics::change_warnings(store, spec);
     warnings.extend(forward_auth::sign_in_warning(store, spec));
     warnings.extend(traefik::placement_warning(store, spec));
-    warnings.extend(backup_policy::deploy_warnings(store, spec));
+    let about_backups = backup_policy::deploy_warnings(store, spec);
+    warnings.extend(about_backups.into_iter().map(|warning| warning.into_text(remedies)));
     warnings
 }
 

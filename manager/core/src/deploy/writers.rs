@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{Mount, MountType, VolumeReplicas};
+use shoal_proto::v1::{Mount, MountType, Remedy, VolumeReplicas};
 
 pub use self::exclusive::{check_exclusive_mounts, check_orphaned_writers, images_of_writers};
 pub use self::existing_paths::{PathSurvey, adopt_existing_paths, new_host_paths};
@@ -39,6 +39,17 @@ pub struct WriterOptions {
 pub fn check_writers(
     store: &Store,
     options: WriterOptions,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<Vec<String>, DeployError> {
+    check_writers_with_remedies(store, options, &mut Vec::new(), context, changes)
+}
+
+/// Like [`check_writers`], and adds the actions that the warnings recommend to `remedies`.
+pub(crate) fn check_writers_with_remedies(
+    store: &Store,
+    options: WriterOptions,
+    remedies: &mut Vec<Remedy>,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Vec<String>, DeployError> {
@@ -74,7 +85,7 @@ pub fn check_writers(
             shared.join(", ")
         ));
     }
-    warnings.extend(super::host_warnings::collect(store, changes));
+    warnings.extend(super::host_warnings::collect(store, changes, remedies));
     warnings.extend(super::routes::moved_port_warnings(store, changes));
     warnings.dedup();
     Ok(warnings)

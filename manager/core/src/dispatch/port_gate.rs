@@ -129,6 +129,7 @@ mod tests {
                 spec: Arc::clone(&version.spec),
                 spec_version: version.spec_version,
                 origin: String::new(),
+                restored: None,
                 failed: false,
                 has_new_ports: false,
             });

@@ -65,6 +65,7 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
     Some(TaskStatus {
         since,
         remedy,
+        cause: String::new(),
         routed_ports: routed_ports.collect(),
         health_command: truncate(&report.health_command, MAX_TEXT_LEN),
         message: truncate(&report.message, MAX_TEXT_LEN),

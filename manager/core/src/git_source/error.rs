@@ -1,6 +1,7 @@
 //! Errors of the requests that concern a Git source.
 
 use shoal_proto::git_url::GitUrlError;
+use shoal_proto::v1::RemedyKind;
 
 use crate::access::Denied;
 use crate::access::token::TokenError;
@@ -30,21 +31,26 @@ pub enum SourceError {
     Edited { stack: String, users: String, grants: String },
     #[error(
         "the Git source of stack {stack} is suspended ({reason}); to deploy its newest commit, run \
-         \"ctl stack source resume {stack}\""
+         \"{resume}\"",
+        resume = RemedyKind::ResumeSource.of(.stack)
     )]
     Suspended { stack: String, reason: String },
     #[error(
         "stack {0} is deployed from Git, and its next sync would undo this deploy; push the \
-         change, or first run \"ctl stack source suspend {0}\""
+         change, or first run \"{suspend}\"",
+        suspend = RemedyKind::SuspendSource.of(.0)
     )]
     Managed(String),
     #[error("the commit {}", .missing.describe(.stack))]
     Incomplete { stack: String, missing: Box<shoal_proto::v1::GitMissingInputs> },
-    #[error("no commit of stack {0} waits for approval; see \"ctl stack source inspect {0}\"")]
+    #[error(
+        "no commit of stack {0} waits for approval; see \"{inspect}\"",
+        inspect = RemedyKind::GitSource.of(.0)
+    )]
     NothingToReview(String),
     #[error(
-        "the Git source of stack {0} has changed in the meantime; see \"ctl stack source inspect \
-         {0}\" and try again"
+        "the Git source of stack {0} has changed in the meantime; see \"{inspect}\" and try again",
+        inspect = RemedyKind::GitSource.of(.0)
     )]
     Stale(String),
     #[error(transparent)]

@@ -5,8 +5,8 @@
 //! inputs are uncertain. Inputs that were rolled back count too, because each repetition of their
 //! rollout would interrupt the services.
 
-use shoal_proto::v1::GitInputs;
 use shoal_proto::v1::GitSourceState::{Canceled, Failed, Rejected, Synced};
+use shoal_proto::v1::{GitInputs, RemedyKind};
 
 use crate::store::GitSource;
 
@@ -45,8 +45,9 @@ pub(super) fn carry_over(source: &mut GitSource) {
         inputs.deployed = latest;
         inputs.failure = format!(
             "it has the inputs of commit {commit}, which was rolled back; to try them again, run \
-             \"ctl stack sync {}\"\n{}",
-            source.status.stack, sync.error
+             \"{}\"\n{}",
+            RemedyKind::SyncSource.of(&source.status.stack),
+            sync.error
         );
     } else if sync.rollout_number > 0 {
         // A rollout that was not undone may have left a part of its commit behind.

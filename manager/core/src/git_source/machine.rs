@@ -10,7 +10,8 @@ use shoal_proto::v1::GitSourceState::{
     Building, Canceled, Deploying, Failed, Held, Pending, Retrying, Synced,
 };
 use shoal_proto::v1::{
-    GitCommit, GitSync, GitSyncChoices, RunState, StackRollout, StackRolloutState, UserRole,
+    GitCommit, GitSync, GitSyncChoices, RemedyKind, RunState, StackRollout, StackRolloutState,
+    UserRole,
 };
 
 use super::obstacle::{hold, turn};
@@ -272,9 +273,11 @@ fn supervise(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Cont
 fn keep_stack(store: &Store, source: &mut GitSource, context: &Context<'_>) {
     let failure = printable(&source.inputs.failure);
     if !failure.is_empty() {
+        let retry = RemedyKind::SyncSource.of(&source.status.stack);
         let sync = enter(source, Failed, context);
         sync.unchanged = true;
         sync.error = failure;
+        sync.remedies = vec![retry];
         return;
     }
 
@@ -339,6 +342,7 @@ pub(crate) fn record_rollout(
             rollout.rollback_reasons.iter().map(|reason| format!("the rollback failed: {reason}"));
         let reasons: Vec<_> = rollout.reasons.iter().cloned().chain(undo).collect();
         sync.error = printable(&reasons.join("\n"));
+        sync.remedies.clone_from(&rollout.remedies);
         sync.rolled_back = rollout.state() == StackRolloutState::RolledBack;
 
         // The source raises one alert, also for the services that have rolled themselves back.

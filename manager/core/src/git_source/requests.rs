@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use shoal_proto::api::grant::CONSTRAINT_PREFIX;
 use shoal_proto::v1::{
-    GitSourceState, GitSync, GitSyncChoices, ReviewGitSyncRequest, SyncGitSourceRequest,
+    GitSourceState, GitSync, GitSyncChoices, RemedyKind, ReviewGitSyncRequest, SyncGitSourceRequest,
 };
+use shoal_proto::{Advice, advice};
 
 use super::machine::queue_head;
 use super::{
@@ -194,7 +195,7 @@ pub fn suspend_after_rollback(
     reason: String,
     context: &Context<'_>,
     changes: &mut Changes,
-) -> Option<String> {
+) -> Option<Advice> {
     let mut source = GitSource::clone(store.git_source(stack)?);
     let revisions = changes.as_slice().iter().filter_map(|change| match change {
         Change::Put { object: Object::StackRevision(revision), .. } => Some(revision),
@@ -207,8 +208,9 @@ pub fn suspend_after_rollback(
     }
 
     suspend(&source, reason, context, changes);
-    Some(format!(
-        "syncing from Git is suspended; after you push a fix, run \"ctl stack source resume {stack}\""
+    Some(advice!(
+        "syncing from Git is suspended; after you push a fix, run \"{resume}\"",
+        resume = RemedyKind::ResumeSource.of(stack)
     ))
 }
 

@@ -18,7 +18,7 @@ mod tests;
 use std::sync::Arc;
 
 use shoal_proto::spec::route::{AuthUrl, parse_range};
-use shoal_proto::v1::{HttpRoute, ServiceSpec};
+use shoal_proto::v1::{HttpRoute, OpenedRoute, ServiceSpec};
 
 use self::comparison::{Comparison, Edits};
 pub(super) use self::layout::RouteIndex;
@@ -35,18 +35,34 @@ pub(crate) struct LostRules {
     /// The host and path, or the container port, that opens to more clients.
     pub(crate) address: String,
     description: String,
+    /// The names of the rules. Empty if they are unknown.
+    rules: Vec<&'static str>,
+    /// The protected route whose application may listen at the address, if it has moved.
+    guarded_by: String,
     /// The URL of the auth service, if `forward_auth` is lost.
     pub(crate) auth_url: Option<AuthUrl>,
 }
 
 impl LostRules {
+    /// Returns what a user must have accepted for this loss.
+    pub(crate) fn opened_route(&self) -> OpenedRoute {
+        OpenedRoute {
+            address: self.address.clone(),
+            rules: self.rules.iter().map(ToString::to_string).collect(),
+            guarded_by: self.guarded_by.clone(),
+        }
+    }
+
     /// Returns the rules of `current` that `restored` lacks, if any.
     fn between(address: String, current: &HttpRoute, restored: &HttpRoute) -> Option<Self> {
-        let rules = missing_rules(current, restored).join(" and ");
+        let rules = missing_rules(current, restored);
         (!rules.is_empty()).then(|| Self {
             description: format!(
-                "opens {address} to more clients, because its {rules} cannot be kept"
+                "opens {address} to more clients, because its {} cannot be kept",
+                rules.join(" and ")
             ),
+            rules,
+            guarded_by: String::new(),
             auth_url: current.auth_url().filter(|_| restored.forward_auth.is_none()),
             address,
         })
@@ -60,6 +76,8 @@ impl LostRules {
         let removed = Vec::from_iter(before.into_iter().filter(|rule| !after.contains(rule)));
         (!removed.is_empty() && !is_exchanged).then(|| Self {
             description: format!("opens {address} without its {}", removed.join(" and ")),
+            rules: removed,
+            guarded_by: String::new(),
             auth_url: None,
             address,
         })
@@ -68,7 +86,13 @@ impl LostRules {
     /// Stands for the rules that may be lost if the comparison exceeds its limit.
     fn unknown() -> Self {
         let description = "may open routes to more clients, because there are too many to compare";
-        Self { address: "routes".to_owned(), description: description.to_owned(), auth_url: None }
+        Self {
+            address: "routes".to_owned(),
+            description: description.to_owned(),
+            rules: Vec::new(),
+            guarded_by: String::new(),
+            auth_url: None,
+        }
     }
 }
 

@@ -44,6 +44,7 @@ pub fn status(
     });
     if !rollout.is_active() {
         status.reasons.clone_from(&rollout.reasons);
+        status.remedies.clone_from(&rollout.remedies);
     }
     status.rollout = Some(StackRollout { services: Vec::new(), ..rollout.clone() });
     Some(status)

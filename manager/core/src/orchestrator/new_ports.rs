@@ -83,7 +83,7 @@ pub(super) fn rollback_target<'a>(
     let action = service.spec.update.as_ref()?.failure_action();
     let latest = revision::with_new_ports(store, service)?;
     let previous = revision::previous(store, service)?;
-    let is_rollback = latest.origin.starts_with(revision::ROLLBACK_ORIGIN)
+    let is_rollback = latest.restored.is_some()
         || matches!(service.update.state(), UpdateState::RollingBack | UpdateState::RollbackPaused);
 
     // The managers accept such a port only if the other service is giving it up.
@@ -168,6 +168,6 @@ pub(super) fn was_rolled_back(store: &Store, service: &Service, since: SystemTim
     service.update.after_failure
         && undone.has_new_ports
         && service.update.started_at == Some(latest.meta.created_at)
-        && latest.origin.starts_with(revision::ROLLBACK_ORIGIN)
+        && latest.restored.is_some()
         && system_time(&latest.meta.created_at) > since
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use shoal_proto::NodeId;
-use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
+use shoal_proto::v1::{NodeAvailability, NodeState, RemedyKind, TaskState};
+use shoal_proto::{Advice, NodeId, advice};
 
 use super::leader_state::LeaderState;
 use crate::clock_random::Context;
@@ -81,7 +81,7 @@ fn can_rebalance(store: &Store, service: &Service) -> bool {
 /// Returns a note for each service that runs several replicas, all on one node. Returns none if the
 /// cluster has no other node for them.
 #[must_use]
-pub fn single_node_notes(store: &Store) -> Vec<String> {
+pub fn single_node_notes(store: &Store) -> Vec<Advice> {
     let is_available = |node: &&Arc<Node>| {
         node.is_connected() && node.spec.availability() == NodeAvailability::Active
     };
@@ -101,8 +101,11 @@ pub fn single_node_notes(store: &Store) -> Vec<String> {
             can_rebalance(store, service) && others().any(|other| rules.violation(other).is_none());
         let text = format!("all {replicas} replicas of {name} are on node {}", node.spec.name);
         Some(match can_spread {
-            true => format!("{text}; spread them with \"ctl service restart {name}\""),
-            false => text,
+            true => advice!(
+                "{text}; spread them with \"{restart}\"",
+                restart = RemedyKind::RestartService.of(name)
+            ),
+            false => text.into(),
         })
     };
     store.services().filter_map(note).collect()

@@ -14,7 +14,7 @@ use std::time::SystemTime;
 
 use shoal_proto::ServiceId;
 use shoal_proto::api::time::system_time;
-use shoal_proto::v1::{RestartCondition, TaskState, UpdateState};
+use shoal_proto::v1::{Remedy, RemedyKind, RestartCondition, RunState, TaskState, UpdateState};
 
 use super::restart::{Decision, MAX_CONSECUTIVE_EXITS, clean_exit_message, decide, is_done};
 use super::slots::{DesiredSlots, Slots, by_slot};
@@ -103,6 +103,21 @@ pub fn evaluate(
         true => view.evaluate_job(),
         false => view.evaluate_service(),
     }
+}
+
+/// Returns the actions for the commands in the reasons of a rollout that has not converged.
+fn remedies(store: &Store, service: &Service) -> Vec<Remedy> {
+    let name = &service.spec.name;
+    let own = if service.run.state() == RunState::Stopped {
+        Some(RemedyKind::StartService.of(name))
+    } else if service.is_job() {
+        (!service.job.message.is_empty()).then(|| Remedy::rerun_job(name))
+    } else {
+        let is_paused = service.update.state() == UpdateState::Paused;
+        is_paused.then(|| RemedyKind::RollBackService.of(name))
+    };
+    let of_tasks = store.service_tasks(service.id).filter_map(|task| task.status.remedy.clone());
+    own.into_iter().chain(of_tasks).collect()
 }
 
 /// Returns the distinct warnings that nodes reported for the tasks of the service's current spec.
@@ -347,8 +362,8 @@ impl<'a> View<'a> {
             UpdateState::Paused if is_paused_by_this_change => vec![
                 describe("update is paused"),
                 format!(
-                    "run \"ctl service update {name}\" to resume or \"ctl service rollback \
-                     {name}\" to roll back"
+                    "run \"ctl service update {name}\" to resume or \"{}\" to roll back",
+                    RemedyKind::RollBackService.of(name)
                 ),
             ],
             UpdateState::RollbackPaused if !self.is_left_paused => vec![
@@ -383,7 +398,7 @@ impl<'a> View<'a> {
             let name = self.name();
             RolloutOutcome::Failed(vec![
                 format!("job {name}: {}", job.message),
-                format!("run \"ctl service update --force {name}\" to rerun the job"),
+                format!("run \"{}\" to rerun the job", Remedy::rerun_job(name)),
             ])
         } else if job.iteration > 0 && (ended.is_some() || has_all_completions) {
             RolloutOutcome::Converged

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::NetworkId;
 use shoal_proto::v1::{
     AlertCondition, EncryptionMode, Finding, FindingSeverity, HostCheck, HostFeature, NetworkSpec,
-    TaskSpec,
+    Remedy, RemedyKind, TaskSpec,
 };
+use shoal_proto::{Advice, NetworkId, advice};
 
 use crate::store::text::truncate;
 use crate::store::{Node, Store};
@@ -27,11 +27,18 @@ const MAX_NOTES: usize = 8;
 pub fn sanitize(findings: &[Finding]) -> Vec<Finding> {
     let line = |text: &str| truncate(text, MAX_FINDING_LEN).replace(char::is_control, " ");
     let port = |port: &String| truncate(port, "65534-65535/sctp".len());
+    // A node may not send users to the page of another object.
+    let remedy = |remedy: &Remedy| {
+        let is_local = matches!(remedy.kind(), RemedyKind::PruneImages | RemedyKind::CheckPaths);
+        let bounded = remedy.kind().with_command("", &line(&remedy.command));
+        is_local.then(|| bounded.with_note(&line(&remedy.command_note)))
+    };
     let sanitize = |finding: &Finding| Finding {
         problem: line(&finding.problem),
         fix: line(&finding.fix),
         blocked_ports: finding.blocked_ports.iter().take(MAX_ITEMS).map(port).collect(),
         standby_service: line(&finding.standby_service),
+        remedies: finding.remedies.iter().filter_map(remedy).take(1).collect(),
         ..*finding
     };
     findings.iter().take(MAX_ITEMS).map(sanitize).collect()
@@ -123,7 +130,7 @@ fn is_note(store: &Store, node: &Node, finding: &Finding) -> bool {
 /// Summarizes the findings that raise no alert, for the cluster's status. Unused features are
 /// omitted, except for cgroup controllers, which also measure usage.
 #[must_use]
-pub fn status_notes(store: &Store) -> Vec<String> {
+pub fn status_notes(store: &Store) -> Vec<Advice> {
     let used = in_use(store);
     let mut groups: BTreeMap<String, Vec<&Node>> = BTreeMap::new();
     for node in store.nodes().filter(|node| node.is_connected()) {
@@ -147,7 +154,12 @@ pub fn status_notes(store: &Store) -> Vec<String> {
     let shown =
         groups.iter().take(MAX_NOTES).map(|(text, nodes)| format!("{}: {text}", name_nodes(nodes)));
     let rest = (groups.len() > MAX_NOTES).then(|| "there are more notes about hosts".to_owned());
-    shown.chain(rest).map(|text| format!("{text}; see \"ctl node check\"")).collect()
+    shown.chain(rest).map(|text| see_checks(&text)).collect()
+}
+
+/// Returns `text` with a reference to the checks of the nodes.
+pub(crate) fn see_checks(text: &str) -> Advice {
+    advice!("{text}; see \"{checks}\"", checks = RemedyKind::NodeChecks.of(""))
 }
 
 #[cfg(test)]
@@ -160,6 +172,20 @@ mod tests {
         let all = sanitize(&vec![HostCheck::Disk.error("a\n".repeat(5000), "\x1b[2J"); 100]);
         assert_eq!((all.len(), all[0].problem.len()), (MAX_ITEMS, MAX_FINDING_LEN));
         assert_eq!(all[0].fix, " [2J");
+    }
+
+    #[test]
+    fn finding_recommends_only_actions_on_its_own_node() {
+        let prune = RemedyKind::PruneImages;
+        for (remedy, expected) in [
+            (
+                prune.with_command("other", "ctl system prune"),
+                vec![prune.with_command("", "ctl system prune")],
+            ),
+            (RemedyKind::RemoveVolume.of("db"), Vec::new()),
+        ] {
+            assert_eq!(sanitize(&[HostCheck::Disk.error("full", remedy)])[0].remedies, expected);
+        }
     }
 
     #[test]

@@ -22,8 +22,6 @@ use crate::store::{
 
 /// Maximum number of revisions kept per service, including the current revision.
 pub const MAX_REVISIONS: usize = 10;
-/// Start of the origin of a revision that restores another.
-pub(crate) const ROLLBACK_ORIGIN: &str = "rolled back to revision";
 /// How long a task that follows a failure must run to count as working.
 pub(crate) const STABLE_PERIOD: Duration = Duration::from_secs(10);
 
@@ -116,6 +114,7 @@ fn revision_of(service: &Service, number: u64, origin: &str) -> Revision {
         spec: Arc::clone(&service.spec),
         spec_version: service.spec_version,
         origin: origin.to_owned(),
+        restored: None,
         failed: false,
         has_new_ports: false,
     }
@@ -409,8 +408,11 @@ pub fn roll_back_to(
         set_replicas(&mut spec, replicas);
     }
 
-    let origin = format!("{ROLLBACK_ORIGIN} {}", revision.id.number);
+    let origin = rollback_origin(revision.id.number);
     let mut revised = with_spec(store, service, spec, &origin, context);
+    if let Some(added) = &mut revised.revision {
+        added.restored = Some(revision.id.number);
+    }
     let new = &mut revised.service;
     let is_changed = new.spec_version != service.spec_version;
     if is_changed && new.update.state() == UpdateState::Updating {
@@ -420,9 +422,9 @@ pub fn roll_back_to(
     revised
 }
 
-/// Returns the number of the revision that `revision` has restored, if it is a rollback.
-pub(crate) fn restored_number(revision: &Revision) -> Option<u64> {
-    revision.origin.strip_prefix(ROLLBACK_ORIGIN)?.trim().parse().ok()
+/// Returns the origin that the history shows for a return to the revision `number`.
+pub(crate) fn rollback_origin(number: u64) -> String {
+    format!("rolled back to revision {number}")
 }
 
 /// Applies the service's current name to an old spec, including its network aliases.

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use shoal_proto::v1::{
     Affinity, NodeAvailability, NodeState, PlacementStrategy, PortSpec, TaskSpec, TaskState,
 };
-use shoal_proto::{NodeId, ServiceId};
+use shoal_proto::{Advice, NodeId, ServiceId};
 
 use super::colocation::{self, ColocatedService, Colocations};
 use super::filter::{self, Rejection};
@@ -19,6 +19,7 @@ use crate::store::{Node, Slot, Store, Task};
 use crate::volume::anonymous::task_has_data;
 use crate::volume::device::incapability;
 use crate::volume::placement::Requirement;
+use crate::volume::unavailable::WaitReason;
 
 /// Sort key for candidate nodes; lower is better. In order: whether the node is flapping; whether
 /// the group's tasks keep failing on it; the number of unmet preferences and co-located services
@@ -34,9 +35,19 @@ pub(super) enum Unschedulable {
     /// The filters rejected every node. Holds the number of nodes for each reason.
     #[error("{}", explain(.0))]
     Filtered(BTreeMap<Rejection, usize>),
-    /// The filters rejected the nodes that have the task's data. `details` locates the data.
-    #[error("{}; {}", explain(.refusals), .details.join("; "))]
-    Pinned { refusals: BTreeMap<Rejection, usize>, details: Vec<String> },
+    /// The filters rejected the nodes that have the task's data, which `locations` describe.
+    #[error("{}; {}", explain(.refusals), .locations.join("; "))]
+    Pinned { refusals: BTreeMap<Rejection, usize>, locations: Vec<String>, advice: Option<Advice> },
+}
+
+impl From<Unschedulable> for WaitReason {
+    fn from(error: Unschedulable) -> Self {
+        let cause = error.to_string();
+        match error {
+            Unschedulable::Pinned { advice, .. } => Self { cause, advice },
+            Unschedulable::NodeRemoved | Unschedulable::Filtered(_) => cause.into(),
+        }
+    }
 }
 
 /// A task group and its cached state for one scheduler run.
@@ -519,14 +530,15 @@ impl TaskGroup {
     }
 
     fn explain(&self, refusals: BTreeMap<Rejection, usize>, store: &Store) -> Unschedulable {
-        let mut details: Vec<_> =
+        let mut locations: Vec<_> =
             self.volumes.iter().filter_map(|volume| volume.location(store)).collect();
-        details.dedup();
-        details.extend(self.volumes.iter().find_map(|volume| volume.remedy(store)));
-        match details.is_empty() {
-            true => Unschedulable::Filtered(refusals),
-            false => Unschedulable::Pinned { refusals, details },
+        if locations.is_empty() {
+            return Unschedulable::Filtered(refusals);
         }
+
+        locations.dedup();
+        let advice = self.volumes.iter().find_map(|volume| volume.remedy(store));
+        Unschedulable::Pinned { refusals, locations, advice }
     }
 }
 

@@ -13,14 +13,15 @@ use shoal_proto::TaskId;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
     HostCheck, HostFeature, NodeAvailability, NodeRole, NodeState, Placement, Platform,
-    PortProtocol, PortSpec, Resources, TaskState,
+    PortProtocol, PortSpec, Remedy, Resources, TaskState,
 };
 
-use super::Scheduler;
+use super::{Pass, Scheduler};
 use crate::clock_random::Context;
 use crate::rules::placement::{Constraint, ConstraintError};
 use crate::store::{Changes, Node, Predecessor, Service, Store, Task};
 use crate::testing::{Cluster, GIB, Lcg, host_port, node, pending, placed, service, task};
+use crate::volume::unavailable::WaitReason;
 
 /// Runs a newly created scheduler once.
 pub(super) fn run(
@@ -493,4 +494,25 @@ fn moved_task_warns_only_if_it_leaves_volumes_behind() {
         warning(2, None, true),
         "started with empty anonymous volumes; the previous data is on n2"
     );
+}
+
+#[test]
+fn held_task_keeps_its_cause_and_remedy_until_it_is_assigned() {
+    let mut cluster = Cluster::default();
+    let web = service(1, "web", 1);
+    cluster.put(node(1));
+    cluster.put(web.clone());
+    cluster.put(pending(task(1, &web, 1)));
+    let relocate = Remedy::move_volume("data");
+    let reason = WaitReason::new("no node; data is on a".to_owned(), relocate.clone());
+
+    let waiting = cluster.task(1).clone();
+    cluster.commit(|_, context, changes| Pass::hold(&waiting, reason, context, changes));
+    let status = cluster.task(1).status.clone();
+    assert_eq!(status.error, "no node; data is on a; ctl volume move data --to NODE");
+    assert_eq!((&*status.cause, status.remedy), ("no node; data is on a", Some(relocate)));
+
+    schedule(&mut cluster);
+    let status = cluster.task(1).status.clone();
+    assert_eq!((status.state(), &*status.cause, &status.remedy), (TaskState::Assigned, "", &None));
 }

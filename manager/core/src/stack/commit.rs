@@ -10,8 +10,8 @@ use super::history::{self, Cause, drift};
 use super::rollout;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
-use crate::rules::revision::ROLLBACK_ORIGIN;
-use crate::store::{Changes, Conflict, StackRevision, Store};
+use crate::rules::revision::rollback_origin;
+use crate::store::{Changes, Conflict, RevisionKind, StackRevision, Store};
 
 /// A new revision of a stack.
 #[derive(Debug, Clone, Copy)]
@@ -84,15 +84,27 @@ impl Action<'_> {
         match self {
             Self::Deploy { .. } => "deployed".to_owned(),
             Self::Rollback { target, .. } | Self::AutomaticRollback { target, .. } => {
-                format!("{ROLLBACK_ORIGIN} {}", target.id.number)
+                rollback_origin(target.id.number)
             }
             Self::Restore { backup } => format!("restored from backup {backup:.12}"),
             Self::Clone { original } => format!("cloned from {original}"),
             Self::Promote => "promoted".to_owned(),
             Self::ImageUpdate { .. } => "image update".to_owned(),
-            Self::ImageRollback { failed } => {
-                format!("{ROLLBACK_ORIGIN} {}", failed.previous_revision)
+            Self::ImageRollback { failed } => rollback_origin(failed.previous_revision),
+        }
+    }
+
+    fn kind(self) -> RevisionKind {
+        match self {
+            Self::Rollback { target, .. } | Self::AutomaticRollback { target, .. } => {
+                RevisionKind::Rollback(target.id.number)
             }
+            Self::ImageRollback { failed } => RevisionKind::Rollback(failed.previous_revision),
+            Self::Deploy { .. }
+            | Self::Restore { .. }
+            | Self::Clone { .. }
+            | Self::Promote
+            | Self::ImageUpdate { .. } => RevisionKind::Deployed,
         }
     }
 
@@ -124,6 +136,7 @@ pub fn commit(
     let origin = commit.action.describe();
     let cause = Cause {
         origin: &origin,
+        kind: commit.action.kind(),
         author: commit.author,
         source: commit.source,
         after_failure: commit.action.undoes_failure(),

@@ -33,27 +33,30 @@ pub use rollback::{
 pub(crate) use rollback::{restored_spec, rules_kept_after_failure, unrestored_paths};
 
 use crate::clock_random::Context;
-use crate::rules::revision::ROLLBACK_ORIGIN;
-use crate::store::{Changes, Conflict, Meta, Object, Stack, StackRevision, StackRevisionId, Store};
+use crate::store::{
+    Changes, Conflict, Meta, Object, RevisionKind, Stack, StackRevision, StackRevisionId, Store,
+};
 
 /// Maximum number of revisions kept per stack, including the current revision.
 pub const MAX_REVISIONS: usize = 10;
 /// Maximum size in bytes of the source that is stored with a revision.
 pub const MAX_SOURCE_BYTES: usize = 1 << 20;
-/// The origin of a revision that was rolled back because its rollout failed.
-const FAILED_ORIGIN: &str = "failed deploy";
-/// The origin of a revision that saves the changes made by hand since a deploy.
-const EDITED_ORIGIN: &str = "changed between deploys";
-/// The origin of a revision that was replaced before its services could run.
-const INCOMPLETE_ORIGIN: &str = "did not complete";
-/// The origin of a revision that saves the changes made by hand to such a revision.
-const EDITED_INCOMPLETE_ORIGIN: &str = "changed while incomplete";
+
+/// A kind that the history assigns by itself, and the origin that it shows for it.
+type Mark = (RevisionKind, &'static str);
+
+const FAILED: Mark = (RevisionKind::Failed, "failed deploy");
+const EDITED: Mark = (RevisionKind::Edited, "changed between deploys");
+const INCOMPLETE: Mark = (RevisionKind::Incomplete, "did not complete");
+const EDITED_INCOMPLETE: Mark = (RevisionKind::EditedIncomplete, "changed while incomplete");
 
 /// The circumstances of a change to a stack.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cause<'a> {
     /// The operation, such as "deployed".
     pub(crate) origin: &'a str,
+    /// The meaning of `origin`, on which rollbacks depend.
+    pub(crate) kind: RevisionKind,
     /// The requesting user.
     pub(crate) author: Option<&'a Author>,
     /// The compose source.
@@ -84,12 +87,9 @@ pub(crate) fn record(
     let is_changed = !diff::is_empty(&before, &after);
     let is_undoable = is_changed && !before.services.is_empty();
     let is_incomplete = old.is_some_and(|old| is_incomplete(store, old));
-    // The new origin of the latest revision, if that revision did not succeed.
-    let verdict = if cause.after_failure {
-        Some(FAILED_ORIGIN)
-    } else {
-        is_incomplete.then_some(INCOMPLETE_ORIGIN)
-    };
+    // The mark of the latest revision, if that revision did not succeed.
+    let verdict =
+        if cause.after_failure { Some(FAILED) } else { is_incomplete.then_some(INCOMPLETE) };
 
     let mut number = old.map_or(0, |old| old.revision);
     let mut added = Vec::new();
@@ -100,7 +100,8 @@ pub(crate) fn record(
         && has_unrecorded_changes(last, &before, &after)
     {
         let source = last.and_then(|last| last.source.as_ref());
-        let cause = Cause { origin: origin_of_edits(verdict), author: None, source, ..cause };
+        let (kind, origin) = mark_of_edits(verdict);
+        let cause = Cause { origin, kind, author: None, source, ..cause };
         let recorded = last.map_or(&before, |last| &last.snapshot);
         number += 1;
         added.push(revision(old, number, recorded, &before, cause));
@@ -121,8 +122,9 @@ pub(crate) fn record(
     if let Some(last) = repeated {
         update_source(last, cause, context, changes);
     } else {
-        if let Some((last, origin)) = last.zip(verdict.map(str::to_owned)) {
-            changes.update(context, StackRevision { origin, ..last.clone() });
+        if let Some((last, (kind, origin))) = last.zip(verdict) {
+            changes
+                .update(context, StackRevision { origin: origin.to_owned(), kind, ..last.clone() });
         }
         number += 1;
         added.push(revision(stack, number, &before, &after, cause));
@@ -147,13 +149,13 @@ fn has_unrecorded_changes(
     })
 }
 
-/// Returns the origin of a revision that saves changes made by hand. `verdict` is the new origin of
-/// the revision that they changed, if that did not succeed.
-fn origin_of_edits(verdict: Option<&str>) -> &str {
+/// Returns the mark of a revision that saves changes made by hand. `verdict` is the mark of the
+/// revision that they changed, if that did not succeed.
+fn mark_of_edits(verdict: Option<Mark>) -> Mark {
     match verdict {
-        Some(INCOMPLETE_ORIGIN) => EDITED_INCOMPLETE_ORIGIN,
-        Some(origin) => origin,
-        None => EDITED_ORIGIN,
+        Some((RevisionKind::Incomplete, _)) => EDITED_INCOMPLETE,
+        Some(mark) => mark,
+        None => EDITED,
     }
 }
 
@@ -230,7 +232,7 @@ fn is_incomplete(store: &Store, stack: &Stack) -> bool {
 /// Returns the revisions, newest first, except those that are marked as incomplete.
 fn completed<'a>(store: &'a Store, stack: &Stack) -> impl Iterator<Item = &'a Arc<StackRevision>> {
     store.stack_revisions(stack.id).rev().filter(|revision| {
-        ![INCOMPLETE_ORIGIN, EDITED_INCOMPLETE_ORIGIN].contains(&&*revision.origin)
+        !matches!(revision.kind, RevisionKind::Incomplete | RevisionKind::EditedIncomplete)
     })
 }
 
@@ -245,24 +247,24 @@ pub fn previous_revision(store: &Store, stack: &Stack) -> Option<u64> {
     }
     let newest_first = || completed(store, stack);
     let mut pairs = newest_first().skip(1).zip(newest_first());
-    let found =
-        pairs.find(|(old, next)| old.origin != FAILED_ORIGIN && next.origin != FAILED_ORIGIN);
+    let found = pairs
+        .find(|(old, next)| old.kind != RevisionKind::Failed && next.kind != RevisionKind::Failed);
     found.map(|(old, _)| old.id.number)
 }
 
 /// Returns whether the revision `number` has failed, or was replaced by a rollback.
 pub(crate) fn is_rejected(store: &Store, stack: &Stack, number: u64) -> bool {
+    use RevisionKind::{Edited, EditedIncomplete, Failed, Incomplete, Rollback};
     let mut since =
         store.stack_revisions(stack.id).skip_while(|revision| revision.id.number != number);
     let Some(target) = since.next() else { return false };
-    if [FAILED_ORIGIN, INCOMPLETE_ORIGIN, EDITED_INCOMPLETE_ORIGIN].contains(&&*target.origin) {
+    if matches!(target.kind, Failed | Incomplete | EditedIncomplete) {
         return true;
     }
 
     // A rollback that only undoes changes made by hand returns to the same revision.
-    let successor = since.find(|revision| revision.origin != EDITED_ORIGIN);
-    let restored = successor.and_then(|revision| revision.origin.strip_prefix(ROLLBACK_ORIGIN));
-    restored.is_some_and(|restored| restored.trim() != number.to_string())
+    let successor = since.map(|revision| revision.kind).find(|kind| *kind != Edited);
+    matches!(successor, Some(Rollback(restored)) if restored != number)
 }
 
 /// Returns whether the deploy in `changes` only repeats the latest revision of the stack `name`.
@@ -287,7 +289,13 @@ pub fn as_running(store: &Store, name: &str) -> Option<StackRevision> {
     let stack = store.stack_by_name(name)?;
     let last = store.stack_revisions(stack.id).next_back();
     let source = last.and_then(|last| last.source.as_ref());
-    let cause = Cause { origin: "running", author: None, source, after_failure: false };
+    let cause = Cause {
+        origin: "running",
+        kind: RevisionKind::Deployed,
+        author: None,
+        source,
+        after_failure: false,
+    };
     let running = snapshot::take(store, name);
     let edits = last.map(|last| last.edits.clone()).unwrap_or_default();
     let revision = revision(stack, stack.revision, &running, &running, cause);
@@ -355,6 +363,7 @@ fn revision(
         author: cause.author.cloned(),
         edits: Default::default(),
         origin: cause.origin.to_owned(),
+        kind: cause.kind,
         description: diff::describe(before, after),
     }
 }

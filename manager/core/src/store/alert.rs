@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use shoal_proto::v1::{
-    self, AlertCondition, AlertSeverity, AlertSubject, NotifierKind, NotifierOptions, ObjectKind,
-    Outbox, Remedy,
+    self, AlertCondition, AlertFact, AlertFacts, AlertSeverity, AlertSubject, NotifierKind,
+    NotifierOptions, ObjectKind, Outbox, Remedy,
 };
 use shoal_proto::{AlertId, NotifierId};
 
@@ -35,6 +35,16 @@ pub struct Alert {
     pub remedies: Vec<Remedy>,
     /// Whether a silence has kept the alert from being announced.
     pub silenced: bool,
+    /// The parts of the summary on which notifications depend.
+    pub facts: Vec<AlertFact>,
+}
+
+impl Alert {
+    /// Returns the alert as clients, notifiers and the archive see it.
+    #[must_use]
+    pub fn view(&self) -> v1::Alert {
+        v1::Alert { facts: None, ..self.into() }
+    }
 }
 
 /// A destination for alerts.
@@ -99,6 +109,7 @@ impl From<&Alert> for v1::Alert {
             remedies: alert.remedies.clone(),
             silenced: alert.silenced,
             resolved_at: None,
+            facts: Some(AlertFacts { entries: alert.facts.clone() }),
         }
     }
 }
@@ -108,6 +119,7 @@ impl TryFrom<v1::Alert> for Alert {
 
     fn try_from(alert: v1::Alert) -> Result<Self, ConvertError> {
         Ok(Self {
+            facts: super::old_formats::alert_facts(&alert),
             id: alert.id.parse()?,
             condition: alert.condition(),
             severity: alert.severity(),

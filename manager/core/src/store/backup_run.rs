@@ -51,7 +51,8 @@ impl TryFrom<v1::BackupRunRecord> for BackupRun {
     type Error = ConvertError;
 
     fn try_from(record: v1::BackupRunRecord) -> Result<Self, ConvertError> {
-        let run = record.run.unwrap_or_default();
+        let mut run = record.run.unwrap_or_default();
+        super::old_formats::complete_backup_run(&mut run);
         Ok(Self { id: run.id.parse()?, meta: record.meta.into(), run })
     }
 }

@@ -202,6 +202,7 @@ impl From<&Revision> for v1::Revision {
             spec: Some((*revision.spec).clone()),
             spec_version: revision.spec_version,
             origin: revision.origin.clone(),
+            restored_revision: Some(revision.restored.unwrap_or(0)),
             failed: revision.failed,
             has_new_ports: revision.has_new_ports,
         }
@@ -214,6 +215,7 @@ impl TryFrom<v1::Revision> for Revision {
     fn try_from(revision: v1::Revision) -> Result<Self, ConvertError> {
         let (service, number) = (revision.service_id.parse()?, revision.number);
         Ok(Self {
+            restored: super::old_formats::restored_revision(&revision),
             id: RevisionId { service, number },
             meta: revision.meta.into(),
             spec: Arc::new(revision.spec.unwrap_or_default()),

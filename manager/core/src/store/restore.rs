@@ -55,6 +55,11 @@ impl TryFrom<StackRestoreRecord> for Restore {
 
     fn try_from(record: StackRestoreRecord) -> Result<Self, ConvertError> {
         let status = record.restore.unwrap_or_default();
-        Ok(Self { id: status.id.parse()?, meta: record.meta.into(), status, plan: record.plan })
+        let mut plan = record.plan;
+        if let Some(plan) = &mut plan {
+            plan.accepted_routes
+                .get_or_insert_with(|| super::old_formats::accepted_routes(&status));
+        }
+        Ok(Self { id: status.id.parse()?, meta: record.meta.into(), status, plan })
     }
 }

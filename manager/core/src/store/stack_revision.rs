@@ -34,6 +34,50 @@ impl FromStr for StackRevisionId {
     }
 }
 
+/// How a stack's revision came about, or how it ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RevisionKind {
+    /// A deploy, a restore, a clone or an image update.
+    Deployed,
+    /// The return to the revision with this number.
+    Rollback(u64),
+    /// The changes made by hand since a deploy.
+    Edited,
+    /// It was rolled back because its rollout failed.
+    Failed,
+    /// It was replaced before its services could run.
+    Incomplete,
+    /// The changes made by hand to an incomplete revision.
+    EditedIncomplete,
+}
+
+impl RevisionKind {
+    fn encode(self) -> (v1::StackRevisionKind, u64) {
+        use v1::StackRevisionKind as Stored;
+        match self {
+            Self::Deployed => (Stored::Deployed, 0),
+            Self::Rollback(number) => (Stored::Rollback, number),
+            Self::Edited => (Stored::Edited, 0),
+            Self::Failed => (Stored::Failed, 0),
+            Self::Incomplete => (Stored::Incomplete, 0),
+            Self::EditedIncomplete => (Stored::EditedIncomplete, 0),
+        }
+    }
+
+    fn decode(revision: &v1::StackRevision) -> Self {
+        use v1::StackRevisionKind as Stored;
+        match revision.kind() {
+            Stored::Unspecified => super::old_formats::revision_kind(&revision.origin),
+            Stored::Deployed => Self::Deployed,
+            Stored::Rollback => Self::Rollback(revision.restored_revision),
+            Stored::Edited => Self::Edited,
+            Stored::Failed => Self::Failed,
+            Stored::Incomplete => Self::Incomplete,
+            Stored::EditedIncomplete => Self::EditedIncomplete,
+        }
+    }
+}
+
 /// A state that a stack can be rolled back to. It is deleted with its stack.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StackRevision {
@@ -53,6 +97,8 @@ pub struct StackRevision {
     pub edits: v1::StackEdits,
     /// Human-readable cause of the revision.
     pub origin: String,
+    /// The meaning of `origin`, on which rollbacks depend.
+    pub kind: RevisionKind,
     /// The changes in one line.
     pub description: String,
 }
@@ -108,6 +154,7 @@ impl Store {
 
 impl From<&StackRevision> for v1::StackRevision {
     fn from(revision: &StackRevision) -> Self {
+        let (kind, restored_revision) = revision.kind.encode();
         Self {
             meta: Some((&revision.meta).into()),
             stack_id: revision.id.stack.to_string(),
@@ -118,6 +165,8 @@ impl From<&StackRevision> for v1::StackRevision {
             author: revision.author.clone(),
             edits: Some(revision.edits.clone()).filter(|edits| *edits != Default::default()),
             origin: revision.origin.clone(),
+            kind: kind.into(),
+            restored_revision,
             description: revision.description.clone(),
         }
     }
@@ -128,6 +177,7 @@ impl TryFrom<v1::StackRevision> for StackRevision {
 
     fn try_from(revision: v1::StackRevision) -> Result<Self, ConvertError> {
         Ok(Self {
+            kind: RevisionKind::decode(&revision),
             id: StackRevisionId { stack: revision.stack_id.parse()?, number: revision.number },
             meta: revision.meta.into(),
             snapshot: revision.snapshot.unwrap_or_default(),

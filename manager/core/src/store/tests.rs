@@ -392,6 +392,7 @@ fn whole_objects() -> Vec<Object> {
         spec: Arc::clone(&web.spec),
         spec_version: 2,
         origin: "updated".to_owned(),
+        restored: None,
         failed: true,
         has_new_ports: true,
     };

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use shoal_proto::v1::{MirrorReport, MirrorState, NodeState, VolumeMirror, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
+use super::anonymous::recorder;
 use super::choice::{self, Choice, Flaw};
+use super::unavailable::WaitReason;
 use super::{advice, difference, group, offline};
 use crate::clock_random::Context;
 use crate::store::{Node, Store, Volume};
@@ -85,7 +87,7 @@ impl Outage {
 }
 
 /// Returns why no task can start on the volume's mirror, and what an operator can do.
-pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
+pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<WaitReason> {
     let mirror = volume.mirror.as_ref().filter(|_| volume.state == VolumeState::Ready)?;
     let node = volume.node.and_then(|id| store.node(id));
     let is_ready = node.is_some_and(|node| node.status.state() == NodeState::Ready);
@@ -101,17 +103,19 @@ pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
     let outage = match (mirror.state(), last_report.filter(|_| is_ready)) {
         _ if mirror.restored => after_restore(store, volume, mirror),
         _ if is_failing_over && is_stalled => {
-            return Some(format!("failing over from {primary} to {standby}, because {}", stall()));
+            return Some(
+                format!("failing over from {primary} to {standby}, because {}", stall()).into(),
+            );
         }
         _ if is_failing_over => {
-            return Some(format!("failing over from {primary} to {standby}"));
+            return Some(format!("failing over from {primary} to {standby}").into());
         }
         _ if is_stalled => Outage::new(stall(), "repair it or restart the node"),
         (MirrorState::Switching, _) if is_ready => {
-            return Some(format!("switching from {primary} to {standby}"));
+            return Some(format!("switching from {primary} to {standby}").into());
         }
         (_, None) if node.is_some_and(|node| node.is_shutting_down()) => {
-            return Some(format!("{primary} was shut down, and the volume returns with it"));
+            return Some(format!("{primary} was shut down, and the volume returns with it").into());
         }
         _ if node.is_none() => {
             Outage::new(format!("the primary {primary} has left the cluster"), REJOIN)
@@ -122,7 +126,9 @@ pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
         (_, Some(report)) if is_repairing(mirror, report) => {
             let separator = if report.error.is_empty() { "" } else { ": " };
             let progress = &report.error;
-            return Some(format!("waiting for the repair on {primary}{separator}{progress}"));
+            return Some(
+                format!("waiting for the repair on {primary}{separator}{progress}").into(),
+            );
         }
         (_, Some(report)) if report.mounted && !report.suspended => return None,
         (_, Some(report)) if needs_repair(mirror, report) => Outage::new(
@@ -135,12 +141,12 @@ pub(crate) fn wait_reason(store: &Store, volume: &Volume) -> Option<String> {
         {
             interrupted(store, volume, mirror)
         }
-        _ => return Some(format!("waiting for {primary} to mount its copy")),
+        _ => return Some(format!("waiting for {primary} to mount its copy").into()),
     };
 
     let remedies = outage.remedy.into_iter().chain(offline::choices(store, volume));
     let remedy: String = remedies.map(|remedy| remedy + ", or ").collect();
-    Some(format!("{}; {remedy}{}", outage.cause, advice::choices(store, volume, '"')))
+    Some(WaitReason::new(outage.cause, remedy + &advice::choices(store, volume, '"')))
 }
 
 fn standby_name(mirror: &VolumeMirror) -> &str {
@@ -238,6 +244,9 @@ fn interrupted(store: &Store, volume: &Volume, mirror: &VolumeMirror) -> Outage 
         Some(other) if !other.error.is_empty() => {
             let failure = failed_copy(standby, other);
             Outage { cause: format!("{cause}, but {}", failure.cause), ..failure }
+        }
+        Some(_) if mirror.state() != MirrorState::FailingOver && !recorder::is_active(store) => {
+            Outage::new(cause, "finish the upgrade of the managers")
         }
         _ => Outage::new(cause, format!("wait for {standby} to report its copy")),
     }

@@ -11,9 +11,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use shoal_proto::v1::{
-    AnonymousMount, Mount, MountType, NodeState, TaskSpec, VolumeReplicas, VolumeState,
+    AnonymousMount, Mount, MountType, NodeState, Remedy, TaskSpec, VolumeReplicas, VolumeState,
 };
-use shoal_proto::{NodeId, VolumeId};
+use shoal_proto::{Advice, NodeId, VolumeId};
 
 use super::anonymous::disposable_advice;
 use super::unavailable::Unavailable;
@@ -73,24 +73,28 @@ impl Requirement {
     }
 
     /// Describes how to run the task on another node.
-    pub(crate) fn remedy(&self, store: &Store) -> Option<String> {
+    pub(crate) fn remedy(&self, store: &Store) -> Option<Advice> {
         let node = store.node(*self.only.as_ref()?.first()?)?;
         let record = store.volume(self.record?).filter(|record| !record.is_unwritten())?;
         let name = &self.name;
         if node.is_shutting_down() {
-            return Some("the host was shut down, and the task returns with it".to_owned());
+            return Some("the host was shut down, and the task returns with it".into());
         }
         Some(match node.status.state() {
             NodeState::Ready if record.storage.backup_only => return None,
             NodeState::Ready if record.is_path() => {
                 format!("to run elsewhere, copy it and run \"ctl volume adopt {name} --node NODE\"")
+                    .into()
             }
             NodeState::Ready => {
                 let hint = disposable_advice(record, '"').map(|hint| format!(", or {hint}"));
                 let hint = hint.unwrap_or_default();
-                format!("to run elsewhere, run \"ctl volume move {name} --to NODE\"{hint}")
+                shoal_proto::advice!(
+                    "to run elsewhere, run \"{relocate}\"{hint}",
+                    relocate = Remedy::move_volume(name)
+                )
             }
-            _ => format!("bring the node back, or {}", advice::choices(store, record, '"')),
+            _ => format!("bring the node back, or {}", advice::choices(store, record, '"')).into(),
         })
     }
 }

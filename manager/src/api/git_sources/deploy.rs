@@ -6,6 +6,7 @@ use shoal_core::clock_random::Context;
 use shoal_core::git_source::preview::{Draft, Question};
 use shoal_core::git_source::{self, submit};
 use shoal_core::store::{Changes, Store};
+use shoal_proto::Advice;
 use shoal_proto::v1::{DeployStackRequest, GitSyncPreview};
 use tonic::{Code, Status};
 
@@ -18,7 +19,7 @@ const WAITING: &str = "the commit waits for approval";
 impl Api {
     /// Completes the request of a sync. If its commit needs approval, records that and fails.
     ///
-    /// Plans are reviewed too, because a deploy plans before it copies project files into new volumes.
+    /// Admissions and plans are reviewed too, because a deploy changes volumes after either.
     pub(in crate::api) async fn admit_sync(
         &self,
         request: &mut DeployStackRequest,
@@ -136,7 +137,7 @@ impl Api {
         action: &str,
         context: &Context<'_>,
         changes: &mut Changes,
-    ) -> Option<String> {
+    ) -> Option<Advice> {
         let reason = format!("{action} by {}", self.caller().name);
         git_source::suspend_after_rollback(store, stack, reason, context, changes)
     }

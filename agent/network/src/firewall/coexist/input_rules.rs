@@ -70,7 +70,7 @@ enum Refresh {
 type Ports = BTreeSet<(Scope, Listener)>;
 
 /// The copy of one table.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq)]
 struct TableCopy {
     /// The rules in the notation of the table's program. Empty if no copy is needed.
     text: String,

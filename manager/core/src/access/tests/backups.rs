@@ -100,8 +100,13 @@ fn commands_of_a_volume_with_backups_need_the_grant_unless_they_are_added() {
         assert_eq!(try_deploy(&mut cluster, &old, &[]), "ok", "a removed stack returns");
         cluster.commit(|store, context, changes| {
             deploy_stack(store, old.clone(), true, context, changes).unwrap();
-            let cause =
-                Cause { origin: "deployed", author: None, source: None, after_failure: false };
+            let cause = Cause {
+                origin: "deployed",
+                kind: crate::store::RevisionKind::Deployed,
+                author: None,
+                source: None,
+                after_failure: false,
+            };
             history::record(store, "a", cause, context, changes).unwrap();
         });
         assert_eq!(try_deploy(&mut cluster, &new, &[]), expected);

@@ -20,7 +20,13 @@ fn sized(kibibytes: usize, replicas: u64) -> StackSpec {
 fn deploy(cluster: &mut Cluster, spec: StackSpec, grants: &[&str]) -> String {
     let (verdict, changes) = cluster.propose(|store, context, changes| {
         deploy_stack(store, spec, true, context, changes).unwrap();
-        let cause = Cause { origin: "", author: None, source: None, after_failure: false };
+        let cause = Cause {
+            origin: "",
+            kind: crate::store::RevisionKind::Deployed,
+            author: None,
+            source: None,
+            after_failure: false,
+        };
         history::record(store, "a", cause, context, changes).unwrap();
         authorize(store, grants, changes)
     });

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_proto::advice;
 use shoal_proto::v1::AlertCondition::{DiskFull, DiskNearlyFull};
-use shoal_proto::v1::{NodeCondition, NodeWarnings};
+use shoal_proto::v1::{AlertFactKind, NodeCondition, NodeWarnings};
 
 use super::{Scan, subject};
 use crate::alert::next_step::disk::DiskUsers;
@@ -12,8 +12,6 @@ use crate::store::Node;
 
 /// How long an alert waits for the node to measure its disk, so that its notification has names.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The words that introduce the list of users in a summary.
-const LARGEST: &str = "Largest: ";
 
 impl Scan<'_> {
     pub(super) fn disk(&mut self, node: &Node, warnings: &NodeWarnings) {
@@ -35,8 +33,9 @@ impl Scan<'_> {
         };
 
         let users = DiskUsers::new(self.store, node, warnings.disk_report.as_ref());
-        if let Some(largest) = users.largest() {
-            text = format!("{text}. {LARGEST}{largest}");
+        let largest = users.largest();
+        if let Some(largest) = &largest {
+            text = format!("{text}. Largest: {largest}");
         }
         let mut step = users.next_step(condition);
         let has_space = warnings.disk.is_empty() && warnings.disk_report.is_none();
@@ -52,6 +51,7 @@ impl Scan<'_> {
             if !warnings.disk.is_empty() {
                 let text = format!("node {} needs disk space: {}", node.spec.name, warnings.disk);
                 warning.summary = super::one_line(&text);
+                warning.facts.clear();
             }
             warning.next_step = "Follow the advice of the node's `disk_full` alert.".to_owned();
             warning.remedies.clear();
@@ -60,7 +60,9 @@ impl Scan<'_> {
 
         let problem =
             self.report(condition, subject("node", node.id, &node.spec.name), &text, step);
-        problem.news = vec![LARGEST.to_owned()];
+        if largest.is_some() {
+            problem.add_fact(AlertFactKind::LargestUsers);
+        }
         if !has_space && warnings.disk_report.is_none() {
             problem.grace_period = REPORT_TIMEOUT;
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::AlertCondition::NodeDown;
-use shoal_proto::v1::AlertSubject;
+use shoal_proto::v1::{AlertFactKind, AlertSubject};
 
 use super::{Problem, ProblemKey, Scan, one_line};
 
@@ -62,17 +62,19 @@ impl Scan<'_> {
 }
 
 fn name_effects(cause: &mut Problem, effects: &[Problem]) {
-    const INTRODUCTION: &str = "; this also affects ";
     let subjects = effects.iter().map(|effect| &effect.alert.subject);
     let others = subjects.filter(|subject| **subject != cause.alert.subject);
     let names: BTreeSet<String> =
         others.map(|subject| format!("{} {}", subject.kind, subject.name)).collect();
     // An alert that was kept from the previous pass already names its effects.
-    if names.is_empty() || cause.alert.summary.contains(INTRODUCTION) {
+    let is_named = cause.alert.facts.iter().any(|fact| fact.kind() == AlertFactKind::Effects);
+    if names.is_empty() || is_named {
         return;
     }
 
     let more = if names.len() > MAX_NAMED { " and others" } else { "" };
     let names = Vec::from_iter(names.into_iter().take(MAX_NAMED)).join(", ");
-    cause.alert.summary = one_line(&format!("{}{INTRODUCTION}{names}{more}", cause.alert.summary));
+    let summary = format!("{}; this also affects {names}{more}", cause.alert.summary);
+    cause.alert.summary = one_line(&summary);
+    cause.add_fact(AlertFactKind::Effects);
 }

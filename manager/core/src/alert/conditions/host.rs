@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_proto::advice;
 use shoal_proto::v1::AlertCondition::{HostError, HostWarning};
-use shoal_proto::v1::{Finding, FindingSeverity, HostCheck, RemedyKind};
+use shoal_proto::v1::{AlertFact, AlertFactKind, Finding, FindingSeverity, HostCheck, RemedyKind};
 
 use super::{Scan, subject};
 use crate::store::Node;
@@ -16,6 +16,10 @@ const MAX_QUOTED: usize = 3;
 /// they have lasted, and a leader that keeps crashing would not outlive the grace period.
 pub(in crate::alert) fn is_urgent(finding: &Finding) -> bool {
     finding.is_error() && finding.check() == HostCheck::Agent
+}
+
+pub(in crate::alert) fn finding_fact(finding: &Finding) -> AlertFact {
+    AlertFact { kind: AlertFactKind::Finding.into(), key: finding.problem.clone() }
 }
 
 impl Scan<'_> {
@@ -50,7 +54,7 @@ impl Scan<'_> {
             // A worker could otherwise send any number of notifications.
             if node.raft_id.is_some() {
                 quoted.retain(|finding| finding.check() == HostCheck::Agent);
-                problem.news = quoted.iter().map(|finding| finding.problem.clone()).collect();
+                problem.alert.facts = quoted.into_iter().map(finding_fact).collect();
             }
         }
     }

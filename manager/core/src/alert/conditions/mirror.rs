@@ -6,7 +6,9 @@ use shoal_proto::v1::AlertCondition::{
     MirrorDegraded, MirrorDifferent, MirrorFilesystem, MirrorWaiting,
 };
 use shoal_proto::v1::MirrorVerificationResult::{Different, Equal, Repaired, Unspecified};
-use shoal_proto::v1::{AlertSeverity, MirrorStatus, VolumeMirror, VolumeProtection, VolumeState};
+use shoal_proto::v1::{
+    AlertFactKind, AlertSeverity, MirrorStatus, VolumeMirror, VolumeProtection, VolumeState,
+};
 
 use super::Scan;
 use super::effects::node_down;
@@ -73,17 +75,17 @@ impl Scan<'_> {
 
     /// Reports a difference until a verification has shown that its repair has lasted.
     fn mirror_difference(&mut self, volume: &Volume, device: &VolumeMirror) {
-        const UNREPAIRED: &str = "has copies that differ";
         let Some(verification) = &device.verification else { return };
         let subject = self.volume_subject(volume);
         let size = ByteSize(verification.differing_bytes);
 
         match verification.result() {
             Different => {
-                let text = format!("{UNREPAIRED} in {size}");
+                let text = format!("has copies that differ in {size}");
                 let step = next_step::mirror::different(volume);
                 // A difference that returns after its repair is announced again.
-                self.report(MirrorDifferent, subject, &text, step).news = vec![UNREPAIRED.into()];
+                self.report(MirrorDifferent, subject, &text, step)
+                    .add_fact(AlertFactKind::Unrepaired);
             }
             Repaired => {
                 let text = format!(

@@ -150,7 +150,7 @@ impl Scan<'_> {
             return self.keep(ServiceUnschedulable, service.id);
         }
 
-        let text = format!("cannot be scheduled: {}", next_step::without_advice(store, task));
+        let text = format!("cannot be scheduled: {}", next_step::without_advice(task));
         let subject = self.service_subject(service);
         let step = next_step::unschedulable(store, task);
         let problem = self.report(ServiceUnschedulable, subject, &text, step);

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::v1::{
-    AlertCondition, DiskHolder, DiskReport, DiskUser, DiskUserKind, NodeAvailability, RemedyKind,
+    AlertCondition, DiskHolder, DiskReport, DiskUser, DiskUserKind, NodeAvailability, Remedy,
+    RemedyKind,
 };
 use shoal_proto::{Advice, ByteSize, advice};
 
@@ -205,7 +206,7 @@ impl<'a> DiskUsers<'a> {
         can_move.then(|| {
             advice!(
                 "To keep all data, run `{relocate}`, then `{prune}`.",
-                relocate = super::move_volume(&volume.unique_name()),
+                relocate = Remedy::move_volume(&volume.unique_name()),
                 prune = format!(
                     "ctl volume prune --node {} --filter stale=true",
                     self.node.shell_safe_name()

@@ -1,9 +1,9 @@
 //! The next steps for the alerts of mirrored volumes.
 
-use shoal_proto::v1::RemedyKind;
+use shoal_proto::v1::{Remedy, RemedyKind};
 use shoal_proto::{Advice, NodeId, advice};
 
-use super::{lost_data, move_volume};
+use super::lost_data;
 use crate::mirror::awaits_choice;
 use crate::store::{Store, Volume};
 
@@ -56,7 +56,7 @@ pub(in crate::alert) fn degraded(store: &Store, volume: &Volume) -> Advice {
         advice!(
             "Check the disk of {primary}. Copy the files to another node with `{relocate}`, or try \
              the resync again with `{verify}`.",
-            relocate = move_volume(name),
+            relocate = Remedy::move_volume(name),
             verify = RemedyKind::VerifyVolume.of(name)
         )
     } else if standby.is_some_and(|report| report.stalled) {

@@ -7,36 +7,38 @@ use shoal_proto::v1::StackRolloutState::{RolledBack, Succeeded};
 use crate::conflict;
 use crate::store::{Stack, Store};
 
-/// Returns a warning if a deploy of `stack` may now migrate data that a backup is still reading.
-pub(super) fn warning_while_reading(store: &Store, stack: &Stack) -> Option<String> {
+/// Returns whether a deploy of `stack` may now migrate data that a backup is still reading.
+pub(super) fn may_migrate(store: &Store, stack: &Stack) -> bool {
     let is_deploying = stack.rollout.as_ref().is_some_and(|rollout| rollout.is_active());
     let mut services = store.stack_services(stack.id);
-    let may_migrate =
-        is_deploying && services.any(|service| conflict::is_migration(stack, service));
-    may_migrate.then(|| partly_migrated(stack))
+    is_deploying && services.any(|service| conflict::is_migration(stack, service))
 }
 
-fn partly_migrated(stack: &Stack) -> String {
-    let name = &stack.spec.name;
+fn partly_migrated(name: &str) -> String {
     format!("a deploy of {name} had not completed, so the saved data may be partly migrated")
 }
 
-/// Adds `warning` to the run, unless it is already there.
-pub(super) fn add_warning(warnings: &mut Vec<String>, warning: Option<String>) {
-    if let Some(warning) = warning.filter(|warning| !warnings.contains(warning)) {
-        warnings.push(warning);
+/// Records that the run's data of the stack `name` may be partly migrated, with one warning.
+pub(super) fn record(run: &mut BackupRun, name: &str) {
+    if !is_recorded(run, name) {
+        run.partly_migrated_stacks.push(name.to_owned());
+        run.warnings.push(partly_migrated(name));
     }
+}
+
+fn is_recorded(run: &BackupRun, name: &str) -> bool {
+    run.partly_migrated_stacks.iter().any(|stack| stack == name)
 }
 
 /// Returns a warning if `run` saved a volume of `stack` during a deploy, or after a failed deploy.
 pub(crate) fn warning(run: &BackupRun, stack: &Stack) -> Option<String> {
-    let warning = partly_migrated(stack);
-    if run.warnings.contains(&warning) {
+    let name = &stack.spec.name;
+    let warning = partly_migrated(name);
+    if is_recorded(run, name) {
         return Some(warning);
     }
 
     let rollout = stack.rollout.as_ref()?;
-    let name = &stack.spec.name;
     let began = system_time(&rollout.started_at?);
     let completed = rollout.ended_at.filter(|_| matches!(rollout.state(), Succeeded | RolledBack));
 

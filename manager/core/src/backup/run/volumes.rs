@@ -135,6 +135,7 @@ pub(super) fn collect(store: &Store, run: &mut BackupRun) {
         |entry: &BackupRunVolume| record(store, entry).is_some_and(|volume| !volume.is_unwritten());
     run.volumes.retain(|entry| !entry.is_pending() || has_data(entry));
 
+    let mut migrating = Vec::new();
     for entry in run.volumes.iter_mut().filter(|entry| entry.is_pending()) {
         let Some(volume) = record(store, entry) else { continue };
         let Some(operation) = volume.operation_by_id(&entry.operation_id) else {
@@ -144,10 +145,8 @@ pub(super) fn collect(store: &Store, run: &mut BackupRun) {
         };
 
         if operation.is_running() {
-            for stack in owners(store, volume).into_iter().filter(|_| !operation.captured) {
-                let warning = deploys::warning_while_reading(store, stack);
-                deploys::add_warning(&mut run.warnings, warning);
-            }
+            let reading = owners(store, volume).into_iter().filter(|_| !operation.captured);
+            migrating.extend(reading.filter(|stack| deploys::may_migrate(store, stack)));
             continue;
         }
 
@@ -155,6 +154,7 @@ pub(super) fn collect(store: &Store, run: &mut BackupRun) {
         match operation.result(&entry.name) {
             None if !operation.cancellation.is_empty() => {
                 entry.error.clone_from(&operation.cancellation);
+                entry.canceled = true;
                 run.cancellation.clone_from(&operation.cancellation);
             }
             // A scheduled backup that a shutdown or takeover has interrupted is repeated.
@@ -163,6 +163,10 @@ pub(super) fn collect(store: &Store, run: &mut BackupRun) {
             None => entry.error.clone_from(&operation.error),
             result => entry.result = result,
         }
+    }
+
+    for stack in migrating {
+        deploys::record(run, &stack.spec.name);
     }
 }
 
@@ -175,8 +179,7 @@ pub(super) fn abandon_location(store: &Store, run: &mut BackupRun) -> bool {
         own.is_none_or(|(_, own)| own.repository.is_none())
     };
     let mut started = run.volumes.iter().filter(|entry| !entry.operation_id.is_empty());
-    let has_failed =
-        |entry: &BackupRunVolume| !entry.error.is_empty() && entry.error != run.cancellation;
+    let has_failed = |entry: &BackupRunVolume| !entry.error.is_empty() && !entry.canceled;
     if !started.any(|entry| has_failed(entry) && is_affected(entry)) {
         return false;
     }

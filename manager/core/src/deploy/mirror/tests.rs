@@ -81,7 +81,13 @@ fn deploy(cluster: &mut Cluster, spec: &StackSpec) -> Result<DeploySummary, Depl
         let mut summary = deploy_stack(store, spec.clone(), true, context, changes)?;
         summary.warnings.extend(check_writers(store, WriterOptions::default(), context, changes)?);
         apply_mirrors(store, &mut summary, context, changes)?;
-        let cause = Cause { origin: "", author: None, source: None, after_failure: false };
+        let cause = Cause {
+            origin: "",
+            kind: crate::store::RevisionKind::Deployed,
+            author: None,
+            source: None,
+            after_failure: false,
+        };
         history::record(store, &spec.name, cause, context, changes).unwrap();
         Ok(summary)
     });

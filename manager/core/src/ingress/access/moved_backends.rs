@@ -29,12 +29,18 @@ pub(super) fn lost<'a>(rules: &CurrentRules<'a>, next: &Layout<'a>) -> Vec<LostR
 
         if let Some(port) = new_ports.remove(backend.0) {
             let opened = format!("port {port} of service {service}");
+            let guarded_by = address(&route.host, &route.path);
             let description = format!(
-                "opens {opened} without the access rules of {}, whose application may listen there \
-                 in that revision",
-                address(&route.host, &route.path)
+                "opens {opened} without the access rules of {guarded_by}, whose application may \
+                 listen there in that revision"
             );
-            lost.push(LostRules { address: opened, description, auth_url: None });
+            lost.push(LostRules {
+                address: opened,
+                description,
+                rules: Vec::new(),
+                guarded_by,
+                auth_url: None,
+            });
         }
     }
     lost

@@ -290,6 +290,7 @@ fn conclude(
     use StackRolloutState::{Failed, RollbackFailed, RolledBack, RollingBack, Succeeded};
     let reasons = status.reasons.iter().take(MAX_REASONS);
     let reasons = reasons.map(|reason| truncate(reason, MAX_TEXT_LEN)).collect();
+    status.remedies.iter().cloned().for_each(|remedy| remedy.add_to(&mut rollout.remedies));
     let wants_rollback = rollout.options.is_some_and(|options| options.rollback_on_failure)
         && rollout.previous_revision != 0;
     let is_image_update = !rollout.images.is_empty();

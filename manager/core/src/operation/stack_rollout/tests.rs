@@ -124,7 +124,13 @@ impl Site {
         let (options, access) = (Some(self.options), self.access.clone());
         self.cluster.commit(|store, context, changes| {
             let summary = decide(store, context, changes);
-            let cause = Cause { origin: "", author: None, source: None, after_failure: false };
+            let cause = Cause {
+                origin: "",
+                kind: crate::store::RevisionKind::Deployed,
+                author: None,
+                source: None,
+                after_failure: false,
+            };
             let undo = history::record(store, "app", cause, context, changes).unwrap();
             let previous_revision = undo.unwrap_or(0);
             let rollout = StackRollout {

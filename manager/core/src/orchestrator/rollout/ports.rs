@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{PortSpec, PublishMode, TaskState};
+use shoal_proto::v1::{PortSpec, PublishMode, RemedyKind, TaskState};
+use shoal_proto::{Advice, advice};
 
 use super::RolloutTarget;
 use crate::orchestrator::new_ports;
@@ -46,7 +47,7 @@ pub fn awaits_port_rollback(store: &Store, awaited: &RolloutTarget) -> bool {
 
 /// Returns the command that undoes the addition of an ingress port that is held.
 #[must_use]
-pub fn port_rollback_hint(store: &Store, awaited: &RolloutTarget) -> Option<String> {
+pub fn port_rollback_hint(store: &Store, awaited: &RolloutTarget) -> Option<Advice> {
     let service = store.service(awaited.service)?;
     let conflicts = new_ports::conflicts(store, service, &revision::new_ports(store, service));
     if conflicts.is_empty() {
@@ -55,14 +56,16 @@ pub fn port_rollback_hint(store: &Store, awaited: &RolloutTarget) -> Option<Stri
 
     let mut earlier = store.revisions(service.id).rev().skip(1);
     let target = earlier.find(|old| !new_ports::shares_conflict(old, service, &conflicts))?;
-    let to = match revision::previous(store, service)?.id == target.id {
-        true => String::new(),
-        false => format!("--to {} ", target.id.number),
-    };
     let name = &service.spec.name;
-    Some(format!(
-        "{name} now publishes only the updated ports; run \"ctl service rollback {to}{name}\" to \
-         restore the previous ports"
+    // Only a return to the previous revision has an action of its own.
+    let rollback: Advice = match revision::previous(store, service)?.id == target.id {
+        true => RemedyKind::RollBackService.of(name).into(),
+        false => format!("ctl service rollback --to {} {name}", target.id.number).into(),
+    };
+    Some(advice!(
+        "{name} now publishes only the updated ports; run \"{rollback}\" to restore the previous \
+         ports",
+        rollback = rollback
     ))
 }
 

@@ -1,6 +1,6 @@
 //! Evaluates the progress of a stop, and rollouts that a stop has interrupted.
 
-use shoal_proto::v1::RunState;
+use shoal_proto::v1::{RemedyKind, RunState};
 
 use super::{Progress, RolloutOutcome, RolloutTarget};
 use crate::orchestrator::run_state::remaining;
@@ -19,7 +19,8 @@ pub(super) fn evaluate(
             RolloutOutcome::Failed(vec![format!("service {name} was started by another request")])
         }
         (RunState::Stopped, false) => RolloutOutcome::Failed(vec![format!(
-            "service {name} was stopped; run \"ctl service start {name}\" to start it"
+            "service {name} was stopped; run \"{}\" to start it",
+            RemedyKind::StartService.of(name)
         )]),
         (state, _) => match remaining(store, service).map(|task| task.is_live()).max() {
             None if state == RunState::Stopped => RolloutOutcome::Converged,

@@ -394,3 +394,35 @@ fn image_pull_is_reported_instead_of_the_wait_for_the_old_task() {
         RolloutOutcome::InProgress(vec!["web.1: pulling image web:2".to_owned()])
     );
 }
+
+#[test]
+fn status_has_a_remedy_for_the_command_in_its_reasons() {
+    type Setup = fn(&mut Wait);
+    let cases: [(Setup, RemedyKind); 3] = [
+        (|wait| wait.update(UpdateState::Paused, ""), RemedyKind::RollBackService),
+        (
+            |wait| wait.change(|service| service.run.set_state(RunState::Stopped)),
+            RemedyKind::StartService,
+        ),
+        (
+            |wait| {
+                let mut task = wait.task(1, TaskState::Rejected, "run \"ctl login hub\"");
+                task.status.remedy = Some(RemedyKind::AddRegistryLogin.of("hub"));
+                wait.cluster.put(task);
+            },
+            RemedyKind::AddRegistryLogin,
+        ),
+    ];
+    for (setup, kind) in cases {
+        let mut wait = Wait::new(web());
+        setup(&mut wait);
+
+        let zero = std::time::Duration::ZERO;
+        let mut tracker = Tracker::new(vec![wait.awaited.clone()], zero);
+        let status = tracker.poll(&wait.cluster.store, wait.cluster.now, zero);
+
+        let [remedy] = &status.remedies[..] else { panic!("{status:?}") };
+        assert_eq!(remedy.kind(), kind);
+        assert!(status.reasons.concat().contains(&format!("\"{remedy}\"")), "{status:?}");
+    }
+}

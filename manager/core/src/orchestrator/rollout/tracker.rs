@@ -88,7 +88,9 @@ impl Tracker {
         if self.fails_at.is_some_and(|at| at <= uptime) {
             status.set_state(RolloutState::Failed);
             let hint = |target| super::port_rollback_hint(store, target);
-            status.reasons.extend(self.targets.iter().filter_map(hint));
+            for hint in self.targets.iter().filter_map(hint) {
+                status.reasons.push(hint.into_text(&mut status.remedies));
+            }
         }
 
         let has_converged = status.state() == RolloutState::Done;
@@ -222,6 +224,12 @@ fn combine_services(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -
             // The failure is reported once the rollback finishes.
             false => !super::awaits_port_rollback(store, service),
         };
+
+        if let Some(found) = store.service(service.service).filter(|_| !is_converged) {
+            for remedy in super::remedies(store, found) {
+                remedy.add_to(&mut status.remedies);
+            }
+        }
 
         match outcome {
             RolloutOutcome::Failed(reasons) => failures.extend(reasons),

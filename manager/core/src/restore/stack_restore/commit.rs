@@ -1,5 +1,6 @@
 //! Deploys the revision of a restore and starts the stack.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use prost::Message;
@@ -11,14 +12,13 @@ use shoal_proto::v1::{
 use super::{RestoreError, records, services, unsaved};
 use crate::access::Policy;
 use crate::clock_random::Context;
-use crate::consequence::{self, ConsentRequired, Request};
+use crate::consequence::{self, ConsentRequired};
 use crate::deploy::{DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack};
 use crate::git_source;
 use crate::image::registry_auth;
 use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::rules::lookup;
-use crate::rules::origin::Origin;
 use crate::stack::history::imposed;
 use crate::stack::{self, Action, Commit, history, rollout};
 use crate::store::{Changes, Object, Restore, Stack, Store};
@@ -71,7 +71,7 @@ fn suspend_source(
     let reason = format!("restored from a backup by {user}");
     let warning =
         git_source::suspend_after_rollback(store, &status.stack, reason, context, changes);
-    warning.filter(|_| !was_suspended)
+    warning.filter(|_| !was_suspended).map(|warning| warning.text)
 }
 
 /// Adds the warnings that `status` does not have yet.
@@ -92,7 +92,7 @@ pub(super) fn deploy_unattended(
     context: &mut Context<'_>,
 ) -> Result<(Changes, Vec<String>), RestoreError> {
     let (changes, warnings) = deploy(store, status, plan, context)?;
-    if exposed_routes(store, status, &changes)?.is_empty() {
+    if exposed_routes(store, plan, &changes)?.is_empty() {
         return Ok((changes, warnings));
     }
 
@@ -101,7 +101,7 @@ pub(super) fn deploy_unattended(
     let (changes, mut warnings) = deploy(store, status, &plan, context)?;
     warnings.extend(kept.unwrap_or_default());
 
-    let exposed = exposed_routes(store, status, &changes)?;
+    let exposed = exposed_routes(store, &plan, &changes)?;
     match exposed.is_empty() {
         true => Ok((changes, warnings)),
         false => Err(ConsentRequired(exposed).into()),
@@ -111,17 +111,20 @@ pub(super) fn deploy_unattended(
 /// Returns the routes that lose an access rule through `changes` without the user's consent.
 fn exposed_routes(
     store: &Store,
-    status: &StackRestore,
+    plan: &StackRestorePlan,
     changes: &Changes,
 ) -> Result<Vec<Consequence>, RestoreError> {
-    // The consequences that the user has accepted are among the restore's warnings.
-    let mut exposed =
-        consequence::review(store, changes, Request::new(Origin::Restore))?.unaccepted;
-    exposed.retain(|found| {
-        found.kind() == ConsequenceKind::PublicRoute
-            && !status.warnings.iter().any(|warning| warning.ends_with(&found.description))
+    let accepted = plan.accepted_routes.as_ref().map_or(&[][..], |routes| &routes.entries);
+    let lost = consequence::rules_lost_by_restore(store, changes)?;
+    let exposed = lost.iter().filter(|lost| !accepted.contains(&lost.opened_route()));
+    let exposed: BTreeSet<_> = exposed.map(|lost| (&lost.address, lost.to_string())).collect();
+
+    let consequences = exposed.into_iter().map(|(address, description)| Consequence {
+        kind: ConsequenceKind::PublicRoute.into(),
+        object: address.clone(),
+        description,
     });
-    Ok(exposed)
+    Ok(consequences.collect())
 }
 
 /// Returns the changes that start the stack in the restored revision, with the permissions of the

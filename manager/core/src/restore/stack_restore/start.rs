@@ -3,8 +3,8 @@
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::v1::{
-    Access, Author, ConsequenceKind, DumpLoader, NodeAvailability, RestoredVolume, StackRestore,
-    StackRestorePlan, StackRestoreState, StackSpec,
+    Access, Author, ConsequenceKind, DumpLoader, NodeAvailability, OpenedRoutes, RestoredVolume,
+    StackRestore, StackRestorePlan, StackRestoreState, StackSpec,
 };
 use shoal_proto::{NodeId, StackId};
 
@@ -168,6 +168,15 @@ fn record_reviewed(
     verdict.unaccepted.extend(of_start.unaccepted);
 
     commit::add_warnings(&mut restore.status, verdict.accept()?);
+    let mut accepted = OpenedRoutes::default();
+    if consent.covers(ConsequenceKind::PublicRoute) {
+        let lost = consequence::rules_lost_by_restore(store, deploy)?;
+        accepted.entries.extend(lost.iter().map(|lost| lost.opened_route()));
+    }
+    if let Some(plan) = &mut restore.plan {
+        plan.accepted_routes = Some(accepted);
+    }
+
     let status = restore.status.clone();
     changes.create(context, restore);
     Ok(status)

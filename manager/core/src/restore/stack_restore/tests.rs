@@ -10,9 +10,10 @@ use prost::Message;
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
     Access, BackupDump, BackupJob, BackupPolicy, BackupSummary, CloneStackRequest, ClusterState,
-    ConsequenceKind, Dependency, DumpLoader, GitSecrets, HttpRoute, Mount, NodeState, PayloadKind,
-    PayloadReference, PayloadSpec, ReportVolumeStepRequest, RestartCondition, StackPayload,
-    StackRestore, StackSpec, StackVolume, TaskState, UserRole, VolumeCopy,
+    ConsequenceKind, Dependency, DumpLoader, GitSecrets, HttpRoute, Mount, NodeState, OpenedRoutes,
+    PayloadKind, PayloadReference, PayloadSpec, ReportVolumeStepRequest, RestartCondition,
+    StackPayload, StackRestore, StackRestoreRecord, StackSpec, StackVolume, TaskState, UserRole,
+    VolumeCopy,
 };
 use shoal_proto::{GitSourceId, NodeId, PROTOCOL_VERSION};
 
@@ -103,8 +104,13 @@ impl Site {
     pub(crate) fn deploy(&mut self, spec: &StackSpec) {
         self.0.commit(|store, context, changes| {
             deploy_stack(store, spec.clone(), true, context, changes).unwrap();
-            let cause =
-                Cause { origin: "deployed", author: None, source: None, after_failure: false };
+            let cause = Cause {
+                origin: "deployed",
+                kind: crate::store::RevisionKind::Deployed,
+                author: None,
+                source: None,
+                after_failure: false,
+            };
             history::record(store, &spec.name, cause, context, changes).unwrap();
         });
         self.run(MAX_STEPS);
@@ -685,5 +691,42 @@ fn access_rule_added_after_the_backup_stays_without_consent_as_the_dry_run_says(
         let web = site.0.store.service_by_name("app_web").unwrap();
         let allowed = if keeps_rule { office.to_vec() } else { Vec::new() };
         assert_eq!(web.spec.routes[0].allow, allowed);
+    }
+}
+
+#[test]
+fn consent_to_a_public_route_is_stored_and_survives_an_older_manager() {
+    type Edit = fn(&mut StackRestore, &mut Option<OpenedRoutes>);
+    let (mut started, mut point) = Site::new();
+    started.deploy(&routed_app(1, &[]));
+    point.store = started.0.store.clone();
+    point.revision = history::as_running(&point.store, "app").unwrap();
+    started.deploy(&routed_app(2, &["10.0.0.0/8".to_owned()]));
+    let consent = Consent::default().with(ConsequenceKind::PublicRoute);
+    started.0.commit(|store, context, changes| {
+        let requester = Requester { consent, ..Requester::default() };
+        start(store, (&point, ""), requester, context, changes).unwrap()
+    });
+
+    let cases: [(&str, Edit, bool); 4] = [
+        ("reworded", |status, _| status.warnings.clear(), true),
+        ("written by an older manager", |_, accepted| *accepted = None, true),
+        ("only a warning", |_, accepted| *accepted = Some(OpenedRoutes::default()), false),
+        (
+            "another rule of the route",
+            |_, accepted| accepted.as_mut().unwrap().entries[0].rules = vec!["basic_auth".into()],
+            false,
+        ),
+    ];
+    for (case, edit, is_public) in cases {
+        let mut site = Site(started.0.clone());
+        let mut record = StackRestoreRecord::from(&**site.0.store.latest_restore("app").unwrap());
+        edit(record.restore.as_mut().unwrap(), &mut record.plan.as_mut().unwrap().accepted_routes);
+        site.0.put(store::Restore::try_from(record).unwrap());
+
+        site.run(MAX_STEPS);
+        assert_eq!(site.state(), StackRestoreState::Committed, "{case}");
+        let web = site.0.store.service_by_name("app_web").unwrap();
+        assert_eq!(web.spec.routes[0].allow.is_empty(), is_public, "{case}");
     }
 }

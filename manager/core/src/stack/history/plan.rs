@@ -62,9 +62,11 @@ pub fn plan(
         tasks: Vec::new(),
         warnings: summary.warnings,
         notes: summary.notes,
+        remedies: summary.remedies,
         orphaned_services: summary.orphaned,
         removed_mirrors: summary.removed_mirrors,
         consequences: Vec::new(),
+        steps: Vec::new(),
     };
 
     let mut services: Vec<Arc<Service>> =

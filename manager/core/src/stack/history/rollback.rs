@@ -13,10 +13,11 @@ use super::{diff, imposed, keep_access_rules, revert, snapshot};
 use crate::clock_random::Context;
 use crate::deploy::variables::{self, ChangedVariable};
 use crate::deploy::{
-    DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack, keep_mirrors,
+    DeployError, DeploySummary, WriterOptions, check_writers_with_remedies, deploy_stack,
+    keep_mirrors,
 };
 use crate::orchestrator;
-use crate::store::{Changes, Service, StackRevision, Store};
+use crate::store::{Changes, RevisionKind, Service, StackRevision, Store};
 
 /// Options for [`roll_back`].
 #[derive(Debug, Clone, Copy, Default)]
@@ -62,7 +63,9 @@ pub fn roll_back(
         crate::rules::image_policy::reject_rolled_back(store, context, changes);
     }
     let writers = WriterOptions { is_rollback: true, ..WriterOptions::default() };
-    summary.warnings.extend(check_writers(store, writers, context, changes)?);
+    let warnings =
+        check_writers_with_remedies(store, writers, &mut summary.remedies, context, changes)?;
+    summary.warnings.extend(warnings);
     summary.warnings.extend(unrestored_paths(store, revision));
     summary.notes.extend(notes);
     Ok(summary)
@@ -270,8 +273,7 @@ fn without_later_deploys(store: &Store, target: &StackRevision, current: StackSp
     let all = store.stack_revisions(target.id.stack);
     let revisions: Vec<_> = all.filter(|revision| revision.id.number >= target.id.number).collect();
     let deploys = revisions.windows(2).rev().filter(|pair| {
-        pair[1].origin != super::EDITED_INCOMPLETE_ORIGIN
-            || pair[0].id.number + 1 != pair[1].id.number
+        pair[1].kind != RevisionKind::EditedIncomplete || pair[0].id.number + 1 != pair[1].id.number
     });
     deploys.fold(current, |spec, pair| revert::stack(&pair[0].snapshot, &pair[1].snapshot, &spec))
 }

@@ -6,8 +6,13 @@ use super::*;
 use crate::deploy::deploy_stack;
 use crate::testing::{Cluster, declared, stack_spec};
 
-const CAUSE: Cause<'_> =
-    Cause { origin: "deployed", author: None, source: None, after_failure: false };
+const CAUSE: Cause<'_> = Cause {
+    origin: "deployed",
+    kind: crate::store::RevisionKind::Deployed,
+    author: None,
+    source: None,
+    after_failure: false,
+};
 
 fn container(spec: &mut StackSpec) -> &mut ContainerSpec {
     declared(spec, "web").task.get_or_insert_default().container.get_or_insert_default()

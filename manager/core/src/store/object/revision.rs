@@ -48,6 +48,8 @@ pub struct Revision {
     pub spec_version: u64,
     /// Human-readable cause of the revision.
     pub origin: String,
+    /// The number of the revision that this revision has restored, if it is a rollback.
+    pub restored: Option<u64>,
     /// Whether the revision had failed tasks and no working tasks when it was superseded.
     pub failed: bool,
     /// Whether the revision adds ingress ports, and has not yet converged without a conflict for

@@ -42,8 +42,13 @@ impl Scene {
     fn apply(&mut self, spec: &StackSpec, uploader: &str, to: Option<&StackRevision>) -> String {
         let source = StackSource { uploaded: !uploader.is_empty(), ..StackSource::default() };
         let user = author(uploader);
-        let cause =
-            Cause { origin: "", author: Some(&user), source: Some(&source), after_failure: false };
+        let cause = Cause {
+            origin: "",
+            kind: crate::store::RevisionKind::Deployed,
+            author: Some(&user),
+            source: Some(&source),
+            after_failure: false,
+        };
         let (lines, changes) = self.0.propose(|store, context, changes| {
             let summary = deploy_stack(store, spec.clone(), true, context, changes).unwrap();
             record(store, "app", cause, context, changes).unwrap();
