@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { RemedyKind } from "@/generated";
-import { adviceParts, quotedIn, type Remedy } from "./advice";
+import { adviceParts, type Remedy, replaceCommands } from "./advice";
 
 const logs = { kind: RemedyKind.SERVICE_LOGS, name: "a_b", command: "ctl service logs a_b" };
 const tasks = { kind: RemedyKind.SERVICE_TASKS, name: "a_b", command: "ctl service ps a_b" };
@@ -62,7 +62,9 @@ test("the note about a command goes with the command", () => {
   );
 });
 
-test("a message gets only the shared remedies that it quotes in full", () => {
-  assert.deepEqual(quotedIn('see "ctl node check"', [checks, logs]), [checks]);
-  assert.deepEqual(quotedIn("see `ctl service logs a_bc`", [checks, logs]), []);
+test("a shared remedy appears only in the place of its command", () => {
+  const links = (message: string) =>
+    replaceCommands(message, [checks, logs], "/").flatMap(({ href }) => href ?? []);
+  assert.deepEqual(links('see "ctl node check"'), ["/nodes"]);
+  assert.deepEqual(links("see `ctl service logs a_bc`"), []);
 });

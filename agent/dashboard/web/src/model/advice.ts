@@ -87,14 +87,8 @@ const TARGETS: Record<RemedyKind, Target | undefined> = {
   [RemedyKind.SYNC_SOURCE]: [gitTab, "Sync now"],
 };
 
+/** The markup for code in a message. */
 const QUOTED = /(`[^`]+`|"ctl [^"]+")/;
-
-/** Selects those of several messages' remedies whose commands `message` quotes. */
-export function quotedIn(message: string, remedies: readonly Remedy[]): Remedy[] {
-  const isQuoted = ({ command }: Remedy) =>
-    message.includes(`"${command}"`) || message.includes(`\`${command}\``);
-  return remedies.filter(isQuoted);
-}
 
 interface Destination {
   text: string;
@@ -136,10 +130,10 @@ function withoutNotes(message: string, remedies: readonly Remedy[]): string {
 }
 
 /**
- * Splits a message into parts. A remedy replaces the command that it names, or else follows the
- * message. Other commands stay as they are. Nothing links to `location`, the current path.
+ * Splits a message into parts, in which each remedy replaces its command. Other commands stay as
+ * they are. Nothing links to `location`, the current path.
  */
-export function adviceParts(
+export function replaceCommands(
   message: string,
   remedies: readonly Remedy[],
   location: string,
@@ -159,6 +153,17 @@ export function adviceParts(
     parts[index - 1] = { text: leadIn(before, place) };
     parts[index] = { code, href: place.href, text };
   }
+  return parts;
+}
+
+/** Like `replaceCommands`, but a remedy that replaces no command follows the message. */
+export function adviceParts(
+  message: string,
+  remedies: readonly Remedy[],
+  location: string,
+): AdvicePart[] {
+  const parts = replaceCommands(message, remedies, location);
+  const commands = parts.map(({ code }) => code);
 
   for (const remedy of remedies.filter(({ command }) => !commands.includes(command))) {
     const place = destination(remedy, location);

@@ -12,7 +12,7 @@ test("each finding of the cluster status leads to the page that fixes it", () =>
     [{}, []],
     [{ backupCoverage: BACKED_UP, notifiers: { healthy: 1, total: 1 } }, []],
     [
-      { backupCoverage: { gaps: [{ subject: "volume db" }] }, notifiers: {} },
+      { backupCoverage: { gaps: [{ subject: "volume db", volume: "db" }] }, notifiers: {} },
       [
         "No backup policy /backups",
         "Not covered by backups: volume db /volumes/v1",

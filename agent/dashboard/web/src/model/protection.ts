@@ -10,7 +10,6 @@ import {
   VolumeProtection,
 } from "@/generated";
 import { capitalize, plural } from "./format";
-import { isHostPath } from "./objects";
 import { paths } from "./paths";
 
 /** The Backups page lists the others. */
@@ -23,9 +22,8 @@ export interface ProtectionGap {
   href: string;
 }
 
-export function isGapOf({ subject }: BackupGap, volume: ClusterVolume): boolean {
-  const name = `${isHostPath(volume) ? "path" : "volume"} ${volume.name}`;
-  return [name, `${name} on node ${volume.nodeName}`].includes(subject);
+export function isGapOf(gap: BackupGap, { name, nodeName }: ClusterVolume): boolean {
+  return gap.volume === name && (gap.node === "" || gap.node === nodeName);
 }
 
 function policyGaps({ policy, backedUpAt }: BackupCoverage): ProtectionGap[] {

@@ -11,7 +11,7 @@ import {
 import type { ComponentChildren } from "preact";
 import type { Query } from "@/api/hooks";
 import type { NodeError } from "@/generated";
-import { quotedIn, type Remedy } from "@/model/advice";
+import type { Remedy } from "@/model/advice";
 import { plural } from "@/model/format";
 import type { Tone } from "@/state/status";
 import { Message } from "./text";
@@ -56,12 +56,15 @@ export function Notice({
   tone,
   title,
   remedies,
+  shared,
   children,
 }: {
   tone: Tone;
   title?: string;
   /** What `children` recommends, if it is a message from the API. */
   remedies?: Remedy[];
+  /** Whether other messages have the same remedies. */
+  shared?: boolean;
   children?: ComponentChildren;
 }) {
   const Icon = NOTICE_ICONS[tone];
@@ -70,7 +73,11 @@ export function Notice({
       <Icon />
       <div>
         {title && <strong>{title}</strong>}
-        {typeof children === "string" ? <Message text={children} remedies={remedies} /> : children}
+        {typeof children === "string" ? (
+          <Message text={children} remedies={remedies} shared={shared} />
+        ) : (
+          children
+        )}
       </div>
     </div>
   );
@@ -118,14 +125,14 @@ export function MissingNodes({ errors }: { errors: NodeError[] }) {
 interface NoticesProps {
   tone: Tone;
   messages: (string | undefined)[];
-  /** What the messages can recommend. Each gets the remedies that it quotes. */
+  /** The actions for the commands in the messages. */
   remedies?: Remedy[];
 }
 
 /** Shows a notice for each distinct, non-empty message. */
-export function Notices({ tone, messages, remedies = [] }: NoticesProps) {
+export function Notices({ tone, messages, remedies }: NoticesProps) {
   return [...new Set(messages)].filter(Boolean).map((message) => (
-    <Notice key={message} tone={tone} remedies={quotedIn(message ?? "", remedies)}>
+    <Notice key={message} tone={tone} remedies={remedies} shared>
       {message}
     </Notice>
   ));

@@ -1,6 +1,6 @@
 import { type Timestamp, timestampDate } from "@bufbuild/protobuf/wkt";
 import { Link, useLocation } from "wouter-preact";
-import { adviceParts, type Remedy } from "@/model/advice";
+import { adviceParts, type Remedy, replaceCommands } from "@/model/advice";
 import { formatRelative, formatTime, shortId } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
@@ -28,14 +28,17 @@ function byName(path: string): string {
 interface MessageProps {
   text: string;
   remedies?: readonly Remedy[];
+  /** Whether other messages have the same remedies, so that each only replaces its command. */
+  shared?: boolean;
 }
 
 /** A message from the API, with links to the views of its remedies. */
-export function Message({ text: message, remedies = [] }: MessageProps) {
+export function Message({ text: message, remedies = [], shared }: MessageProps) {
   const [location] = useLocation();
   // Only a message with remedies needs to be rendered again when the volumes change.
   const here = remedies.length > 0 ? byName(location) : location;
-  return adviceParts(message, remedies, here).map(({ text, code, href }) => {
+  const parts = (shared ? replaceCommands : adviceParts)(message, remedies, here);
+  return parts.map(({ text, code, href }) => {
     if (!href) return text ?? <code key={code}>{code}</code>;
     if (href === "/registries" && !isAdmin()) return `${text} (admins only)`;
     return (

@@ -1,10 +1,10 @@
 import { DiffAction, type StackPlan, type TaskPlan } from "@/generated";
 import { plural } from "@/model/format";
-import { deployRemedies } from "@/model/remedies";
 import { Card } from "@/ui/Card";
 import { Notice, Notices } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Diff } from "./Diff";
+import { PlanSteps } from "./PlanSteps";
 
 const COLUMNS: Column<TaskPlan>[] = [
   { title: "Service", cell: ({ service }) => service },
@@ -36,20 +36,19 @@ export function PlanView({ plan }: { plan: StackPlan }) {
       (tasks) =>
         `${plural(tasks.unschedulable, "task")} of ${tasks.service} cannot be scheduled: ${tasks.unschedulableReason}`,
     );
-  const services = plan.changes.filter(({ kind }) => kind === "service").map(({ name }) => name);
-  const remedies = deployRemedies("", services, []);
   return (
     <>
       <RemovalNotice services={removedServices(plan)} />
       <Notices tone="bad" messages={unschedulable} />
-      <Notices tone="warning" messages={plan.warnings} remedies={remedies} />
-      <Notices tone="neutral" messages={plan.notes} remedies={remedies} />
+      <Notices tone="warning" messages={plan.warnings} remedies={plan.remedies} />
+      <Notices tone="neutral" messages={plan.notes} remedies={plan.remedies} />
       {plan.orphanedServices.length > 0 && (
         <Notice tone="neutral">
           These services are not in the compose file and keep running:{" "}
           {plan.orphanedServices.join(", ")}
         </Notice>
       )}
+      <PlanSteps steps={plan.steps} />
       {plan.tasks.length > 0 && (
         <Card>
           <Table rows={plan.tasks} columns={COLUMNS} rowKey={({ service }) => service} />

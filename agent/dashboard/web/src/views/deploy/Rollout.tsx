@@ -13,11 +13,9 @@ import {
   type Stack,
   StackRolloutState,
 } from "@/generated";
-import { quotedIn } from "@/model/advice";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
-import { remediesOfStack } from "@/state/remedies";
 import type { Status } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { IconButton } from "@/ui/Button";
@@ -77,9 +75,8 @@ export function Rollout({ stack }: { stack: Stack }) {
     ? `rollback to revision ${rollout.restoredRevision}`
     : `deploy of revision ${rollout.revision}`;
   const reasons = [...rollout.reasons, ...rollout.rollbackReasons].join("; ");
-  const remedies = quotedIn(reasons, remediesOfStack(nameOf(stack)));
   return (
-    <Notice tone="bad" title={`The ${action} ${failure}`} remedies={remedies}>
+    <Notice tone="bad" title={`The ${action} ${failure}`} remedies={rollout.remedies} shared>
       {reasons}
     </Notice>
   );
@@ -109,7 +106,6 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
     [deployed],
   );
 
-  const remedies = remediesOfStack(nameOf(deployed.stack));
   const status = STATES[progress.data?.state ?? RolloutState.IN_PROGRESS];
   const actions = (
     <span class="row" role="status">
@@ -120,7 +116,7 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
   return (
     <Card title={`Rollout of revision ${deployed.stack?.revision}`} actions={actions} padded>
       <Loaded query={progress}>
-        {({ services, reasons, rollout }) => (
+        {({ services, reasons, remedies, rollout }) => (
           <>
             {services.map(({ name, up, desired, activity }) => (
               <Meter
@@ -140,10 +136,10 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
             <Notices
               tone="warning"
               messages={[...deployed.warnings, ...services.flatMap(({ warnings }) => warnings)]}
-              remedies={remedies}
+              remedies={deployed.remedies}
             />
             <Notices tone="warning" messages={rollout?.alreadyFailing.map(alreadyFailing) ?? []} />
-            <Notices tone="neutral" messages={deployed.notes} remedies={remedies} />
+            <Notices tone="neutral" messages={deployed.notes} remedies={deployed.remedies} />
           </>
         )}
       </Loaded>

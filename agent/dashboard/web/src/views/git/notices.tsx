@@ -1,10 +1,8 @@
 // Explains the state of a Git source, and what its last sync has found.
 
 import { type GitSource, GitSourceState, type GitSync } from "@/generated";
-import { quotedIn } from "@/model/advice";
 import { capitalize } from "@/model/format";
 import { summarizeMissing } from "@/model/gitAnswers";
-import { remediesOfStack } from "@/state/remedies";
 import { canManage } from "@/state/user";
 import { DialogButton } from "@/ui/Dialog";
 import { Notice } from "@/ui/states";
@@ -111,10 +109,9 @@ function StateNotice({ source }: { source: GitSource }) {
     [GitSourceState.UNREACHABLE]: ["Cannot read the repository", source.pollError],
   };
   const [title, detail = ""] = explanations[state] ?? [];
-  const remedies = quotedIn(detail, remediesOfStack(stack));
   return (
     title && (
-      <Notice tone={gitStatus(source).tone} title={title} remedies={remedies}>
+      <Notice tone={gitStatus(source).tone} title={title} remedies={sync?.remedies} shared>
         {detail}
       </Notice>
     )

@@ -4,7 +4,6 @@ import { api } from "@/api/client";
 import { useAction } from "@/api/hooks";
 import { type CheckNodesResponse, type Finding, FindingSeverity, type Node } from "@/generated";
 import { capitalize } from "@/model/format";
-import { findingRemedies } from "@/model/remedies";
 import { isAdmin } from "@/state/user";
 import { Badge } from "@/ui/Badge";
 import { Button } from "@/ui/Button";
@@ -27,9 +26,7 @@ const COLUMNS: Column<Finding>[] = [
   {
     title: "Fix",
     kind: "text",
-    cell: (finding) => (
-      <Message text={capitalize(finding.fix)} remedies={findingRemedies(finding)} />
-    ),
+    cell: (finding) => <Message text={capitalize(finding.fix)} remedies={finding.remedies} />,
   },
 ];
 

@@ -2,12 +2,9 @@ import { CircleCheckIcon, InfoIcon, TriangleAlertIcon } from "lucide-preact";
 import { Link } from "wouter-preact";
 import type { Query } from "@/api/hooks";
 import type { GetClusterStatusResponse } from "@/generated";
-import { quotedIn } from "@/model/advice";
 import { capitalize, plural } from "@/model/format";
-import { nameOf } from "@/model/objects";
 import { protectionGaps } from "@/model/protection";
 import { cluster } from "@/state/cluster";
-import { remediesOfStack } from "@/state/remedies";
 import { Card } from "@/ui/Card";
 import { Loaded } from "@/ui/states";
 import { Message, Time } from "@/ui/text";
@@ -23,8 +20,7 @@ export function Protection({ report }: { report: Query<GetClusterStatusResponse>
 
 function Findings({ status }: { status: GetClusterStatusResponse }) {
   const gaps = protectionGaps(status, cluster.volumes.list);
-  const { backupCoverage, silences, notes } = status;
-  const remedies = notes.length > 0 ? cluster.stacks.list.map(nameOf).flatMap(remediesOfStack) : [];
+  const { backupCoverage, silences, notes, remedies } = status;
   return (
     <ul class="list">
       {gaps.map(({ title, detail, href }) => (
@@ -56,7 +52,7 @@ function Findings({ status }: { status: GetClusterStatusResponse }) {
         <li key={note} data-tone="neutral">
           <InfoIcon />
           <div>
-            <Message text={capitalize(note)} remedies={quotedIn(note, remedies)} />
+            <Message text={capitalize(note)} remedies={remedies} shared />
           </div>
         </li>
       ))}

@@ -2,18 +2,18 @@ import { Health, type Task, TaskState } from "@/generated";
 import { sentenceCase, shortId } from "@/model/format";
 import { taskName } from "@/model/objects";
 import { paths } from "@/model/paths";
-import { taskRemedies } from "@/model/remedies";
 import { cluster, stackOfTask } from "@/state/cluster";
-import { taskReason, taskStatus } from "@/state/status";
+import { taskStatus } from "@/state/status";
 import { canManage, canReadLogs } from "@/state/user";
 import { Tags } from "@/ui/Badge";
 import { Properties, Property } from "@/ui/Card";
 import { NotFound, Page } from "@/ui/Page";
 import { Tabs } from "@/ui/Tabs";
-import { Message, NodeLink, Time } from "@/ui/text";
+import { NodeLink, Time } from "@/ui/text";
 import { LogViewer } from "@/views/logs/LogViewer";
 import { TerminalPanel } from "@/views/terminal/TerminalPanel";
 import { TaskProblems } from "./TaskProblems";
+import { TaskReason } from "./TaskReason";
 
 export function TaskPage({ id, tab }: { id: string; tab?: string }) {
   const task = cluster.tasks.get(id);
@@ -63,7 +63,7 @@ function TaskProperties({ task }: { task: Task }) {
       <Property name="Health check">{sentenceCase(Health[status?.health ?? Health.NONE])}</Property>
       <Property name="Exit code">{status?.exitCode}</Property>
       <Property name="Details">
-        <Message text={taskReason(task)} remedies={taskRemedies(task)} />
+        <TaskReason task={task} />
       </Property>
     </Properties>
   );

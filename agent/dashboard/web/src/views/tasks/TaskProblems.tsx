@@ -5,13 +5,12 @@ import { Control, type Task } from "@/generated";
 import { plural } from "@/model/format";
 import { shortenLine, toLogLine } from "@/model/logs";
 import { newestFirst, sortedBy, taskName } from "@/model/objects";
-import { taskRemedies } from "@/model/remedies";
 import { stackOfTask, tasksOfService } from "@/state/cluster";
-import { hasFailed, isCurrent, isProblem, taskReason, taskStatus } from "@/state/status";
+import { hasFailed, isCurrent, isProblem, taskStatus } from "@/state/status";
 import { canReadLogs } from "@/state/user";
 import { Card } from "@/ui/Card";
-import { Message } from "@/ui/text";
 import { HealthCheckResults } from "./HealthCheckResults";
+import { TaskReason } from "./TaskReason";
 
 const MAX_PROBLEMS = 3;
 const EXCERPT_LINES = 8n;
@@ -64,12 +63,11 @@ function TaskProblem({ task, others }: { task: Task; others: number }) {
           {others > 0 && ` and ${plural(others, "other task")}`}
         </strong>
         <p>
-          <Message text={taskReason(task)} remedies={taskRemedies(task)} />
+          <TaskReason task={task} />
         </p>
         {predecessor && (
           <p class="muted">
-            Previous task:{" "}
-            <Message text={taskReason(predecessor)} remedies={taskRemedies(predecessor)} />
+            Previous task: <TaskReason task={predecessor} />
           </p>
         )}
         {checked && <HealthCheckResults task={checked} />}

@@ -4,7 +4,6 @@ import { Link } from "wouter-preact";
 import type { Task } from "@/generated";
 import { nameOf, newestFirst, sortedBy, taskName } from "@/model/objects";
 import { paths } from "@/model/paths";
-import { taskRemedies } from "@/model/remedies";
 import { cluster, stackOfTask } from "@/state/cluster";
 import { isCurrent, isRunning, taskReason, taskStatus } from "@/state/status";
 import { canManage } from "@/state/user";
@@ -14,7 +13,8 @@ import { Card } from "@/ui/Card";
 import { Checkbox } from "@/ui/fields";
 import { Empty } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
-import { Message, NodeLink, Time } from "@/ui/text";
+import { NodeLink, Time } from "@/ui/text";
+import { TaskReason } from "./TaskReason";
 
 const COLUMNS: Column<Task>[] = [
   { title: "Task", cell: (task) => <Link href={paths.task(task.id)}>{taskName(task)}</Link> },
@@ -24,8 +24,7 @@ const COLUMNS: Column<Task>[] = [
   {
     title: "Details",
     kind: "text",
-    cell: (task) =>
-      taskReason(task) ? <Message text={taskReason(task)} remedies={taskRemedies(task)} /> : null,
+    cell: (task) => (taskReason(task) ? <TaskReason task={task} /> : null),
   },
   {
     title: "Actions",

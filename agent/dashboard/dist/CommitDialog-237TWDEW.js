@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-ACNHTU2O.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-Q7RGYYNP.js";import"/assets/chunk-FCPU2GQH.js";import"/assets/chunk-2PQFSSRB.js";import"/assets/chunk-STWT4KNV.js";export{o as CommitDialog};
