@@ -10,6 +10,8 @@ scripts/escapes.sh --check
 say "module layers"
 need python3 python3
 scripts/layers.py
+say "matches on the text of messages"
+scripts/message-matches.py
 say "ruff, mypy and shellcheck"
 scripts/lint-scripts.sh
 say "documentation links"
