@@ -444,6 +444,22 @@ impl Raft {
         Ok(commit)
     }
 
+    /// Checks that the log would take `changes` from `author` now, and proposes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this manager is not the leader, the entry is too large, or a disk is full.
+    pub(crate) async fn check_proposal(
+        &self,
+        author: Option<Author>,
+        changes: Vec<Change>,
+    ) -> Result<(), ProposeError> {
+        let origin = Origin { time: timestamp(SystemTime::now()), author };
+        let (reply, response) = oneshot::channel();
+        self.send(Command::CheckProposal { changes, origin, reply })?;
+        response.await.unwrap_or(Err(ProposeError::Stopped))
+    }
+
     /// Returns the durations in seconds of this member's successful proposals.
     #[must_use]
     pub fn commit_durations(&self) -> &Histogram {

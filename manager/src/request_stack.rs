@@ -61,7 +61,9 @@ pub(crate) async fn record(raft: &Raft, request: Request<Body>) -> Result<Reques
 fn finder(method: &Method) -> Option<Finder> {
     Some(match (method.route, method.name) {
         (_, "DeployStack") => |_, message| nested_target(message).ok(),
-        (_, "PlanStack") => |_, message| nested_target(&Wrapper::decode(message).ok()?.inner).ok(),
+        (_, "PlanStack" | "AdmitStack") => {
+            |_, message| nested_target(&Wrapper::decode(message).ok()?.inner).ok()
+        }
         (_, "GetStack" | "RemoveStack" | "RollbackStack" | "ReleaseReservations")
         | (_, "ListStackRevisions" | "GetStackRevision" | "GetDeployState")
         | (_, "SetGitSource" | "GetGitSource" | "RemoveGitSource" | "SyncGitSource")

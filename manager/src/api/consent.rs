@@ -15,6 +15,7 @@ use shoal_rpc::method::Method;
 use tonic::Status;
 
 use super::Api;
+use super::stack_admission::VolumeWrites;
 use super::turns::{Basis, Ticket};
 use crate::raft::ProposeError;
 
@@ -27,6 +28,10 @@ pub(super) struct Intent {
     pub(super) abandoned_paths: Vec<String>,
     /// Set if the client repeats the call while it waits for another operation.
     pub(super) ticket: Option<Ticket>,
+    /// The ticket under which a deploy has kept its place since its admission, or an empty string.
+    pub(super) admission_ticket: String,
+    /// Set for a deploy whose client is about to change volumes.
+    pub(super) volume_writes: Option<VolumeWrites>,
     /// Set if the call outlives its client.
     pub(super) presence: Option<Presence>,
     /// The spec that belongs to the request's version, once an attempt has seen that version.
@@ -53,6 +58,8 @@ impl Intent {
             consent,
             abandoned_paths: Vec::new(),
             ticket: ticket(request)?,
+            admission_ticket: String::new(),
+            volume_writes: None,
             presence: request.extensions().get::<Presence>().cloned(),
             basis: Arc::default(),
             needs_admin: role.is_ok_and(|role| role == UserRole::Admin),

@@ -12,18 +12,19 @@ use shoal_core::store::{Stack, StackRevision, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
-    ApplyImageUpdateRequest, ApplyImageUpdateResponse, CancelOperationRequest,
-    CancelOperationResponse, CheckImageUpdatesRequest, CheckImageUpdatesResponse,
-    CloneStackRequest, CloneStackResponse, ClusterVolume, GetDeployStateRequest,
-    GetDeployStateResponse, GetStackRequest, GetStackResponse, GetStackRestoreRequest,
-    GetStackRestoreResponse, GetStackRevisionRequest, GetStackRevisionResponse,
-    ListClosedPortsRequest, ListClosedPortsResponse, ListImageUpdatesRequest,
-    ListImageUpdatesResponse, ListOperationsRequest, ListOperationsResponse,
-    ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState, OpenStackRequest,
-    OpenStackResponse, PlanShutdownRequest, PlanShutdownResponse, PlanStackRequest,
-    PlanStackResponse, PromoteStackRequest, PromoteStackResponse, ReleaseReservationsRequest,
-    ReleaseReservationsResponse, RestoreStackRequest, RestoreStackResponse, RollbackStackRequest,
-    RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
+    AdmitStackRequest, AdmitStackResponse, ApplyImageUpdateRequest, ApplyImageUpdateResponse,
+    CancelOperationRequest, CancelOperationResponse, CheckImageUpdatesRequest,
+    CheckImageUpdatesResponse, CloneStackRequest, CloneStackResponse, ClusterVolume,
+    GetDeployStateRequest, GetDeployStateResponse, GetStackRequest, GetStackResponse,
+    GetStackRestoreRequest, GetStackRestoreResponse, GetStackRevisionRequest,
+    GetStackRevisionResponse, ListClosedPortsRequest, ListClosedPortsResponse,
+    ListImageUpdatesRequest, ListImageUpdatesResponse, ListOperationsRequest,
+    ListOperationsResponse, ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState,
+    OpenStackRequest, OpenStackResponse, PlanShutdownRequest, PlanShutdownResponse,
+    PlanStackRequest, PlanStackResponse, PromoteStackRequest, PromoteStackResponse,
+    ReleaseReservationsRequest, ReleaseReservationsResponse, RestoreStackRequest,
+    RestoreStackResponse, RollbackStackRequest, RollbackStackResponse, StackNode,
+    StackRevisionSummary, StackSource,
 };
 use shoal_rpc::newer_client::client_protocol;
 use tonic::{Request, Response, Status};
@@ -92,6 +93,10 @@ impl Stacks for Api {
 
     async fn plan_stack(&self, request: Request<PlanStackRequest>) -> Reply<PlanStackResponse> {
         self.handle_plan_stack(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn admit_stack(&self, request: Request<AdmitStackRequest>) -> Reply<AdmitStackResponse> {
+        self.handle_admit_stack(request.into_inner()).await.map(Response::new)
     }
 
     async fn plan_shutdown(

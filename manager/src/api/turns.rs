@@ -54,6 +54,7 @@ pub(super) struct Place<'a> {
     since: SystemTime,
     /// When this call arrived.
     arrived_at: Instant,
+    has_waited: bool,
     is_kept: bool,
 }
 
@@ -62,6 +63,12 @@ impl Api {
     pub(super) fn place(&self) -> Place<'_> {
         let ticket = self.intent.ticket.clone().unwrap_or_else(|| Ticket::new(random::bits()));
         let caller = self.ticket_holder(&ticket);
+        if !self.intent.admission_ticket.is_empty() {
+            let admitted =
+                Caller { ticket: self.intent.admission_ticket.clone(), ..caller.clone() };
+            self.shared.waiters.lock().resume(&admitted, &caller);
+        }
+
         let known_since = self.shared.waiters.lock().since(&caller);
         let known_basis = self.shared.waiters.lock().basis(&caller);
         if let Some(basis) = known_basis {
@@ -73,6 +80,7 @@ impl Api {
             caller,
             since: known_since.unwrap_or_else(|| SystemTime::now() - ticket.waited),
             arrived_at: Instant::now(),
+            has_waited: known_since.is_some() || !ticket.waited.is_zero(),
             is_kept: false,
         }
     }
@@ -147,13 +155,14 @@ impl Place<'_> {
         changes: &mut Changes,
     ) -> Result<Admission, Status> {
         let intent = &self.api.intent;
-        let requests = admission::requests(store, changes, intent.call.origin);
+        let mut requests = admission::requests(store, changes, intent.call.origin);
+        requests.extend(intent.volume_writes.as_ref().map(|writes| writes.request(store)));
         if requests.is_empty() || intent.is_cancel {
             return Ok(Admission::Granted);
         }
 
         let waiter = self.waiter(store, requests, changes);
-        let replaced = match admission::admit(store, intent.call.origin, context.now, changes) {
+        let replaced = match admission::admit_as(store, &waiter.requests, context.now, changes) {
             Turn::Proceed => Vec::new(),
             Turn::Replace(activities) => activities,
             Turn::Wait(other) => {
@@ -187,10 +196,25 @@ impl Place<'_> {
         self.api.shared.waiters.lock().finish(&self.caller);
     }
 
+    /// Keeps the place of an admitted deploy that has waited, and returns the ticket with which its
+    /// commit takes that place. Returns an empty string for a deploy that has not waited.
+    pub(super) fn keep_for_commit(self) -> String {
+        if !self.has_waited {
+            return String::new();
+        }
+
+        // The client's own ticket may also serve the calls that it makes before the commit.
+        let ticket = Ticket::new(random::bits());
+        let admitted = self.api.ticket_holder(&ticket);
+        self.api.shared.waiters.lock().suspend(&self.caller, admitted, SystemTime::now());
+        ticket.id
+    }
+
     /// Waits until the request should be decided again. `store` is the state after its last attempt.
     /// Fails if the wait has expired, or if the client has left or must repeat its call.
     pub(super) async fn wait(&mut self, delay: Delay, store: Store) -> Result<(), Status> {
         let Delay { blocker, requests } = delay;
+        self.has_waited = true;
 
         if self.api.intent.ticket.is_none() {
             if self.arrived_at.elapsed() >= SILENT_WAIT_TIMEOUT {

@@ -36,6 +36,7 @@ pub(super) enum FullDisk {
 }
 
 /// The state of the leader's admission decisions.
+#[derive(Clone)]
 pub(super) struct Admission {
     /// Bytes of the admitted entries that are not written yet. They go into one record.
     queued_bytes: u64,

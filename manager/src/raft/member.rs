@@ -39,6 +39,7 @@ pub(crate) const MAX_ENTRY_SIZE: usize = 16 << 20;
 #[allow(missing_docs)] // Each variant corresponds to a method of `Raft`.
 pub enum Command {
     Propose { changes: Vec<Change>, origin: Origin, reply: Reply<Commit> },
+    CheckProposal { changes: Vec<Change>, origin: Origin, reply: Reply<()> },
     Read { reply: Reply<Store> },
     Step { bytes: Vec<u8> },
     SentSnapshot { to: u64, arrived: bool },
@@ -262,6 +263,10 @@ impl Member {
 
         match command {
             Command::Propose { changes, origin, reply } => self.propose(&changes, origin, reply),
+            Command::CheckProposal { changes, origin, reply } => {
+                let checked = self.check_proposal(&changes, origin);
+                respond(reply, checked);
+            }
             Command::Read { reply } => self.pending.queue_read(reply),
             Command::Step { bytes } => self.step(&bytes),
             Command::SentSnapshot { to, arrived } => {
@@ -385,8 +390,33 @@ impl Member {
     }
 
     fn propose(&mut self, changes: &[Change], origin: Origin, reply: Reply<Commit>) {
+        let (proposal, data) = match self.admit_entry(changes, origin) {
+            Ok(entry) => entry,
+            Err(error) => return respond(reply, Err(error)),
+        };
+        match self.node.propose(Vec::new(), data) {
+            Ok(()) => self.pending.add_proposal(proposal, reply),
+            Err(_) => respond(reply, Err(self.not_leader())),
+        }
+    }
+
+    /// Fails if a proposal of `changes` would be refused now.
+    fn check_proposal(&mut self, changes: &[Change], origin: Origin) -> Result<(), ProposeError> {
+        // Nothing is written, so the entry must not count against the reserve.
+        let uncounted = self.admission.clone();
+        self.admit_entry(changes, origin)?;
+        self.admission = uncounted;
+        Ok(())
+    }
+
+    /// Encodes `changes`, and claims room for them in the log. Returns the proposal's ID and the entry.
+    fn admit_entry(
+        &mut self,
+        changes: &[Change],
+        origin: Origin,
+    ) -> Result<(u64, Vec<u8>), ProposeError> {
         if self.node.raft.state != StateRole::Leader {
-            return respond(reply, Err(self.not_leader()));
+            return Err(self.not_leader());
         }
 
         let claim = SpaceClaim::of(&self.store, changes, origin.author.is_some());
@@ -400,18 +430,11 @@ impl Member {
         };
         let data = set.encode_to_vec();
         if data.len() > MAX_ENTRY_SIZE {
-            let error = ProposeError::TooLarge { size: data.len(), limit: MAX_ENTRY_SIZE };
-            return respond(reply, Err(error));
+            return Err(ProposeError::TooLarge { size: data.len(), limit: MAX_ENTRY_SIZE });
         }
 
-        if let Err(error) = self.admit(claim, data.len()) {
-            return respond(reply, Err(error));
-        }
-
-        match self.node.propose(Vec::new(), data) {
-            Ok(()) => self.pending.add_proposal(proposal, reply),
-            Err(_) => respond(reply, Err(self.not_leader())),
-        }
+        self.admit(claim, data.len())?;
+        Ok((proposal, data))
     }
 
     pub(super) fn not_leader(&self) -> ProposeError {
@@ -580,6 +603,7 @@ impl Member {
 fn refuse(command: Command, refusal: &ProposeError, current: Option<&Store>) {
     match command {
         Command::Propose { reply, .. } => respond(reply, Err(refusal.clone())),
+        Command::CheckProposal { reply, .. } => respond(reply, Err(refusal.clone())),
         Command::Read { reply } => respond(reply, current.cloned().ok_or_else(|| refusal.clone())),
         Command::ChangeMembers { reply, .. } => respond(reply, Err(refusal.clone())),
         Command::CaughtUp { reply } => respond(reply, Err(refusal.clone())),

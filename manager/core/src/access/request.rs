@@ -94,7 +94,7 @@ impl Policy<'_> {
                 self.stack_of_backup_call(method, message)?
             }
             "DeployStack" => nested_target(message)?,
-            "PlanStack" => {
+            "PlanStack" | "AdmitStack" => {
                 let deploy = PlanTarget::decode(message)?.deploy.unwrap_or_default();
                 deploy.inner.unwrap_or_default().name
             }

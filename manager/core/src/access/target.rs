@@ -16,7 +16,7 @@ pub(super) struct NestedTarget {
     pub(super) inner: Option<Target>,
 }
 
-/// Partial view of a `PlanStackRequest`.
+/// Partial view of a `PlanStackRequest` or an `AdmitStackRequest`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct PlanTarget {
     #[prost(message, optional, tag = "1")]

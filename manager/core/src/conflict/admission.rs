@@ -69,7 +69,7 @@ pub fn admit(store: &Store, origin: Origin, now: SystemTime, changes: &mut Chang
 }
 
 /// Works like [`admit`] for a caller that has adjusted the [`requests`] of `changes`.
-pub(crate) fn admit_as(
+pub fn admit_as(
     store: &Store,
     requests: &[Request],
     now: SystemTime,

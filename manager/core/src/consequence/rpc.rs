@@ -6,6 +6,7 @@ use crate::rules::origin::Origin;
 const CALLS: &[(&str, Origin, &str)] = &[
     ("DeployStack", Origin::Deploy, "stack deploy"),
     ("PlanStack", Origin::Deploy, "stack deploy"),
+    ("AdmitStack", Origin::Deploy, "stack deploy"),
     ("RemoveStack", Origin::Edit, "stack rm"),
     ("SetStackRunState", Origin::Edit, "stack stop"),
     ("PlanShutdown", Origin::Edit, "stack stop"),

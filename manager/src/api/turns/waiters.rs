@@ -16,6 +16,8 @@ pub(super) const MAX_WAITERS: usize = 64;
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which the end of a request is kept, so that a slow client cannot revive it.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for which an admitted deploy goes before the requests that have waited behind it.
+const PRECEDENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of hexadecimal digits in a ticket.
 const TICKET_LEN: usize = 12;
 
@@ -86,6 +88,8 @@ enum State {
         title: String,
         id: String,
     },
+    /// It has waited, and its client now changes volumes before it asks for the commit.
+    Admitted,
     /// Its turn has come, so it can no longer be canceled.
     Committing,
     Ended(Ending),
@@ -98,6 +102,8 @@ struct Entry {
     answered_at: Option<SystemTime>,
     /// Shared with the calls that are in their handlers.
     calls: Arc<()>,
+    /// Whether its last call was answered with an admission. An upload may precede the next call.
+    is_suspended: bool,
 }
 
 impl Entry {
@@ -105,10 +111,24 @@ impl Entry {
         matches!(self.state, State::Waiting { .. })
     }
 
+    /// Returns whether the request has waited, and has neither ended nor begun to commit.
+    fn is_pending(&self) -> bool {
+        self.is_waiting() || self.state == State::Admitted
+    }
+
+    fn is_silent_for(&self, period: Duration, now: SystemTime) -> bool {
+        self.answered_at.is_some_and(|answered_at| abs_diff(now, answered_at) >= period)
+    }
+
     fn has_expired(&self, now: SystemTime) -> bool {
-        let timeout = if self.is_waiting() { REPEAT_TIMEOUT } else { ENDING_TIMEOUT };
-        Arc::strong_count(&self.calls) == 1
-            && self.answered_at.is_some_and(|answered_at| abs_diff(now, answered_at) >= timeout)
+        let timeout = if self.is_suspended {
+            WAIT_TIMEOUT
+        } else if self.is_waiting() {
+            REPEAT_TIMEOUT
+        } else {
+            ENDING_TIMEOUT
+        };
+        Arc::strong_count(&self.calls) == 1 && self.is_silent_for(timeout, now)
     }
 }
 
@@ -204,12 +224,15 @@ impl Waiters {
         is_free: impl Fn(&[Request]) -> bool,
     ) -> Option<Operation> {
         self.expire(now);
-        let has_waited = self.entries.get(caller).is_some_and(Entry::is_waiting);
+        let has_waited = self.entries.get(caller).is_some_and(Entry::is_pending);
         for (key, other) in self.entries.iter().filter(|(key, _)| has_waited && *key != caller) {
             let is_earlier = (other.waiter.since, key) < (waiter.since, caller);
             let is_ahead = is_earlier && shares_target(&other.waiter, waiter);
             let goes_first = match other.state {
                 State::Waiting { .. } => is_ahead && is_free(&other.waiter.requests),
+                // Its client may have died.
+                State::Admitted if other.is_silent_for(PRECEDENCE_TIMEOUT, now) => false,
+                State::Admitted => is_ahead && is_free(&other.waiter.requests),
                 // A repair may already have ended the blocker, in a commit before its own.
                 State::Committing => is_ahead || replaces(&other.waiter, waiter),
                 State::Ended(_) => false,
@@ -230,9 +253,27 @@ impl Waiters {
 
         let operation = Operation { cancelable: false, ..done.waiter.operation.clone() };
         for entry in self.entries.values_mut() {
-            if entry.is_waiting() && replaces(&done.waiter, &entry.waiter) {
+            if entry.is_pending() && replaces(&done.waiter, &entry.waiter) {
                 entry.state = State::Ended(Ending::Replaced(Box::new(operation.clone())));
             }
+        }
+    }
+
+    /// Keeps the place of a request whose turn has come under the key `admitted`, until its client
+    /// [resumes](Self::resume) it.
+    pub(super) fn suspend(&mut self, caller: &Caller, admitted: Caller, now: SystemTime) {
+        let Some(mut entry) = self.entries.remove(caller) else { return };
+        entry.state = State::Admitted;
+        entry.answered_at = Some(now);
+        entry.is_suspended = true;
+        entry.waiter.operation.cancelable = false;
+        self.entries.insert(admitted, entry);
+    }
+
+    /// Gives `caller` the place, or the ending, of the request that was suspended as `admitted`.
+    pub(super) fn resume(&mut self, admitted: &Caller, caller: &Caller) {
+        if let Some(entry) = self.entries.remove(admitted) {
+            self.entries.insert(caller.clone(), entry);
         }
     }
 
@@ -254,7 +295,8 @@ impl Waiters {
             Some(Entry { calls, .. }) => (state, calls),
             None => (state, Arc::default()),
         };
-        self.entries.insert(caller.clone(), Entry { waiter, state, answered_at: None, calls });
+        let entry = Entry { waiter, state, answered_at: None, calls, is_suspended: false };
+        self.entries.insert(caller.clone(), entry);
     }
 
     fn expire(&mut self, now: SystemTime) {

@@ -285,6 +285,7 @@ const STACKS: &[Method] = &[
     rpc("ListStackRevisions", Operator, Manager).viewer(),
     rpc("GetStackRevision", Operator, Manager).idempotent().deployer(),
     rpc("PlanStack", Operator, Manager).idempotent().deployer(),
+    rpc("AdmitStack", Operator, Leader).idempotent().deployer(),
     rpc("PlanShutdown", Operator, Manager).idempotent().deployer(),
     rpc("RollbackStack", Operator, Leader).deployer(),
     rpc("RestoreStack", Operator, Leader).deployer(),

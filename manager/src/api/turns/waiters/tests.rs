@@ -158,3 +158,61 @@ fn canceled_request_is_not_revived_by_an_attempt() {
     let (_, ending) = waiters.ending(&deploy.0).unwrap();
     assert_eq!(ending, Ending::Canceled("canceled by bob".to_owned()));
 }
+
+/// Queues two deploys, and admits the earlier one at the second 2. Returns the key of its admission.
+fn admit_first(waiters: &mut Waiters, [first, second]: &[(Caller, Waiter); 2]) -> Caller {
+    queue(waiters, first);
+    queue(waiters, second);
+    assert_eq!(start(waiters, first), None);
+
+    let admitted = Caller { ticket: "admitted".to_owned(), ..first.0.clone() };
+    waiters.suspend(&first.0, admitted.clone(), at(2));
+    admitted
+}
+
+fn two_deploys() -> [(Caller, Waiter); 2] {
+    [1, 2].map(|since| request(Action::Deploy, "shop_db", since))
+}
+
+#[test]
+fn admitted_deploy_delays_later_waiters_only_briefly() {
+    for (now, expected) in [(2, Some("1")), (11, Some("1")), (12, None)] {
+        let mut waiters = Waiters::default();
+        let deploys = two_deploys();
+        admit_first(&mut waiters, &deploys);
+
+        let (caller, waiter) = &deploys[1];
+        let predecessor = waiters.start(caller, waiter, at(now), |_| true);
+        assert_eq!(predecessor.map(|operation| operation.id).as_deref(), expected, "at {now}");
+        assert_eq!(start(&mut waiters, &request(Action::Rollback, "shop_db", 3)), None);
+    }
+}
+
+#[test]
+fn admitted_deploy_commits_in_its_place_unless_a_later_one_has_committed() {
+    for is_overtaken in [false, true] {
+        let mut waiters = Waiters::default();
+        let deploys = two_deploys();
+        let admitted = admit_first(&mut waiters, &deploys);
+        let [(_, first), (later, second)] = &deploys;
+        if is_overtaken {
+            assert_eq!(waiters.start(later, second, at(20), |_| true), None);
+            waiters.finish(later);
+        }
+        assert!(waiters.list(at(600)).iter().all(|operation| operation.id != "1"));
+
+        let commit = Caller { ticket: "commit".to_owned(), ..admitted.clone() };
+        waiters.resume(&admitted, &commit);
+        assert_eq!(waiters.since(&commit), Some(at(1)));
+        assert_eq!(waiters.start(&commit, first, at(600), |_| true), None);
+        assert_eq!(waiters.ending(&commit).is_some(), is_overtaken);
+    }
+}
+
+#[test]
+fn admission_of_a_dead_client_is_forgotten() {
+    let mut waiters = Waiters::default();
+    let admitted = admit_first(&mut waiters, &two_deploys());
+    waiters.list(at(2) + WAIT_TIMEOUT);
+    assert_eq!(waiters.since(&admitted), None);
+}
