@@ -18,7 +18,7 @@ mod stack_history;
 mod stack_source;
 mod stop_order;
 mod stopped_containers;
-mod stored_projects;
+pub(crate) mod stored_projects;
 mod twin_stacks;
 mod workloads;
 mod writable_files;

@@ -3,4 +3,5 @@
 mod admission;
 mod backups;
 mod clients;
+mod deploy_steps;
 mod syncs;

@@ -4,8 +4,8 @@
 //!    configs. Neither needs an agent.
 //! 2. [`build::plan`] selects the images to build, [`build::run`] builds them in dependency order,
 //!    and [`build::pin`] makes the services use the results.
-//! 3. [`deploy`] distributes mounted project files, resolves image tags to digests and submits the
-//!    stack. [`plan`] only reports what that would change.
+//! 3. [`deploy`] resolves image tags to digests, has the leader admit the deploy, distributes
+//!    mounted project files and submits the stack. [`plan`] only reports what that would change.
 //!
 //! [`upload`] takes these steps for a project that arrives through the API, and [`checkout`] for a
 //! commit of a Git source.
@@ -14,6 +14,7 @@
 //! this process's disk or environment. The crate neither prints nor prompts: it emits [`Event`]s
 //! and returns [`DeployError`]s.
 
+mod admission;
 pub mod build;
 pub mod checkout;
 pub mod default_files;

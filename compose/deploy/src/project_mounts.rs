@@ -3,7 +3,7 @@
 //! A project path exists only on the host that deploys it. It is either mounted there, which pins
 //! its service to that node, or copied into the stack. [`plan`] makes that choice. If that host
 //! is not a node, [`remote`] moves the paths that cannot be copied into volumes. Files that do
-//! not fit in a payload travel in [`images`].
+//! not fit in a payload travel in [`images`]. Only [`steps`] write to the cluster.
 
 mod abandoned;
 mod backup;
@@ -17,6 +17,7 @@ mod plan;
 mod remote;
 mod rewrite;
 mod seed;
+mod steps;
 mod stored_paths;
 mod summary;
 #[cfg(test)]
@@ -33,14 +34,12 @@ use shoal_compose::{Diagnostic, Errors, ProjectPath, Stack};
 use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition,
-    FileChoices, FileTree, Mount, MountType, PayloadKind, PayloadSpec, ServiceSpec, SourceMount,
-    StackNode, StackSpec,
+    ClusterVolume, ContainerSpec, Dependency, DependencyCondition, FileChoices, FileTree, Mount,
+    MountType, PayloadKind, PayloadSpec, ServiceSpec, SourceMount, StackNode, StackSpec,
 };
-use shoal_rpc::client::Client;
 
 use crate::stored_source::relative;
-use crate::{DeployError, DeployState, Event, EventSink, ProjectSource, TreeError};
+use crate::{DeployError, DeployState, Event, ProjectSource, TreeError};
 use changes::MountChanges;
 pub(crate) use changes::list_changes;
 use contents::Contents;
@@ -49,6 +48,7 @@ pub(crate) use merge::Merges;
 use plan::{Delivery, Location};
 pub(crate) use remote::HashWriter;
 use seed::Seed;
+pub(crate) use steps::{Step, StepContext, describe};
 use volume_files::Purpose;
 
 /// Maximum total size in bytes of the project files copied for a stack, bounded by the request size
@@ -197,7 +197,7 @@ pub(crate) struct ResolvedMounts {
     /// How each path is delivered.
     pub(crate) delivered: Vec<SourceMount>,
     /// The volumes to fill before the deploy.
-    pub(crate) seeds: Vec<Seed>,
+    seeds: Vec<Seed>,
     /// The changed files to check before the deploy.
     pub(crate) merges: Merges,
     /// The images to build before the deploy.
@@ -206,27 +206,6 @@ pub(crate) struct ResolvedMounts {
     pub(crate) abandoned: Vec<String>,
     /// See [`deleted_paths`].
     deleted: Vec<ClusterVolume>,
-}
-
-impl ResolvedMounts {
-    /// Returns whether volumes, their records or images must be changed before the deploy.
-    pub(crate) fn changes_volumes(&self) -> bool {
-        !self.seeds.is_empty()
-            || !self.deleted.is_empty()
-            || self.merges.has_updates()
-            || self.images.has_changes()
-    }
-
-    /// Makes the managers stop tracking the project paths that were deleted.
-    pub(crate) async fn forget_deleted(&self, client: &mut Client, events: EventSink<'_>) {
-        for volume in &self.deleted {
-            let request = ClusterVolumeRequest { volume: volume.id.clone() };
-            // If the removal fails, the tasks report the missing path and its remedy.
-            if client.control.remove_cluster_volume(request).await.is_ok() {
-                events(Event::PathDeleted { path: volume.name.clone() });
-            }
-        }
-    }
 }
 
 /// Rewrites the project mounts, and marks the services whose mount sources were replaced for an

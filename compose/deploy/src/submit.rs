@@ -1,29 +1,26 @@
 //! Completes a stack's spec and submits it to the managers.
 //!
 //! A client may be far from its cluster, so independent calls run concurrently. An unchanged stack
-//! takes three round trips: the state, the images and mounts, and the deploy.
+//! takes three round trips: the state, the images and mounts, and the deploy. A deploy changes a
+//! volume only in a [`Step`], and runs its steps only after its [`Admission`].
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_compose::Stack;
-use shoal_proto::api::consequence::ConsentRequired;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     DeployStackRequest, DeployStackResponse, GetDeployStateRequest, GetDeployStateResponse,
-    GetInfoRequest, GetInfoResponse, PlanStackRequest, PlanStackResponse, RegistryAuth,
-    ServiceSpec, StackPlan, StackSource, StackSpec, TaskSpec, VolumeReplicas, VolumeRequest,
+    GetInfoRequest, GetInfoResponse, PlanStackRequest, RegistryAuth, ServiceSpec, StackPlan,
+    StackSource, StackSpec, TaskSpec, VolumeReplicas,
 };
 use shoal_rpc::client::Client;
 use tonic::Status;
 
+use crate::admission::Admission;
 use crate::known_notices::KnownNotices;
 use crate::pin_images::{ResolvePolicy, pin_stack, pull_private};
-use crate::project_mounts::{self, ResolvedMounts};
+use crate::project_mounts::{self, ResolvedMounts, Step, StepContext};
 use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, stored_source};
-
-/// How long a deploy waits for the deletion of expired volumes.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options for [`deploy`].
 #[derive(Debug, Clone)]
@@ -113,56 +110,45 @@ pub async fn deploy(
     options: DeployOptions,
     events: EventSink<'_>,
 ) -> Result<DeployStackResponse, DeployError> {
-    let Prepared { mut request, mut mounts, private_tasks } =
+    let Prepared { mut request, mounts, private_tasks } =
         prepare(client, source, stack, state, &options, events).await?;
+    let stack = &*stack;
 
-    // A refusal must come before the first change to a volume.
-    let mut volume_nodes = BTreeMap::new();
-    if mounts.changes_volumes() || !state.stack.expired_volumes.is_empty() {
-        let reveal = false;
-        let planned = simulate(client, stack, request.clone(), reveal).await?;
-        check_consent(planned.plan)?;
-        volume_nodes = planned.volume_nodes;
-    }
-
-    // Put the data and the images in place before any task needs them.
-    mounts.images.store(client, source, stack, events).await?;
-    mounts.images.set_references(request.spec.get_or_insert_default());
-    seed_volumes(client, source, stack, state, &volume_nodes, &mounts, events).await?;
-    mounts.merges.record_choices(client).await?;
-    mounts.forget_deleted(client, events).await;
-    let _ = tokio::time::timeout(CLEANUP_TIMEOUT, delete_expired(client, &stack.spec, state)).await;
+    // Put the images and the data in place before any task needs them.
+    let spec = request.spec.get_or_insert_default();
+    mounts.images.replace_lost(client, source, stack, spec, events).await?;
     pull_private(client, &private_tasks, &|image: &str| source.credentials(image), events).await;
+    let steps = mounts.steps(&stack.spec, &state.stack);
+    run_steps(client, source, (stack, state), &steps, &mut request, events).await?;
 
     let deployed = submit(client, stack, state, request).await?;
     report_mounts(mounts.notices, &deployed, events);
     Ok(deployed)
 }
 
-/// Fails as the leader would fail the deploy, if a consequence in `plan` lacks consent.
-fn check_consent(plan: Option<StackPlan>) -> Result<(), Status> {
-    let unaccepted = plan.unwrap_or_default().consequences;
-    if unaccepted.is_empty() {
-        return Ok(());
-    }
-    Err(ConsentRequired(unaccepted).to_status(Some("stack deploy")))
-}
-
-/// Creates the new volumes of project paths, and fills them with the project's files.
-async fn seed_volumes(
+/// Runs `steps`, each with a recent admission of `request`, and completes `request` with their results.
+async fn run_steps(
     client: &mut Client,
     source: &impl ProjectSource,
-    stack: &Stack,
-    state: &DeployState,
-    nodes: &BTreeMap<String, String>,
-    mounts: &ResolvedMounts,
+    (stack, state): (&Stack, &DeployState),
+    steps: &[Step<'_>],
+    request: &mut DeployStackRequest,
     events: EventSink<'_>,
 ) -> Result<(), DeployError> {
-    // A volume pins its services, so it must be created where the scheduler would put them.
-    for seed in &mounts.seeds {
-        let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
-        seed.import(client, source, stack, node, events).await?;
-        mounts.merges.record_seed(client, &seed.volume, node).await?;
+    let services = BTreeSet::from_iter(steps.iter().filter_map(|step| step.service(&stack.spec)));
+    let mut latest: Option<Admission> = None;
+    for step in steps {
+        let admission = match latest.filter(|admission| !admission.is_stale()) {
+            Some(admission) => admission,
+            None => Admission::request(client, state, request, &services)
+                .await
+                .map_err(|status| deploy_error(stack, status))?,
+        };
+
+        let default_node = &state.info.node_id;
+        let context = StepContext { source, stack, admission: &admission, default_node, events };
+        step.run(client, context, request.spec.get_or_insert_default()).await?;
+        latest = Some(admission);
     }
     Ok(())
 }
@@ -198,18 +184,6 @@ fn report_mounts(notices: Vec<Event>, deployed: &DeployStackResponse, events: Ev
     }
 }
 
-/// Deletes the old versions of large read-only paths, unless `spec` returns to them. The next deploy
-/// repeats a deletion that fails.
-async fn delete_expired(client: &Client, spec: &StackSpec, state: &DeployState) {
-    for record in &state.stack.volumes {
-        let is_needed = spec.volumes.iter().any(|volume| volume.name == record.name);
-        if !is_needed && state.stack.expired_volumes.contains(&record.name) {
-            let request = VolumeRequest { name: record.name.clone(), ..Default::default() };
-            drop(client.for_node(&record.node_id).volumes.remove_volume(request).await);
-        }
-    }
-}
-
 /// Reports what [`deploy`] would do, and changes nothing.
 ///
 /// # Errors
@@ -224,9 +198,14 @@ pub async fn plan(
 ) -> Result<StackPlan, DeployError> {
     let Prepared { request, mounts, .. } =
         prepare(client, source, stack, state, &options, events).await?;
-    let planned = simulate(client, stack, request, options.reveal).await?;
+    let request = PlanStackRequest { deploy: Some(request), reveal: options.reveal, preview: None };
+    let planned = client.stacks.plan_stack(request).await;
+    let planned = planned.map_err(|status| deploy_error(stack, status))?.into_inner();
+
+    let steps = mounts.steps(&stack.spec, &state.stack);
+    let steps = project_mounts::describe(&steps, source.load_options(None).working_dir);
     mounts.notices.into_iter().for_each(events);
-    Ok(planned.plan.unwrap_or_default())
+    Ok(StackPlan { steps, ..planned.plan.unwrap_or_default() })
 }
 
 /// Returns the request that [`deploy`] would send. Changes nothing and emits no events.
@@ -238,18 +217,6 @@ pub(crate) async fn request(
     options: &DeployOptions,
 ) -> Result<DeployStackRequest, DeployError> {
     Ok(prepare(client, source, stack, state, options, &|_: Event| {}).await?.request)
-}
-
-/// Has the leader plan `request` without committing it.
-async fn simulate(
-    client: &mut Client,
-    stack: &Stack,
-    request: DeployStackRequest,
-    reveal: bool,
-) -> Result<PlanStackResponse, DeployError> {
-    let request = PlanStackRequest { deploy: Some(request), reveal, preview: None };
-    let planned = client.stacks.plan_stack(request).await;
-    Ok(planned.map_err(|status| deploy_error(stack, status))?.into_inner())
 }
 
 /// A complete request, and the changes to make before it is sent.
@@ -339,6 +306,7 @@ fn new_request(
         git_sync: source.git_sync().map_or(0, |(number, _)| number),
         git_findings: source.git_findings(),
         abandoned_paths: Vec::new(),
+        admission_ticket: String::new(),
     }
 }
 
@@ -386,40 +354,5 @@ pub(crate) fn deploy_error(stack: &Stack, status: Status) -> DeployError {
     match location.and_then(|location| stack.diagnostic(&location, status.message())) {
         Some(shown) => DeployError::Rejected { shown: Box::new(shown) },
         None => status.into(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_proto::api::consequence::refused;
-    use shoal_proto::v1::{Consequence, ConsequenceKind};
-
-    use super::*;
-
-    #[test]
-    fn plan_without_consequences_admits_the_deploy() {
-        for plan in [None, Some(StackPlan::default())] {
-            check_consent(plan).unwrap();
-        }
-    }
-
-    #[test]
-    fn plan_with_consequences_gives_the_refusal_of_the_leader() {
-        for (kind, remedy) in [
-            (ConsequenceKind::OtherData, "run \"ctl stack deploy\" with --accept other-data"),
-            (ConsequenceKind::MirrorRemoval, "deploy with --remove-mirrors"),
-        ] {
-            let consequences = vec![Consequence {
-                kind: kind.into(),
-                object: "shop_db".to_owned(),
-                description: "has an effect".to_owned(),
-            }];
-            let plan = StackPlan { consequences: consequences.clone(), ..StackPlan::default() };
-
-            let refusal = check_consent(Some(plan)).unwrap_err();
-            assert_eq!(refusal.code(), tonic::Code::FailedPrecondition);
-            assert!(refusal.message().contains(remedy), "{refusal}");
-            assert_eq!(refused(&refusal), consequences);
-        }
     }
 }

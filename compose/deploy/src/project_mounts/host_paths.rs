@@ -14,7 +14,7 @@ use crate::DeployError;
 use crate::stored_source::{absolute, relative};
 
 /// A project path that stays on the nodes that have it.
-pub(super) struct HostPath {
+pub(crate) struct HostPath {
     /// Stack name.
     pub(super) stack: String,
     pub(super) path: ProjectPath,

@@ -36,9 +36,11 @@ const MAX_QUEUED_REQUESTS: usize = 8;
 const TAG_HASH_BYTES: usize = 8;
 
 /// The image for one version of a project path.
-struct FileImage {
+pub(crate) struct FileImage {
+    /// The name of its payload.
+    payload: String,
     /// The absolute project path.
-    path: String,
+    pub(super) path: String,
     /// The name that all versions of the path share.
     tag: String,
     files: VolumeFiles,
@@ -51,7 +53,7 @@ struct FileImage {
 #[derive(Default)]
 pub(crate) struct FileImages {
     /// The image of each payload, by the payload's name. For changed files, the digest is a
-    /// placeholder until [`Self::store`] has built the image.
+    /// placeholder until [`FileImage::store`] has built the image.
     references: BTreeMap<String, String>,
     /// The images whose files the project has, by the name of their payload.
     wanted: BTreeMap<String, FileImage>,
@@ -71,9 +73,9 @@ impl FileImages {
         self.references.contains_key(name)
     }
 
-    /// Returns whether [`Self::store`] has to build an image for changed files.
-    pub(super) fn has_changes(&self) -> bool {
-        self.wanted.values().any(|image| image.is_changed)
+    /// Returns the images to build for changed files.
+    pub(super) fn changed(&self) -> impl Iterator<Item = &FileImage> {
+        self.wanted.values().filter(|image| image.is_changed)
     }
 
     /// Plans an image with the `files` of `path`. Returns the name of its payload.
@@ -96,6 +98,7 @@ impl FileImages {
         let earlier = self.references.values().find(|image| image.starts_with(&tag));
 
         let image = FileImage {
+            payload: name.clone(),
             path: path.to_owned(),
             files: files.clone(),
             deployed: unchanged.or(earlier).cloned(),
@@ -110,44 +113,65 @@ impl FileImages {
     }
 
     /// Makes the payloads of `spec` refer to their images.
-    pub(crate) fn set_references(&self, spec: &mut StackSpec) {
-        let tasks =
-            spec.services.iter_mut().filter_map(|service| service.spec.as_mut()?.task.as_mut());
-        let containers = tasks.filter_map(|task| task.container.as_mut());
-        let is_files = |used: &&mut PayloadReference| used.kind() == PayloadKind::Files;
-        for used in containers.flat_map(|container| &mut container.payloads).filter(is_files) {
+    pub(super) fn set_references(&self, spec: &mut StackSpec) {
+        for used in file_payloads(spec) {
             if let Some(image) = self.references.get(&used.name) {
                 used.image.clone_from(image);
             }
         }
     }
 
-    /// Builds the images of changed paths, and those that the cluster has lost.
-    pub(crate) async fn store(
-        &mut self,
+    /// Builds the images of unchanged paths again if the cluster has lost them, and makes `spec`
+    /// refer to the results.
+    pub(crate) async fn replace_lost(
+        &self,
         client: &Client,
         source: &impl ProjectSource,
         stack: &Stack,
+        spec: &mut StackSpec,
         events: EventSink<'_>,
     ) -> Result<(), DeployError> {
-        for (name, image) in &self.wanted {
-            let stored = image.store(client, source, stack, events).await.map_err(|status| {
-                let message = format!(
-                    "cannot store the files of {}: {}; the stack was not changed",
-                    image.path,
-                    status.message()
-                );
-                Status::new(status.code(), message)
-            })?;
-            self.references.insert(name.clone(), stored);
+        for image in self.wanted.values().filter(|image| !image.is_changed) {
+            image.store(client, source, stack, spec, events).await?;
         }
         Ok(())
     }
 }
 
+fn file_payloads(spec: &mut StackSpec) -> impl Iterator<Item = &mut PayloadReference> {
+    let tasks = spec.services.iter_mut().filter_map(|service| service.spec.as_mut()?.task.as_mut());
+    let containers = tasks.filter_map(|task| task.container.as_mut());
+    let payloads = containers.flat_map(|container| &mut container.payloads);
+    payloads.filter(|used| used.kind() == PayloadKind::Files)
+}
+
 impl FileImage {
+    /// Makes sure that the cluster has an image of the files, and makes `spec` refer to it.
+    pub(super) async fn store(
+        &self,
+        client: &Client,
+        source: &impl ProjectSource,
+        stack: &Stack,
+        spec: &mut StackSpec,
+        events: EventSink<'_>,
+    ) -> Result<(), DeployError> {
+        let stored = self.find_or_build(client, source, stack, events).await.map_err(|status| {
+            let message = format!(
+                "cannot store the files of {}: {}; the stack was not changed",
+                self.path,
+                status.message()
+            );
+            Status::new(status.code(), message)
+        })?;
+
+        for used in file_payloads(spec).filter(|used| used.name == self.payload) {
+            used.image.clone_from(&stored);
+        }
+        Ok(())
+    }
+
     /// Returns an image that the cluster has of the files, as `TAG@DIGEST`.
-    async fn store(
+    async fn find_or_build(
         &self,
         client: &Client,
         source: &impl ProjectSource,

@@ -22,7 +22,7 @@ use crate::{DeployError, Event};
 const MAX_NAMED: usize = 5;
 
 /// One mount of a project path that volumes hold.
-pub(super) struct Merge {
+pub(crate) struct Merge {
     pub(super) path: ProjectPath,
     pub(super) request: CompareVolumeFilesRequest,
     /// The node ID and the name of each volume that may exist. A global service has one on every node,
@@ -55,11 +55,6 @@ pub(crate) struct Merges {
 }
 
 impl Merges {
-    /// Returns whether [`Self::record_choices`] has anything to record for a volume.
-    pub(super) fn has_updates(&self) -> bool {
-        self.volumes.iter().any(Merge::has_updates)
-    }
-
     /// Fails if a changed file cannot be delivered. Returns notices about the files that will be,
     /// and makes sure that the services with overwritten files restart.
     pub(crate) async fn check(
@@ -148,7 +143,7 @@ impl Merges {
 
     /// Records the files of a volume that was just filled on `node`. Its first task may never start.
     /// The node also lets the service's user take the volume.
-    pub(crate) async fn record_seed(
+    pub(super) async fn record_seed(
         &self,
         client: &Client,
         volume: &str,
@@ -160,25 +155,20 @@ impl Merges {
         }
         Ok(())
     }
-
-    /// Tells the nodes which changes this deploy has checked, and the user's choices.
-    pub(crate) async fn record_choices(&self, client: &Client) -> Result<(), DeployError> {
-        for merge in self.volumes.iter().filter(|merge| merge.has_updates()) {
-            for (node, volume) in &merge.copies {
-                let is_new = false;
-                merge.record(client, node, volume, is_new).await?;
-            }
-        }
-        for path in &self.on_hosts {
-            path.record(client).await?;
-        }
-        Ok(())
-    }
 }
 
 impl Merge {
+    /// Tells the nodes which changes this deploy has checked, and the user's choices.
+    pub(super) async fn record_choices(&self, client: &Client) -> Result<(), DeployError> {
+        let is_new = false;
+        for (node, volume) in &self.copies {
+            self.record(client, node, volume, is_new).await?;
+        }
+        Ok(())
+    }
+
     /// Returns whether the project has changed the files, or the user has made a choice about them.
-    fn has_updates(&self) -> bool {
+    pub(super) fn has_updates(&self) -> bool {
         self.is_changed
             || self.request.choices.iter().any(|choices| *choices != FileChoices::default())
     }

@@ -23,14 +23,14 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// A volume to fill.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Seed {
-    pub(crate) volume: String,
+    pub(super) volume: String,
     /// The absolute project path.
     pub(super) path: String,
 }
 
 impl Seed {
     /// Creates the volume on `node`, unless a node already has it.
-    pub(crate) async fn import(
+    pub(super) async fn import(
         &self,
         client: &mut Client,
         source: &impl ProjectSource,

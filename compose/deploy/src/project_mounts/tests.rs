@@ -7,7 +7,7 @@ use crate::tests::MemoryProject;
 
 static NO_SERVICES: BTreeMap<String, ServiceSpec> = BTreeMap::new();
 
-fn cluster() -> Cluster<'static> {
+pub(super) fn cluster() -> Cluster<'static> {
     let project_node = Some(LocalNode { id: "id1".to_owned(), name: "n1".to_owned() });
     Cluster {
         project_node,

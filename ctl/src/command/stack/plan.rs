@@ -4,7 +4,9 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 
 use clap::Args;
-use shoal_proto::v1::{DiffAction, FieldDiff, ObjectDiff, StackPlan, TaskPlan};
+use shoal_proto::v1::{
+    DeployStep, DeployStepKind, DiffAction, FieldDiff, ObjectDiff, StackPlan, TaskPlan,
+};
 
 use super::build::Tagging;
 use super::deploy::{Deploy, Prepared};
@@ -85,6 +87,13 @@ pub(super) fn print_plan(plan: &StackPlan, hidden_hint: &str) -> anyhow::Result<
     plan.notes.iter().for_each(output::note);
     print_diff(&plan.changes, hidden_hint)?;
 
+    if !plan.steps.is_empty() {
+        output::line("Before the stack changes:")?;
+        for step in &plan.steps {
+            output::line(format!("  {}", describe_step(step)))?;
+        }
+        output::line("")?;
+    }
     if !plan.tasks.is_empty() {
         output::line("Tasks:")?;
         plan.tasks.iter().try_for_each(print_tasks)?;
@@ -163,6 +172,19 @@ fn remark(object: &ObjectDiff) -> &'static str {
         _ if !object.fields.is_empty() => "",
         (_, "volume") => " (already exists)",
         _ => " (entries were reordered)",
+    }
+}
+
+fn describe_step(step: &DeployStep) -> String {
+    let DeployStep { path, volume, .. } = step;
+    match step.kind() {
+        DeployStepKind::StoreFiles => format!("store    {path} in an image"),
+        DeployStepKind::FillVolume => format!("copy     {path} to new volume {volume}"),
+        DeployStepKind::RecordChanges => format!("record   changes to {path} for volume {volume}"),
+        DeployStepKind::RecordCommit => format!("record   the commit's files in {path}"),
+        DeployStepKind::ForgetPath => format!("forget   {path}, which was deleted"),
+        DeployStepKind::DeleteVolume => format!("delete   volume {volume}, which no revision uses"),
+        DeployStepKind::Unspecified => format!("change   {path} {volume}"),
     }
 }
 
