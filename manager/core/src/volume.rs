@@ -42,6 +42,7 @@ pub use admin::{Busy, VolumeError, adopt, recovered, remove, reset};
 pub use difference::VerifyRefusal;
 pub use mirror_copy::check_adoption;
 pub(crate) use mirror_copy::is_choice;
+pub(crate) use restore::without_roles;
 pub use restore::{awaits_host, mark_mirrors_restored, mark_restored};
 
 use crate::store::{Node, Store};

@@ -91,6 +91,7 @@ impl MirrorFixture {
     /// Writes the objects to `cluster`.
     pub(crate) fn put(&self, cluster: &mut Cluster) {
         let mut settings = edge_cluster(&[]);
+        settings.state.protocol = PROTOCOL_VERSION;
         settings.state.encryption = Some(encryption::new_setting(EncryptionMode::On, 1));
         cluster.put(settings);
 

@@ -8,8 +8,8 @@ use super::placement::standby_refusal;
 use crate::store::{Node, Store, Volume};
 use crate::volume::{anonymous, group};
 
-/// Returns the volume on `standby` that the group has to join there.
-pub(super) fn awaited<'a>(group: &Group<'a>, standby: &Node) -> Option<&'a Arc<Volume>> {
+/// Returns the volume on `standby` without which the group's services cannot start.
+pub(super) fn missing_part<'a>(group: &Group<'a>, standby: &Node) -> Option<&'a Arc<Volume>> {
     let Group { store, volumes, .. } = *group;
     let other = store.node_volumes(standby.id).find(|other| {
         let is_fixed = !other.per_node && !other.storage.backup_only && Group::is_member(other);
@@ -21,9 +21,13 @@ pub(super) fn awaited<'a>(group: &Group<'a>, standby: &Node) -> Option<&'a Arc<V
             && is_needed()
     })?;
     // A running task proves that it does not need the other volume.
-    if !group::users(store, volumes).is_empty() || !can_switch_to(store, volumes, standby) {
-        return None;
-    }
+    group::users(store, volumes).is_empty().then_some(other)
+}
+
+/// Returns the volume on `standby` that the group can join there now.
+pub(super) fn awaited<'a>(group: &Group<'a>, standby: &Node) -> Option<&'a Arc<Volume>> {
+    let Group { store, volumes, .. } = *group;
+    let other = missing_part(group, standby).filter(|_| can_switch_to(store, volumes, standby))?;
 
     // If both parts can move, only one of them does.
     let primary = group.pairs.first()?.primary.node?;

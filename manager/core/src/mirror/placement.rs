@@ -151,8 +151,9 @@ pub(super) fn choose<'a>(
         return Some(node);
     }
 
-    // The volumes have to join the rest of their group on this node.
-    let is_awaited = |node: &&Node| gathering::awaited(group, node).is_some();
+    // The volumes have to join the rest of their group on this node, however long it is away.
+    let is_awaited =
+        |node: &&Node| gathering::missing_part(group, node).is_some() && !is_forbidden(group, node);
     if let Some(node) = group.pairs.iter().find_map(|pair| pair.standby.node.filter(is_awaited)) {
         return Some(node);
     }
@@ -276,7 +277,8 @@ pub(super) fn apply(
     } else if mirror.state() != MirrorState::Standalone {
         // The other volumes of the group may finish their exclusion first.
         mirror.next_standby_id = wanted.map(|node| node.id.to_string()).unwrap_or_default();
-    } else if has_sound_primary(pair) {
+    } else if has_sound_primary(pair) && pair.primary.current.is_some() {
+        // A new standby erases its old copy, so an outdated report about the primary is not enough.
         let standby = wanted.and_then(|node| ports.new_standby(store, pair.volume, node, context));
         if standby.is_none() && wanted.is_some() {
             return;

@@ -10,15 +10,17 @@ use std::cmp::Ordering;
 use shoal_proto::v1::MirrorState::{FailingOver, Standalone, Syncing};
 
 use super::control::Group;
+use super::image_volumes;
 use super::pair::Pair;
 use super::transition::{edited, enter, exchange_roles, exclude_standby};
 use crate::clock_random::Context;
 use crate::store::{Node, Volume};
+use crate::volume::anonymous::recorder;
 use crate::volume::choice::{self, Choice};
 
 /// Returns the group's new records if its copies are separated now, or one of them is chosen.
 pub(super) fn advance(group: &Group<'_>, context: &mut Context<'_>) -> Option<Vec<Volume>> {
-    if group.any(|pair| is_connectable(pair) && needs_choice(pair)) {
+    if group.any(|pair| is_connectable(pair) && needs_choice(group, pair)) {
         return Some(group.pairs.iter().map(separate).collect());
     }
 
@@ -48,8 +50,14 @@ fn is_connectable(pair: &Pair<'_>) -> bool {
 
 /// Returns whether the primary must not continue by itself. Nothing is gained by separating the
 /// copies of a restarted primary before the standby can report.
-fn needs_choice(pair: &Pair<'_>) -> bool {
-    pair.is_primary_behind() || (pair.has_primary_restarted() && pair.standby.is_ready())
+fn needs_choice(group: &Group<'_>, pair: &Pair<'_>) -> bool {
+    // The standby may win, and a task that starts there must not lose its anonymous volumes.
+    let may_leave = || {
+        recorder::is_active(group.store)
+            || image_volumes::refusal(group.store, group.volumes).is_none()
+    };
+    pair.is_primary_behind()
+        || (pair.has_primary_restarted() && pair.standby.is_ready() && may_leave())
 }
 
 fn separate(pair: &Pair<'_>) -> Volume {

@@ -9,6 +9,7 @@ use shoal_proto::v1::VolumeProtection as Protection;
 use shoal_proto::v1::{MirrorReport, MirrorState, MirrorStatus, NodeState, VolumeState};
 
 use super::control::Group;
+use super::gathering;
 use super::pair::Pair;
 use super::placement::{failover_refusal, obstacle, standby_refusal};
 use super::ports::free_ports;
@@ -83,7 +84,7 @@ fn without_device(store: &Store, volume: &Volume) -> String {
 /// Describes a mirror that does not serve its users.
 fn outage(store: &Store, pair: &Pair<'_>) -> Option<(Protection, String)> {
     let state = pair.mirror.state();
-    let reason = wait_reason(store, pair.volume)?;
+    let reason = wait_reason(store, pair.volume)?.to_string();
 
     // Without its agent, a connected primary still serves.
     let is_running = !pair.primary.is_ready() && pair.standby.seems(MirrorReport::is_connected);
@@ -177,6 +178,10 @@ fn unusable_standby(
     let lacking = lacking_protection(pair);
 
     if !pair.standby.is_ready() {
+        if let Some(other) = gathering::missing_part(&Group::new(store, members), standby) {
+            let reason = format!("the standby {name} is down, and also has {other}; bring it back");
+            return (lacking, reason);
+        }
         let reason = format!(
             "the standby {name} is down; bring it back, or it is replaced after 30 minutes if \
              another node is suitable"

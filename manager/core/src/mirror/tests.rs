@@ -1,6 +1,8 @@
 //! Tests placement, growth and messages. The simulation tests the protocol under faults.
 
 mod checks;
+mod groups;
+mod older_nodes;
 
 use std::net::Ipv4Addr;
 use std::num::NonZeroU64;
@@ -166,6 +168,7 @@ fn each_node_is_tried_until_the_copy_fits() {
     world.serve();
     for number in [3, 4, 5, 3] {
         assert_eq!(world.standby(), Some(number));
+        world.report(PRIMARY, |_| {});
         world.report(number, |report| report.error = "disk full".into());
         world.assert_status(VolumeProtection::Unprotected, "disk full");
         world.wait(30);

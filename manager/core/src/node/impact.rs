@@ -56,7 +56,7 @@ fn pinned_services(store: &Store, node: &Node) -> BTreeMap<String, BTreeSet<Stri
             let is_active = || {
                 service.spec.schedule.is_some() || store.service_tasks(service.id).any(needs_volume)
             };
-            let fails_over = volume.is_anonymous() && !anonymous::is_pinning(service);
+            let fails_over = volume.is_anonymous() && !anonymous::waits_for_data(store, service);
             if !service.is_global() && !fails_over && is_active() {
                 pin(&service.spec.name, &volume.name);
             }

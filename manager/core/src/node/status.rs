@@ -191,7 +191,7 @@ pub fn marked_ready(node: &Node, now: SystemTime) -> Node {
 /// Marks the ready nodes of a restored store as unknown, until they connect or time out.
 pub fn mark_unknown(store: &Store, changes: &mut Changes) {
     for node in store.nodes().filter(|node| node.status.state() == NodeState::Ready) {
-        let mut status = node.status.clone();
+        let mut status = crate::volume::without_roles(&node.status);
         status.set_state(NodeState::Unknown);
         status.message = "has not connected since the cluster was restored".to_owned();
         changes.observe(node.id, Observation::Status(Box::new(status)));

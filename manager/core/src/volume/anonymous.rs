@@ -85,6 +85,13 @@ pub(crate) fn is_pinning(service: &Service) -> bool {
     matches!(service.mode(), ServiceMode::Replicated(0 | 1))
 }
 
+/// Returns whether a task of `service` starts only with the written anonymous volumes of its slot.
+/// That includes several replicas with mirrors, because a mirror comes back to such data.
+pub(crate) fn waits_for_data(store: &Store, service: &Service) -> bool {
+    is_pinning(service)
+        || mounts::of_service(service).any(|mount| store.declared_mirror_bytes(&mount.source) > 0)
+}
+
 /// Returns whether written anonymous volumes keep `service` on their node.
 pub(crate) fn is_pinned(store: &Store, service: &Service) -> bool {
     is_pinning(service) && written(store, service).next().is_some()

@@ -136,7 +136,8 @@ fn is_forgotten(store: &Store, volume: &Volume) -> bool {
     match (volume.state, node) {
         (VolumeState::Removed, _) => {
             let is_missed = |service: &Arc<Service>| {
-                volume.backup.unrestored || (is_awaited && anonymous::is_pinning(service))
+                volume.backup.unrestored
+                    || (is_awaited && anonymous::waits_for_data(store, service))
             };
             !volume.services().filter_map(|name| store.service_by_name(name)).any(is_missed)
         }

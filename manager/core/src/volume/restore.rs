@@ -1,6 +1,6 @@
 //! Handles volume records that may be outdated because they were restored from a backup.
 
-use shoal_proto::v1::{NodeDescription, NodeState, TaskState};
+use shoal_proto::v1::{NodeDescription, NodeState, NodeStatus, TaskState};
 
 use crate::clock_random::Context;
 use crate::store::{Changes, Node, Observation, Store, Task};
@@ -35,6 +35,19 @@ pub fn mark_mirrors_restored(store: &Store, context: &Context<'_>, changes: &mut
         new.mirror.iter_mut().for_each(|mirror| mirror.restored = true);
         changes.update(context, new);
     }
+    for node in store.nodes() {
+        let status = without_roles(&node.status);
+        if status != node.status {
+            changes.observe(node.id, Observation::Status(Box::new(status)));
+        }
+    }
+}
+
+/// Drops the roles that a node has reported for an earlier recovery. They may have changed since.
+pub(crate) fn without_roles(status: &NodeStatus) -> NodeStatus {
+    let mut status = status.clone();
+    status.mirrors.values_mut().for_each(|report| report.roles = None);
+    status
 }
 
 /// Returns whether `node` is disconnected and may have volumes for a rejoining host to reclaim.

@@ -2,31 +2,34 @@
 
 use std::time::Duration;
 
+use shoal_proto::NodeId;
 use shoal_proto::v1::MirrorState::{FailingOver, Standalone, Syncing};
 use shoal_proto::v1::MirrorVerificationResult::{Different, Equal, Repaired, Unspecified};
-use shoal_proto::v1::VolumeMirror;
 use shoal_proto::v1::{MirrorDisk, MirrorPosition, MirrorStandby, MirrorVerificationReport};
+use shoal_proto::v1::{MirrorRoles, VolumeMirror};
 
 use crate::mirror::Mirrors;
 use crate::mirror::fixture::{Edit, MirrorFixture, PRIMARY, STANDBY};
+use crate::rules::node_shutdown;
 use crate::store::Volume;
 use crate::testing::Cluster;
+use crate::volume::mark_mirrors_restored;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Returns the record after one pass of the control loop.
-fn next_volume(mut cluster: Cluster) -> Volume {
+pub(super) fn next_volume(mut cluster: Cluster) -> Volume {
     cluster.commit(|store, context, changes| {
         Mirrors::default().run(store, Duration::ZERO, context, changes)
     });
     (**cluster.store.volume_by_name("data").unwrap()).clone()
 }
 
-fn next_mirror(fixture: &MirrorFixture) -> VolumeMirror {
+pub(super) fn next_mirror(fixture: &MirrorFixture) -> VolumeMirror {
     next_volume(fixture.cluster()).mirror.unwrap()
 }
 
-fn standby(fixture: &mut MirrorFixture) -> &mut MirrorStandby {
+pub(super) fn standby(fixture: &mut MirrorFixture) -> &mut MirrorStandby {
     fixture.mirror().standby.as_mut().unwrap()
 }
 
@@ -93,6 +96,18 @@ fn volume_keeps_its_roles_while_the_standby_may_have_holes_or_the_better_copy() 
 }
 
 #[test]
+fn standby_in_doubt_is_excluded_before_its_primary_reboots() {
+    let doubts: [Edit; 2] = [|own| own.differ(None), |own| own.mirror().verification = None];
+    for doubt in doubts {
+        let mut fixture = MirrorFixture::new(doubt);
+        assert!(!next_mirror(&fixture).excluding);
+
+        *fixture.node(PRIMARY) = node_shutdown::presumed(fixture.node(PRIMARY));
+        assert!(next_mirror(&fixture).excluding);
+    }
+}
+
+#[test]
 fn growth_waits_for_the_choice_of_a_copy() {
     let mut fixture = MirrorFixture::new(|fixture| {
         let wanted_bytes = 2 * fixture.volume.mirror_bytes;
@@ -104,6 +119,30 @@ fn growth_waits_for_the_choice_of_a_copy() {
 
     fixture.differ(None);
     assert!(!next_mirror(&fixture).excluding);
+}
+
+#[test]
+fn standby_is_replaced_only_while_the_primary_confirms_its_copy() {
+    for (primary_epoch, expected) in [(5, 3), (4, STANDBY)] {
+        let mut fixture = MirrorFixture::new(|fixture| fixture.disconnect(Standalone));
+        fixture.mirror().next_standby_id = NodeId::from_bits(3).to_string();
+        fixture.primary.epoch = primary_epoch;
+
+        assert_eq!(next_volume(fixture.cluster()).standby(), Some(NodeId::from_bits(expected)));
+    }
+}
+
+#[test]
+fn recovery_ignores_the_roles_that_the_backup_has() {
+    let [primary_id, standby_id] = [PRIMARY, STANDBY].map(|id| NodeId::from_bits(id).to_string());
+    let roles = MirrorRoles { epoch: 5, primary_id, standby_id, ..MirrorRoles::default() };
+    let mut fixture = MirrorFixture::new(|fixture| fixture.mirror().restored = true);
+    (fixture.primary.roles, fixture.standby.roles) = (Some(roles.clone()), Some(roles));
+    assert!(!next_mirror(&fixture).restored);
+
+    let mut cluster = fixture.cluster();
+    cluster.commit(|store, context, changes| mark_mirrors_restored(store, context, changes));
+    assert!(next_volume(cluster).mirror.unwrap().restored);
 }
 
 #[test]

@@ -14,6 +14,11 @@ use crate::store::{Changes, Event, Object, Service, Slot, Store, Task, Volume, c
 /// The first protocol version whose managers store [`AnonymousMount`]s.
 const FIRST_PROTOCOL: u32 = 12;
 
+/// Returns whether anonymous volumes get records. Without one, nothing keeps a task with its data.
+pub(crate) fn is_active(store: &Store) -> bool {
+    cluster_protocol(store) >= FIRST_PROTOCOL
+}
+
 /// Adds the services whose records `event` may affect to `queue`.
 pub(crate) fn enqueue(store: &Store, event: &Event, queue: &mut BTreeSet<ServiceId>) {
     let Event::Put { old, new } = event else { return };
@@ -46,7 +51,7 @@ pub(crate) fn enqueue(store: &Store, event: &Event, queue: &mut BTreeSet<Service
 pub(crate) fn run(store: &Store, id: ServiceId, context: &mut Context<'_>, changes: &mut Changes) {
     // The volumes of a job belong to one run.
     let Some(service) = store.service(id).filter(|service| !service.is_job()) else { return };
-    if cluster_protocol(store) < FIRST_PROTOCOL {
+    if !is_active(store) {
         return;
     }
 

@@ -8,8 +8,7 @@ use super::{Request, Requirement, Unavailable, require_record};
 use crate::rules::cutover;
 use crate::rules::placement::PlacementRules;
 use crate::store::{Task, Volume};
-use crate::volume::anonymous::{self, SlotVolume, has_data, is_pinning, is_wanted};
-use crate::volume::mounts;
+use crate::volume::anonymous::{self, SlotVolume, has_data, is_wanted, waits_for_data};
 
 /// Adds the slot's anonymous volumes to `all`, the requirements of the mounts that the task lists.
 pub(super) fn add(
@@ -100,11 +99,7 @@ impl<'a> Request<'a> {
         let is_excluded = node.is_some_and(|node| {
             PlacementRules::from_constraints(constraints).violation(node).is_some()
         });
-        // A mirror that has continued on its standby comes back to this data.
-        let has_mirror = || {
-            mounts::of_task(self.spec).any(|mount| store.declared_mirror_bytes(&mount.source) > 0)
-        };
-        if is_pinning(self.service) || has_mirror() {
+        if waits_for_data(store, self.service) {
             // A deploy has consent to change the constraints so that the task leaves its data.
             let has_consent = entry.service_id == self.service.id.to_string()
                 && entry.constraints != *constraints;

@@ -1,7 +1,7 @@
 //! Tests that slots stay with the data in their anonymous volumes.
 
 use shoal_proto::PROTOCOL_VERSION;
-use shoal_proto::v1::{ClusterState, Placement, StackCutover};
+use shoal_proto::v1::{ClusterState, Placement, StackCutover, StackVolume};
 
 use super::*;
 use crate::consequence;
@@ -17,6 +17,10 @@ fn unnamed(name: &str, count: u64) -> StackSpec {
 impl Leader {
     /// Returns three nodes with `t_db`, whose tasks have reported their volumes.
     fn with_anonymous(count: u64, is_written: bool) -> Self {
+        Self::with_written(&unnamed("db", count), is_written)
+    }
+
+    fn with_written(spec: &StackSpec, is_written: bool) -> Self {
         let mut leader = Self::new(3);
         let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
         let events = leader.cluster.put(store::Cluster { meta: Default::default(), state });
@@ -26,7 +30,7 @@ impl Leader {
             leader.edit_host(number, |node| node.description.protocol = PROTOCOL_VERSION);
         }
 
-        leader.submit(&unnamed("db", count)).unwrap();
+        leader.submit(spec).unwrap();
         leader.mount_anonymous(is_written);
         leader
     }
@@ -89,6 +93,33 @@ fn only_a_single_replica_waits_for_written_data() {
         leader.lose_host(first);
         let [next] = leader.hosts_of(["t_db.1"]);
         assert_eq!((next == 0, next == first), (waits, false), "{count} {is_written}");
+    }
+}
+
+#[test]
+fn replica_does_not_follow_its_mirror_away_from_written_data() {
+    for (mirror_bytes, expected) in [(1 << 30, 0), (0, 3)] {
+        let mut spec = unnamed("db", 2);
+        let mounts = &mut task_of(&mut spec, "db").container.get_or_insert_default().mounts;
+        mounts.push(Mount {
+            source: "data".to_owned(),
+            target: "/data".to_owned(),
+            replicas: VolumeReplicas::Separate.into(),
+            ..mounts[0].clone()
+        });
+        spec.volumes.push(StackVolume { name: "data".into(), mirror_bytes, ..Default::default() });
+        let mut leader = Leader::with_written(&spec, true);
+        let [first] = leader.hosts_of(["t_db.1"]);
+
+        // The named volume continues on another node, as a mirror does after a power cut.
+        let mut volume = (**leader.cluster.store.volume_by_name("data").unwrap()).clone();
+        volume.relocate(&node(3), "moved".to_owned(), VolumeState::Ready);
+        let events = leader.cluster.put(volume);
+        leader.control.observe(&leader.cluster.store, &events);
+        leader.report_copy(3, "data", |copy| copy.copy_id = "moved".to_owned());
+        leader.lose_host(first);
+        let reason = &leader.newest_in("t_db.1").status.error;
+        assert_eq!(leader.hosts_of(["t_db.1"]), [expected], "{reason}");
     }
 }
 
