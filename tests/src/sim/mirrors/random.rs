@@ -202,11 +202,15 @@ impl Simulation {
         Continue(())
     }
 
-    /// Adopts a complete copy if there is one, and otherwise any that the product accepts.
+    /// Adopts a complete copy if there is one, and otherwise prefers one that has a filesystem.
     fn adopt_best_copy(&mut self, volume: &Volume) -> ControlFlow<()> {
         let roles = roles(volume).expect("the volume should have a mirror");
         let mut hosts = Vec::from_iter([Some(roles.primary), roles.standby].into_iter().flatten());
-        hosts.sort_by_key(|host| !self.resources.iter().all(|own| own.drbd.is_durable(*host)));
+        hosts.sort_by_key(|host| {
+            let is_complete = self.resources.iter().all(|own| own.drbd.is_durable(*host));
+            let is_blank = self.resources.iter().any(|own| own.drbd.block(*host, COLD_BLOCK) == 0);
+            (!is_complete, is_blank)
+        });
         if hosts.iter().any(|host| self.try_adopt(&volume.name, *host).is_ok()) {
             return Continue(());
         }

@@ -137,10 +137,15 @@ impl<const N: usize> Resource<N> {
     fn excuse_early_exclusion(&mut self, roles: Roles<'_>, report: Option<&MirrorReport>) {
         let is_restored = roles.standby.is_some() && self.ledger.last_intact == roles.standby;
         let primary_kib = self.observe(roles.primary).map_or(0, |device| device.transferred_kib);
-        let has_reported = report.is_some_and(|report| {
-            let saved_kib = report.position.map_or(0, |position| position.transferred_kib);
-            saved_kib.max(report.transferred_kib) > primary_kib
-        });
+        // The counts of an earlier connection show nothing.
+        let synced_epoch = roles.mirror.standby.as_ref().map_or(0, |standby| standby.synced_epoch);
+        let has_reported = report
+            .filter(|report| report.epoch == 0 || report.epoch >= synced_epoch)
+            .is_some_and(|report| {
+                let position = report.position.filter(|position| position.epoch >= synced_epoch);
+                let saved_kib = position.map_or(0, |position| position.transferred_kib);
+                saved_kib.max(report.transferred_kib) > primary_kib
+            });
         if is_restored && !has_reported {
             self.ledger.accept(&self.replicas[roles.primary].storage.durable);
         }
