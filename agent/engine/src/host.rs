@@ -135,7 +135,14 @@ pub(crate) fn cpus() -> i64 {
 
 /// Returns the host's total and available memory in bytes, or zeros if they cannot be read.
 pub(crate) fn host_memory() -> (u64, u64) {
-    let memory = Meminfo::from_buf_read(read_lossy("/proc/meminfo").as_bytes());
+    parse_memory(&read_lossy("/proc/meminfo"))
+}
+
+fn parse_memory(meminfo: &str) -> (u64, u64) {
+    // On arm64, no space follows `ShadowCallStack:` once its value has eight digits. `procfs-core`
+    // would then reject the whole table.
+    let spaced = meminfo.replace(':', ": ");
+    let memory = Meminfo::from_buf_read(spaced.as_bytes());
     memory.map_or((0, 0), |memory| (memory.mem_total, memory.mem_available.unwrap_or(0)))
 }
 
@@ -148,6 +155,14 @@ fn operating_system() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_memory_although_a_value_touches_its_name() {
+        // Of two lines with the same name, the later one counts.
+        let meminfo = read_lossy("/proc/meminfo")
+            + "MemTotal: 4 kB\nMemAvailable: 1 kB\nShadowCallStack:10373888 kB\n";
+        assert_eq!(parse_memory(&meminfo), (4096, 1024));
+    }
 
     #[test]
     fn detects_cpu_variant() {
