@@ -8,7 +8,7 @@ use shoal_proto::api::consequence::ConsentRequired;
 use shoal_proto::v1::{AdmitStackRequest, DeployStackRequest, PlanStackRequest, StackPlan};
 use shoal_rpc::client::Client;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::DeployState;
 
@@ -36,20 +36,26 @@ impl Admission {
         deploy: &mut DeployStackRequest,
         services: &BTreeSet<String>,
     ) -> Result<Self, Status> {
-        let volume_nodes = if state.stack.cluster_protocol >= FIRST_PROTOCOL_WITH_ADMISSION {
+        if state.stack.cluster_protocol >= FIRST_PROTOCOL_WITH_ADMISSION {
             let services = services.iter().cloned().collect();
             let request = AdmitStackRequest { deploy: Some(deploy.clone()), services };
-            let admitted = client.stacks.admit_stack(request).await?.into_inner();
-            deploy.admission_ticket = admitted.ticket;
-            admitted.volume_nodes
-        } else {
-            // The leader may be of the previous release, and can then only plan.
-            let request = PlanStackRequest { deploy: Some(deploy.clone()), ..Default::default() };
-            let planned = client.stacks.plan_stack(request).await?.into_inner();
-            check_consent(planned.plan)?;
-            planned.volume_nodes
-        };
-        Ok(Self { volume_nodes, granted_at: Instant::now() })
+            match client.stacks.admit_stack(request).await {
+                // A worker of the previous release does not forward a method that it does not know.
+                Err(status) if status.code() == Code::Unimplemented => {}
+                response => {
+                    let admitted = response?.into_inner();
+                    deploy.admission_ticket = admitted.ticket;
+                    let volume_nodes = admitted.volume_nodes;
+                    return Ok(Self { volume_nodes, granted_at: Instant::now() });
+                }
+            }
+        }
+
+        // The previous release can only plan.
+        let request = PlanStackRequest { deploy: Some(deploy.clone()), ..Default::default() };
+        let planned = client.stacks.plan_stack(request).await?.into_inner();
+        check_consent(planned.plan)?;
+        Ok(Self { volume_nodes: planned.volume_nodes, granted_at: Instant::now() })
     }
 
     /// Returns whether so much time has passed that another operation may well have started.
@@ -70,9 +76,35 @@ fn check_consent(plan: Option<StackPlan>) -> Result<(), Status> {
 #[cfg(test)]
 mod tests {
     use shoal_proto::api::consequence::refused;
-    use shoal_proto::v1::{Consequence, ConsequenceKind};
+    use shoal_proto::v1::{Consequence, ConsequenceKind, GetDeployStateResponse, GetInfoResponse};
+    use shoal_rpc::client::Transport;
 
     use super::*;
+
+    #[tokio::test]
+    async fn plan_replaces_the_admission_only_for_the_previous_release() {
+        const PLANNED: Code = Code::Aborted;
+        for (case, cluster_protocol, answer, expected) in [
+            ("old manager", 11, Code::PermissionDenied, PLANNED),
+            ("old worker", 12, Code::Unimplemented, PLANNED),
+            ("refusal", 12, Code::PermissionDenied, Code::PermissionDenied),
+        ] {
+            let mut client = Client::new(Transport::from_fn(move |request| {
+                let is_plan = request.uri().path().ends_with("/PlanStack");
+                std::future::ready(Err(Status::new(if is_plan { PLANNED } else { answer }, case)))
+            }));
+            let state = DeployState {
+                info: GetInfoResponse::default(),
+                stack: GetDeployStateResponse { cluster_protocol, ..Default::default() },
+                services: BTreeMap::new(),
+            };
+
+            let mut deploy = DeployStackRequest::default();
+            let services = BTreeSet::new();
+            let admitted = Admission::request(&mut client, &state, &mut deploy, &services).await;
+            assert_eq!(admitted.err().map(|status| status.code()), Some(expected), "{case}");
+        }
+    }
 
     #[test]
     fn plan_without_consequences_admits_the_deploy() {
@@ -95,7 +127,7 @@ mod tests {
             let plan = StackPlan { consequences: consequences.clone(), ..StackPlan::default() };
 
             let refusal = check_consent(Some(plan)).unwrap_err();
-            assert_eq!(refusal.code(), tonic::Code::FailedPrecondition);
+            assert_eq!(refusal.code(), Code::FailedPrecondition);
             assert!(refusal.message().contains(remedy), "{refusal}");
             assert_eq!(refused(&refusal), consequences);
         }
