@@ -29,6 +29,25 @@ static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 static WATCHED_TICKET: Mutex<Option<String>> = Mutex::new(None);
 /// Whether the user has pressed Ctrl-C during a wait.
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+/// Whether an [`Interruptible`] exists.
+static IS_INTERRUPTIBLE: AtomicBool = AtomicBool::new(false);
+
+/// Lets Ctrl-C end the process after a wait, until this guard is dropped. A wait replaces the signal's
+/// default action permanently, so the work that follows it, such as an upload, would ignore Ctrl-C.
+pub(crate) struct Interruptible(());
+
+impl Interruptible {
+    pub(crate) fn begin() -> Self {
+        IS_INTERRUPTIBLE.store(true, Ordering::Relaxed);
+        Self(())
+    }
+}
+
+impl Drop for Interruptible {
+    fn drop(&mut self) {
+        IS_INTERRUPTIBLE.store(false, Ordering::Relaxed);
+    }
+}
 
 /// Prints what a call waits for, and ends the process after Ctrl-C. Fails the call once it has waited
 /// for `timeout`, unless that is zero.
@@ -56,19 +75,28 @@ fn watch_interrupts(wait: Wait<'_>) {
     if previous.as_deref() != Some(wait.ticket)
         && let Ok(interrupts) = signal(SignalKind::interrupt())
     {
-        tokio::spawn(handle_interrupts(interrupts, wait.call.clone()));
+        tokio::spawn(handle_interrupts(interrupts, wait.ticket.to_owned(), wait.call.clone()));
     }
 }
 
-/// Acknowledges the first Ctrl-C during `call`, and ends the process at the second.
-async fn handle_interrupts(mut interrupts: Signal, call: Presence) {
-    if interrupts.recv().await.is_none() || call.has_ended() {
+/// Acknowledges the first Ctrl-C during `call`, and ends the process at the second. After the call,
+/// one Ctrl-C ends [`Interruptible`] work.
+async fn handle_interrupts(mut interrupts: Signal, ticket: String, call: Presence) {
+    if interrupts.recv().await.is_none() {
         return;
     }
-    IS_INTERRUPTED.store(true, Ordering::Relaxed);
-    output::note("withdrawing the request; press Ctrl-C again to exit at once");
+    if !call.has_ended() {
+        IS_INTERRUPTED.store(true, Ordering::Relaxed);
+        output::note("withdrawing the request; press Ctrl-C again to exit at once");
+        if interrupts.recv().await.is_none() {
+            return;
+        }
+    }
 
-    if interrupts.recv().await.is_some() && !call.has_ended() {
+    // A later call that has waited has its own handler.
+    let is_latest = WATCHED_TICKET.lock().as_deref() == Some(ticket.as_str());
+    let ends_later_work = is_latest && IS_INTERRUPTIBLE.load(Ordering::Relaxed);
+    if !call.has_ended() || ends_later_work {
         output::note("interrupted; the request may still take effect");
         std::process::exit(EXIT_INTERRUPTED.into());
     }

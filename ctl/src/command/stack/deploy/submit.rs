@@ -13,6 +13,7 @@ use crate::client::Client;
 use crate::command::stack::files::LoadedStack;
 use crate::command::stack::project_source::report;
 use crate::command::stack::saved_tags::SavedTags;
+use crate::ui::waits::Interruptible;
 use crate::ui::{confirm, consent, output};
 
 /// A deploy whose images are built, and the user's answers so far.
@@ -98,6 +99,8 @@ impl<'a> Submission<'a> {
         let mut stack = self.loaded.stack.clone();
         let options = self.options.clone();
         let source = &self.loaded.source;
+        // The uploads and the commit follow the wait for the admission.
+        let _interruptible = Interruptible::begin();
         deploy(&mut client, source, &mut stack, &self.state, options, &output::note).await
     }
 }
