@@ -25,4 +25,5 @@ mod stack_source;
 pub(crate) mod task_state;
 pub mod time;
 pub mod unknown_fields;
+mod update_hold;
 mod volume_operation;

@@ -207,6 +207,8 @@ fn combine_services(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -
 
     for service in awaited {
         let (outcome, progress) = super::evaluate(store, service, now);
+        let update = store.service(service.service).map(|found| &found.update);
+        let traffic = update.and_then(|update| update.traffic);
         status.services.extend(progress.map(|progress| ServiceProgress {
             name: service.name.clone(),
             up: progress.up as u64,
@@ -214,6 +216,8 @@ fn combine_services(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -
             state: progress.state.into(),
             activity: progress.activity,
             warnings: super::warnings(store, service),
+            hold: update.and_then(|update| update.hold),
+            traffic: traffic.filter(|traffic| traffic.spec_version == service.spec_version),
         }));
 
         let conflicts = super::port_conflicts(store, service);

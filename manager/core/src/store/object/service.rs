@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    JobStatus, PortSpec, RunState, RunStatus, ServiceSpec, TaskSpec, TaskState, UpdateState,
-    UpdateStatus,
+    JobStatus, PortSpec, RunState, RunStatus, ServiceSpec, TaskSpec, TaskState, TrafficVerdict,
+    UpdateState, UpdateStatus,
 };
 use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 
@@ -169,6 +169,13 @@ impl Service {
     pub fn is_updated(&self) -> bool {
         use UpdateState::{Completed, None, RolledBack};
         matches!(self.update.state(), None | Completed | RolledBack)
+    }
+
+    /// Returns the verdict that has failed the current spec, if there is one.
+    #[must_use]
+    pub fn failed_verdict(&self) -> Option<TrafficVerdict> {
+        let verdict = self.update.traffic?;
+        (verdict.is_failure() && verdict.spec_version == self.spec_version).then_some(verdict)
     }
 
     /// Returns whether the service is stopped or stopping, possibly as part of a restart.
