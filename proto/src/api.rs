@@ -24,6 +24,7 @@ pub mod route_check;
 mod stack_source;
 pub(crate) mod task_state;
 pub mod time;
+mod traffic;
 pub mod unknown_fields;
 mod update_hold;
 mod volume_operation;

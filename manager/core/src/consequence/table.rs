@@ -42,6 +42,8 @@ pub fn decision(kind: Kind, origin: Origin) -> Decision {
         // A user who may stop a stack's auth service may also stop the stack's routes.
         Kind::LockedRoute =>        [Warn,  Warn, Warn, Warn, No,   Warn,   No,   No],
         Kind::RolledBackRevision => [No,    No,   No,   Ask,  No,   No,     No,   No],
+        // A restore returns the data with the code.
+        Kind::NewerSchema =>        [No,    No,   No,   Ask,  Ask,  No,     No,   No],
         // An automatic rollback and an image update keep manual changes.
         Kind::UndoneChange =>       [Warn,  Ask,  No,   Warn, No,   Warn,   No,   No],
         // The user's files may lack the edit. For other origins, it is an undone change.

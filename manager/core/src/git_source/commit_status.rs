@@ -39,7 +39,8 @@ pub fn current(source: &GitSource) -> Option<CommitStatus> {
         State::Building if sync.attempts > 1 => CommitResult::Retrying,
         _ => CommitResult::InProgress,
     };
-    Some(CommitStatus { commit: sync.commit_id().to_owned(), result: result.into() })
+    let traffic = sync.verdicts.first().and_then(|first| first.verdict);
+    Some(CommitStatus { commit: sync.commit_id().to_owned(), result: result.into(), traffic })
 }
 
 /// Returns the statuses to post, that of the latest sync first. Each is for another commit.

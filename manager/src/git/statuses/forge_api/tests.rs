@@ -21,7 +21,7 @@ fn api(kind: GitForgeKind, origin: &str, token: &str) -> ForgeApi {
 }
 
 fn status(result: CommitResult) -> CommitStatus {
-    CommitStatus { commit: "3f2a".to_owned(), result: result.into() }
+    CommitStatus { commit: "3f2a".to_owned(), result: result.into(), traffic: None }
 }
 
 /// Starts a server that accepts the token `write` and the given `states` at `path`. With
