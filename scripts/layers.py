@@ -36,7 +36,7 @@ LAYERS = {
     "manager/core/src/git_source": "error findings inputs build_node image_update"
     " < obstacle validate additions job_settings commit_status < machine submit < edit+requests+preview",
     "manager/core/src/restore": "restore_point volume_restore < stack_restore recovery",
-    "manager/core/src/operation": "stack_rollout stack_clone < control",
+    "manager/core/src/operation": "canary stack_rollout stack_clone < control",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver log_reads span"
     " < volume log_shipper task_logs < node"

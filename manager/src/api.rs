@@ -6,6 +6,7 @@ mod audit;
 mod backup_checks;
 mod backup_policy;
 mod backup_runs;
+mod canary;
 mod change_size;
 mod cluster;
 mod consent;

@@ -73,7 +73,7 @@ fn finder(method: &Method) -> Option<Finder> {
         | (_, "RestoreStack" | "GetStackRestore" | "OpenStack" | "SetMaintenance")
         | (_, "ValidateProject" | "PlanProject" | "DeployProject")
         | (_, "ListServices" | "ListRoutes" | "CloneStack" | "SetStackRunState")
-        | (_, "PromoteStack" | "PlanShutdown" | "ListOperations") => {
+        | (_, "PromoteStack" | "ApproveStack" | "PlanShutdown" | "ListOperations") => {
             |_, message| target(message).ok()
         }
         (_, "ListTasks" | "ListClosedPorts" | "Logs" | "Watch") => |store, message| {

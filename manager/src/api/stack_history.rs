@@ -13,10 +13,10 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
     AdmitStackRequest, AdmitStackResponse, ApplyImageUpdateRequest, ApplyImageUpdateResponse,
-    CancelOperationRequest, CancelOperationResponse, CheckImageUpdatesRequest,
-    CheckImageUpdatesResponse, CloneStackRequest, CloneStackResponse, ClusterVolume,
-    GetDeployStateRequest, GetDeployStateResponse, GetStackRequest, GetStackResponse,
-    GetStackRestoreRequest, GetStackRestoreResponse, GetStackRevisionRequest,
+    ApproveStackRequest, ApproveStackResponse, CancelOperationRequest, CancelOperationResponse,
+    CheckImageUpdatesRequest, CheckImageUpdatesResponse, CloneStackRequest, CloneStackResponse,
+    ClusterVolume, GetDeployStateRequest, GetDeployStateResponse, GetStackRequest,
+    GetStackResponse, GetStackRestoreRequest, GetStackRestoreResponse, GetStackRevisionRequest,
     GetStackRevisionResponse, ListClosedPortsRequest, ListClosedPortsResponse,
     ListImageUpdatesRequest, ListImageUpdatesResponse, ListOperationsRequest,
     ListOperationsResponse, ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState,
@@ -143,6 +143,14 @@ impl Stacks for Api {
 
         let store = self.store().await?;
         Ok(Response::new(deploy_state(&store, &request.get_ref().stack, self.shared.node)))
+    }
+
+    async fn approve_stack(
+        &self,
+        request: Request<ApproveStackRequest>,
+    ) -> Reply<ApproveStackResponse> {
+        let deployed = self.handle_approve_stack(request.get_ref()).await?;
+        Ok(Response::new(ApproveStackResponse { deployed: Some(deployed) }))
     }
 
     async fn clone_stack(&self, request: Request<CloneStackRequest>) -> Reply<CloneStackResponse> {

@@ -201,7 +201,11 @@ fn check_revision_or_repeat(
     if is_repeated { Ok(()) } else { Err(mismatch) }
 }
 
-fn check_revision(store: &Store, name: &str, expected: Option<u64>) -> Result<(), Status> {
+pub(super) fn check_revision(
+    store: &Store,
+    name: &str,
+    expected: Option<u64>,
+) -> Result<(), Status> {
     let found = store.stack_by_name(name).map_or(0, |stack| stack.revision);
     match expected {
         Some(expected) if expected != found => Err(Status::aborted(format!(

@@ -188,6 +188,7 @@ impl RemedyKind {
             Self::Backups => "backup run",
             Self::CreateSecret => "secret create",
             Self::SyncSource => "stack sync",
+            Self::ApproveCanary => "stack approve",
         }
     }
 }

@@ -318,6 +318,7 @@ impl ServiceKind {
             max_failure_ratio: if choice.chance(30) { 0.5 } else { 0.0 },
             order: order.into(),
             progress_deadline: Some(proto_duration(Duration::from_secs(15))),
+            canary: None,
         })
     }
 

@@ -28,7 +28,7 @@ const VIEWER: &str = "
 const DEPLOYER: &str = "
     GetGitSource RemoveGitSource ReviewGitSync ScanGitHostKeys SetGitSource SuspendGitSource
     SyncGitSource WatchGitSync
-    AdmitStack
+    AdmitStack ApproveStack
     AttachContainer BackUpVolume Build CancelVolumeOperation CheckLogin CompareVolumeFiles CopyFromContainer
     CopyToContainer CreateConfig CreateImageIndex CreateSecret DeployProject DeployStack
     DiffContainer ExecContainer ExportContainer ExportVolume ForwardPort GetDeployState

@@ -32,6 +32,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
          stack",
     ),
     ("BuildSsh", "id"),
+    ("Canary", "replicas duration"),
     ("ClientFile", "descriptor device inode path"),
     ("CloneOrigin", "stack volumes paths nodes offline"),
     (
@@ -108,7 +109,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     ("Ulimit", "name soft hard"),
     (
         "UpdateConfig",
-        "parallelism delay failure_action monitor max_failure_ratio order progress_deadline",
+        "parallelism delay failure_action monitor max_failure_ratio order progress_deadline canary",
     ),
     ("VolumeOptions", "options labels labels_only"),
     ("VolumesFrom", "service read_only"),

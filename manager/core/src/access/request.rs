@@ -74,7 +74,9 @@ impl Policy<'_> {
                 let name = target(message)?;
                 lookup::stack(self.store, &name).map_or(name, |stack| stack.spec.name.clone())
             }
-            "SetStackRunState" => lookup::stack(self.store, &target(message)?)?.spec.name.clone(),
+            "SetStackRunState" | "ApproveStack" => {
+                lookup::stack(self.store, &target(message)?)?.spec.name.clone()
+            }
             "RestoreStack" => {
                 self.check_backup_node(&v1::RestoreStackRequest::decode(message)?.node)?;
                 target(message)?

@@ -80,7 +80,7 @@ mod tests {
     GetGitSource SyncGitSource SuspendGitSource ReviewGitSync WatchGitSync ScanGitHostKeys \
     PollGitSource CheckImageUpdates OpenStack ReleaseReservations CreateToken UpdateToken \
     RevokeToken InviteUser UpdateUser RemoveUser CreateLoginLink AuthorizeCli EndLoginSessions \
-    SetOidcProvider CreateSecret UpdateSecret RemoveSecret CancelOperation";
+    SetOidcProvider CreateSecret UpdateSecret RemoveSecret CancelOperation ApproveStack";
 
     /// The other RPCs that may change something. They write no cluster state, or do so only through
     /// further calls.

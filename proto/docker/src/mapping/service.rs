@@ -156,6 +156,7 @@ fn update_config(config: &UpdateConfig) -> Result<v1::UpdateConfig> {
         max_failure_ratio: config.max_failure_ratio,
         order: choice("Order", &config.order, &orders)?.into(),
         progress_deadline: None,
+        canary: None,
     })
 }
 

@@ -34,7 +34,7 @@ const NOT_IN_SERVICE: &[(&str, &str)] = &[
         "ServiceSpec",
         "cloud_metadata depends_on schedule sticky routes image_update job_timeout unfenced",
     ),
-    ("UpdateConfig", "progress_deadline"),
+    ("UpdateConfig", "progress_deadline canary"),
     ("PortSpec", "host_ip published_from published_to proxy_protocol"),
     (
         "TaskSpec",

@@ -288,6 +288,7 @@ const STACKS: &[Method] = &[
     rpc("AdmitStack", Operator, Leader).idempotent().deployer(),
     rpc("PlanShutdown", Operator, Manager).idempotent().deployer(),
     rpc("RollbackStack", Operator, Leader).deployer(),
+    rpc("ApproveStack", Operator, Leader).deployer(),
     rpc("RestoreStack", Operator, Leader).deployer(),
     rpc("GetStackRestore", Operator, Manager).deployer(),
     rpc("GetDeployState", Operator, Manager).idempotent().deployer(),

@@ -75,6 +75,10 @@ const SPEC_FEATURES: &[(Feature, Usage)] = &[
         }),
     ),
     (Feature { name: "x-shoal-fencing: false", since: 12 }, Usage::Service(|spec| spec.unfenced)),
+    (
+        Feature { name: "x-shoal-canary", since: 12 },
+        Usage::Service(|spec| spec.update.is_some_and(|update| update.canary.is_some())),
+    ),
     #[cfg(test)]
     (
         Feature { name: TEST_LABEL, since: shoal_proto::PROTOCOL_VERSION },
@@ -213,7 +217,7 @@ mod tests {
 
     #[test]
     fn update_is_refused_only_if_the_client_would_erase_a_field() {
-        let cases: [(u32, Edit); 12] = [
+        let cases: [(u32, Edit); 13] = [
             (9, |spec| route(spec).access_log = true),
             (10, |spec| route(spec).backend_tls = Some(Default::default())),
             (10, |spec| route(spec).forward_auth = Some(Default::default())),
@@ -233,6 +237,7 @@ mod tests {
                 let payload = PayloadReference { image: "files".into(), ..Default::default() };
                 container(spec).payloads.push(payload);
             }),
+            (12, |spec| spec.update.get_or_insert_default().canary = Some(Default::default())),
             (PROTOCOL_VERSION, |spec| {
                 container(spec).labels.insert(TEST_LABEL.into(), String::new());
             }),

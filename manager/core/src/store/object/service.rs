@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    JobStatus, PortSpec, RunState, RunStatus, ServiceSpec, TaskSpec, TaskState, TrafficVerdict,
-    UpdateState, UpdateStatus,
+    CanaryState, JobStatus, PortSpec, RunState, RunStatus, ServiceSpec, TaskSpec, TaskState,
+    TrafficVerdict, UpdateHold, UpdateState, UpdateStatus,
 };
 use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 
@@ -169,6 +169,20 @@ impl Service {
     pub fn is_updated(&self) -> bool {
         use UpdateState::{Completed, None, RolledBack};
         matches!(self.update.state(), None | Completed | RolledBack)
+    }
+
+    /// Returns the hold of the update, unless the update is paused or the service does not run.
+    #[must_use]
+    pub fn hold(&self) -> Option<UpdateHold> {
+        let is_updating = self.update.state() == UpdateState::Updating;
+        self.update.hold.filter(|_| is_updating && !self.is_stopped() && !self.removing)
+    }
+
+    /// Returns whether the current spec has yet to pass a canary, of this service or of a dependency.
+    #[must_use]
+    pub fn is_in_canary(&self) -> bool {
+        let has_own_canary = self.update.canary() == CanaryState::Active;
+        !self.is_updated() && (has_own_canary || !self.update.awaited_canary.is_empty())
     }
 
     /// Returns the verdict that has failed the current spec, if there is one.

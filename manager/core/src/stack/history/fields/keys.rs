@@ -86,6 +86,8 @@ const KEYS: &[(&str, &str)] = &[
     ("update", "deploy.update_config"),
     ("rollback", "deploy.rollback_config"),
     ("progress_deadline", "x-shoal-progress-deadline"),
+    ("canary", "x-shoal-canary"),
+    ("canary.duration", "for"),
     ("image_update", "x-shoal-image-update"),
     ("image_update.schedule", "schedule"),
     ("backup.schedule", "schedule"),
