@@ -105,6 +105,7 @@ fn enter<'a>(
     let sync = source.status.sync.get_or_insert_default();
     sync.set_state(state);
     sync.missing = None;
+    sync.verdicts.clear();
     sync.waiting_since = None;
     sync.updated_at = Some(context.stamp());
     sync

@@ -20,6 +20,7 @@ mod mirror_outage;
 mod network_recreation;
 mod new_ports;
 mod new_task;
+pub(crate) mod newer_schema;
 mod placed;
 mod reaper;
 mod rebalance;

@@ -268,6 +268,7 @@ fn status_notes(store: &Store) -> Vec<Advice> {
         plain(shoal_core::ingress::maintenance::notes(store)),
         shoal_core::git_source::status_notes(store),
         plain(shoal_core::git_source::image_update::status_notes(store)),
+        shoal_core::orchestrator::rollout::verdicts::status_notes(store, SystemTime::now()),
         plain(shoal_core::rules::node_shutdown::notes(store)),
         shoal_core::orchestrator::single_node_notes(store),
         shoal_core::rules::host_features::status_notes(store),

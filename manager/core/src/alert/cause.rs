@@ -4,7 +4,7 @@
 //! and must not reach a notifier unrequested. Whether an error can be of that kind follows from the
 //! spec and the typed status. Its text is never inspected, so this works for any node version.
 
-use shoal_proto::v1::{Health, TaskState, VolumeOperation, VolumeOperationKind};
+use shoal_proto::v1::{Health, TaskState, TrafficVerdict, VolumeOperation, VolumeOperationKind};
 
 use crate::store::{Task, Volume};
 
@@ -26,6 +26,14 @@ impl<'a> Cause<'a> {
     /// Wraps an error that cannot contain a command's output.
     pub(super) fn quoted(error: &str) -> Self {
         Self { summary: error.to_owned(), detail: "" }
+    }
+
+    /// Wraps the error of a rollout. Of its text, only a failing `verdict` is safe to quote.
+    pub(super) fn of_rollout(verdict: Option<TrafficVerdict>, error: &'a str) -> Self {
+        let failure = verdict.filter(TrafficVerdict::is_failure);
+        let summary = failure.map(|verdict| verdict.to_string()).unwrap_or_default();
+        let detail = if error == summary { "" } else { error };
+        Self { summary, detail }
     }
 
     /// Explains why a task terminated.

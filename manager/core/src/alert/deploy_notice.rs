@@ -43,12 +43,13 @@ pub(crate) fn publish(
     let author = rollout.author.as_ref().map(|author| author.user.clone()).unwrap_or_default();
     let by = if author.is_empty() { "" } else { " by " };
     let reasons = [&rollout.reasons[..], &rollout.rollback_reasons[..]].concat().join("; ");
+    let verdict = rollout.verdicts.first().map(|first| format!("; {first}")).unwrap_or_default();
 
     let notice = DeployNotice {
         stack: stack.to_owned(),
         revision: rollout.revision,
         succeeded,
-        summary: format!("stack {stack}: {action}{by}{author} {result}"),
+        summary: format!("stack {stack}: {action}{by}{author} {result}{verdict}"),
         detail: truncate(&reasons, MAX_DETAIL_LEN).replace(char::is_control, " "),
         author,
         ended_at: rollout.ended_at,

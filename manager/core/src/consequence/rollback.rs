@@ -1,4 +1,5 @@
-//! Finds what going back undoes by accident: a newer value of a variable, or an earlier rollback.
+//! Finds what going back undoes by accident: a newer value of a variable, an earlier rollback, or the
+//! only code that is known to start on the current schema.
 
 #[cfg(test)]
 mod tests;
@@ -7,6 +8,7 @@ use shoal_proto::v1::{StackRolloutState, UpdateState};
 
 use super::{Kind, Review};
 use crate::deploy::variables;
+use crate::orchestrator::newer_schema;
 use crate::rules::origin::Origin;
 use crate::stack::history;
 use crate::store::{Service, Stack};
@@ -22,6 +24,10 @@ pub(super) fn detect(review: &mut Review<'_>) {
         }
     }
 
+    if review.wants(Kind::NewerSchema) {
+        newer_schemas(review);
+    }
+
     let is_service_rollback = review.request.origin == Origin::Rollback && stacks.is_empty();
     if is_service_rollback {
         for (old, new) in review.services() {
@@ -31,6 +37,16 @@ pub(super) fn detect(review: &mut Review<'_>) {
                 add_variable(review, &old.spec.name, variable.name);
             }
             service_revision(review, old);
+        }
+    }
+}
+
+fn newer_schemas(review: &mut Review<'_>) {
+    for (old, new) in review.services() {
+        if new.is_some_and(|new| new.spec_version != old.spec_version)
+            && let Some(description) = newer_schema::describe(review.before, old)
+        {
+            review.add(Kind::NewerSchema, &old.spec.name, &description);
         }
     }
 }

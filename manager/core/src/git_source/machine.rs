@@ -330,7 +330,9 @@ pub(crate) fn record_rollout(
         sync.already_failing.clone_from(&rollout.already_failing);
     }
     if rollout.state() == StackRolloutState::Succeeded {
-        source.status.deployed = enter(&mut source, Synced, context).commit.clone();
+        let sync = enter(&mut source, Synced, context);
+        sync.verdicts.clone_from(&rollout.verdicts);
+        source.status.deployed = sync.commit.clone();
     } else if is_interrupted {
         // A user's stop has failed the rollout, so the commit gets another attempt.
         enter(&mut source, Pending, context).attempts = 0;
@@ -343,6 +345,7 @@ pub(crate) fn record_rollout(
         let reasons: Vec<_> = rollout.reasons.iter().cloned().chain(undo).collect();
         sync.error = printable(&reasons.join("\n"));
         sync.remedies.clone_from(&rollout.remedies);
+        sync.verdicts.clone_from(&rollout.verdicts);
         sync.rolled_back = rollout.state() == StackRolloutState::RolledBack;
 
         // The source raises one alert, also for the services that have rolled themselves back.

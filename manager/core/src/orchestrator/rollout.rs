@@ -7,6 +7,7 @@
 mod ports;
 mod stopped;
 mod tracker;
+pub mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -112,6 +113,8 @@ fn remedies(store: &Store, service: &Service) -> Vec<Remedy> {
         Some(RemedyKind::StartService.of(name))
     } else if service.is_job() {
         (!service.job.message.is_empty()).then(|| Remedy::rerun_job(name))
+    } else if service.failed_verdict().is_some() {
+        Some(verdicts::rollback(store, service))
     } else {
         let is_paused = service.update.state() == UpdateState::Paused;
         is_paused.then(|| RemedyKind::RollBackService.of(name))
@@ -120,7 +123,8 @@ fn remedies(store: &Store, service: &Service) -> Vec<Remedy> {
     own.into_iter().chain(of_tasks).collect()
 }
 
-/// Returns the distinct warnings that nodes reported for the tasks of the service's current spec.
+/// Returns the distinct warnings that nodes reported for the tasks of the service's current spec, and
+/// a warning if the update has continued without a verdict on its errors.
 #[must_use]
 pub fn warnings(store: &Store, awaited: &RolloutTarget) -> Vec<String> {
     /// Limits the size of a report, because each node can send a different warning.
@@ -131,7 +135,9 @@ pub fn warnings(store: &Store, awaited: &RolloutTarget) -> Vec<String> {
     let current = newest.filter(|task| task.spec_version == service.spec_version);
     let lines: BTreeSet<&str> =
         current.flat_map(|task| task.status.mount_warning.lines()).collect();
-    lines.into_iter().take(MAX_WARNINGS).map(str::to_owned).collect()
+    let no_verdict = verdicts::of_target(store, awaited).filter(|verdict| verdict.is_warning());
+    let of_tasks = lines.into_iter().take(MAX_WARNINGS).map(str::to_owned);
+    of_tasks.chain(no_verdict.map(|verdict| verdict.to_string())).collect()
 }
 
 /// Returns when the most recent of the service's current tasks started running, or `None` if none
@@ -353,6 +359,12 @@ impl<'a> View<'a> {
             {
                 vec![describe("failed to update")]
             }
+            UpdateState::Paused
+                if is_paused_by_this_change && self.service.failed_verdict().is_some() =>
+            {
+                let next_step = verdicts::next_step(self.store, self.service);
+                [describe("failed to update")].into_iter().chain(next_step).collect()
+            }
             // Resuming or rolling back only a migration does not help its dependents.
             UpdateState::Paused | UpdateState::RollbackPaused
                 if is_paused_by_this_change && self.must_complete =>
@@ -457,6 +469,10 @@ impl<'a> View<'a> {
 
     /// Returns the status of unfilled slots, to be shown if the wait times out.
     fn reasons(&self) -> Vec<String> {
+        if let Some(hold) = self.service.update.describe_hold() {
+            return vec![format!("{}: {hold}", self.name())];
+        }
+
         let empty = self.wanted.slots.keys().filter(|slot| !self.is_filled(**slot));
         let reasons = self.group_messages(empty.filter_map(|slot| {
             let newest = || self.in_slot(*slot).filter(|task| self.is_newest(task));

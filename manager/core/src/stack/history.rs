@@ -212,12 +212,14 @@ fn add_revisions(
 /// Returns whether the latest revision is stuck behind a migration, or in an update of its own. A
 /// rollback to it would start code that has never worked.
 fn is_incomplete(store: &Store, stack: &Stack) -> bool {
-    use StackRolloutState::{Failed, InProgress};
+    use StackRolloutState::{Failed, InProgress, RollbackFailed};
     let Some(last) = store.stack_revisions(stack.id).next_back() else { return false };
-    let is_unfinished = stack
-        .rollout
-        .as_ref()
-        .is_some_and(|rollout| matches!(rollout.state(), Failed | InProgress));
+    let is_unfinished = stack.rollout.as_ref().is_some_and(|rollout| match rollout.state() {
+        Failed | InProgress => true,
+        // The rollback has not started, as for lack of consent.
+        RollbackFailed => rollout.revision == last.id.number,
+        _ => false,
+    });
 
     is_unfinished
         && store.stack_services(stack.id).filter(|service| !service.removing).any(|service| {

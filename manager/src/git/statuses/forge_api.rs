@@ -1,7 +1,7 @@
 //! Posts a commit status to Gitea, GitHub or GitLab.
 //!
 //! Anyone who can read the repository sees a status, and an error can quote a secret. Descriptions are
-//! therefore fixed texts.
+//! therefore fixed texts, and the counts of a traffic verdict.
 
 mod gitlab;
 #[cfg(test)]
@@ -70,7 +70,7 @@ impl ForgeApi {
     /// Posts `status`. Follows no redirect, which could take the token elsewhere.
     pub(super) async fn post(&self, status: &CommitStatus) -> Result<(), PostError> {
         let client = crate::oidc::client(&self.ca_pem).map_err(|_| PostError::Ca)?;
-        let mut body = self.body(status.result());
+        let mut body = self.body(status);
         if self.kind == GitForgeKind::Gitlab {
             self.gitlab_pipeline(&client, &status.commit).await?.add_to(&mut body);
         }
@@ -86,11 +86,11 @@ impl ForgeApi {
         if code.is_success() || is_repeated { Ok(()) } else { Err(PostError::Rejected(code)) }
     }
 
-    fn body(&self, result: CommitResult) -> Value {
+    fn body(&self, status: &CommitStatus) -> Value {
         let mut body = json!({
-            "state": state(self.kind, result),
+            "state": state(self.kind, status.result()),
             "context": self.context,
-            "description": description(result),
+            "description": description(status),
         });
         if let Some(link) = &self.link {
             body["target_url"] = json!(link);
@@ -134,7 +134,21 @@ fn state(kind: GitForgeKind, result: CommitResult) -> &'static str {
     }
 }
 
-fn description(result: CommitResult) -> &'static str {
+/// Describes a status within the 140 characters that GitHub accepts.
+fn description(status: &CommitStatus) -> String {
+    let result = status.result();
+    match status.traffic {
+        Some(verdict) if verdict.is_failure() => {
+            format!("{} ({})", describe_result(result), verdict.counts())
+        }
+        Some(verdict) if result == CommitResult::Deployed => {
+            format!("Deployed with errors, but no verdict ({})", verdict.counts())
+        }
+        _ => describe_result(result).to_owned(),
+    }
+}
+
+fn describe_result(result: CommitResult) -> &'static str {
     match result {
         CommitResult::Unspecified | CommitResult::InProgress => "Deploying",
         CommitResult::AwaitingApproval => "Waiting for approval",

@@ -218,6 +218,13 @@ fn update_status(page: &mut DetailView, service: &Service) {
     page.field("Started", time::ago(update.started_at.as_ref()));
     page.field("Ended", time::ago(update.ended_at.as_ref()));
     page.field("Message", &update.message);
+
+    // The message of a failed update already has its verdict.
+    let verdict = update.traffic.filter(|verdict| !verdict.is_failure());
+    match update.describe_hold() {
+        Some(hold) => page.field("Hold", hold),
+        None => page.field("Traffic", verdict.map(|found| found.to_string()).unwrap_or_default()),
+    }
 }
 
 fn placement(page: &mut DetailView, task: &TaskSpec) {

@@ -112,6 +112,14 @@ pub(super) fn explain(source: &GitSource) -> String {
              changes stay",
             sync.revision
         ),
+        GitSourceState::Synced if !sync.verdicts.is_empty() => {
+            let warnings: Vec<String> = sync.verdicts.iter().map(ToString::to_string).collect();
+            format!(
+                "commit {commit} is deployed as revision {}; {}",
+                sync.revision,
+                warnings.join("; ")
+            )
+        }
         GitSourceState::Synced if !sync.already_failing.is_empty() => format!(
             "commit {commit} is deployed as revision {}; already failing before it: {}",
             sync.revision,

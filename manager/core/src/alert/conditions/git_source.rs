@@ -96,9 +96,21 @@ impl Scan<'_> {
             0 => RemedyKind::GitSource.with_command(name, &format!("ctl stack source logs {name}")),
             _ => RemedyKind::StackLogs.of(name),
         };
-        let step = advice!("Find the cause with `{logs}`, then push a fix.", logs = logs);
+        let verdict = sync.verdicts.first().and_then(|first| first.verdict);
+        let is_serving_errors =
+            !sync.rolled_back && verdict.is_some_and(|found| found.is_failure());
+        let step = if is_serving_errors {
+            advice!(
+                "Find the cause with `{logs}`, then push a fix or run `{rollback}`.",
+                logs = logs,
+                rollback = RemedyKind::RollBackStack.of(name)
+            )
+        } else {
+            advice!("Find the cause with `{logs}`, then push a fix.", logs = logs)
+        };
         // Viewers read alerts, and an error before the rollout may quote the project.
-        let cause = Cause::withheld(if sync.rollout_number > 0 { &sync.error } else { "" });
+        let cause =
+            Cause::of_rollout(verdict, if sync.rollout_number > 0 { &sync.error } else { "" });
         self.report_failure(SyncFailed, subject, &text, &cause, step);
     }
 

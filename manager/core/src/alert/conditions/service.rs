@@ -9,18 +9,20 @@ use shoal_proto::v1::AlertCondition::{
     ServiceUnhealthy, ServiceUnschedulable,
 };
 use shoal_proto::v1::{
-    AlertSubject, ConcurrencyPolicy, JobRunState, RemedyKind, Schedule, TaskState, UpdateState,
+    AlertSubject, ConcurrencyPolicy, JobRunState, RemedyKind, RouteFailure, Schedule, TaskState,
+    UpdateState,
 };
-use shoal_proto::{Timestamp, advice};
+use shoal_proto::{Advice, Timestamp, advice};
 
 use super::effects::node_down;
 use super::{Scan, subject};
 use crate::alert::cause::Cause;
 use crate::alert::next_step;
 use crate::alert::planned::{self, Interruption, Interruptions};
-use crate::ingress::health::{Reports, ready_tasks};
+use crate::ingress::health::{Failure, Reports, ready_tasks};
 use crate::ingress::maintenance;
 use crate::orchestrator::diagnosis::{Diagnosis, diagnose};
+use crate::orchestrator::rollout::verdicts;
 use crate::orchestrator::{counts, host_shutdown};
 use crate::store::{Service, Store, Task};
 
@@ -207,10 +209,24 @@ impl Scan<'_> {
                 let host = &route.host;
                 let path = route.path.trim_end_matches('/');
                 let text = format!("fails requests for {host}{path}: {}", failure.reason);
-                self.report(RouteFailing, self.service_subject(service), &text, failure.next_step);
+                let step = self.route_step(service, failure);
+                self.report(RouteFailing, self.service_subject(service), &text, step);
             }
             Some(_) => self.keep(RouteFailing, service.id),
             None => {}
+        }
+    }
+
+    /// Returns the next step for a failing route, which names a recent release that can be the cause.
+    fn route_step(&self, service: &Service, failure: Failure) -> Advice {
+        use RouteFailure::{InvalidResponse, ServerErrors, Timeout, WriteErrors};
+        let is_application_error =
+            matches!(failure.kind, InvalidResponse | ServerErrors | Timeout | WriteErrors);
+        match verdicts::recent_release(self.store, service, self.now) {
+            Some(release) if is_application_error => {
+                advice!("{step} {release}", step = failure.next_step, release = release)
+            }
+            _ => failure.next_step,
         }
     }
 
@@ -309,12 +325,25 @@ impl Scan<'_> {
             _ => return,
         };
 
-        let step = advice!(
-            "Find the cause with `{tasks}`, then deploy a fix.",
-            tasks = RemedyKind::ServiceTasks.of(name)
-        );
+        // A rollback that fails has another cause than the verdict that it keeps.
+        let verdict = update.traffic.filter(|verdict| {
+            verdict.is_failure() && update.state() != UpdateState::RollbackPaused
+        });
+        let step = if service.failed_verdict().is_some() {
+            advice!(
+                "The new tasks still get requests. Run `{rollback}`, and find the cause with \
+                 `{logs}`.",
+                rollback = verdicts::rollback(self.store, service),
+                logs = RemedyKind::ServiceLogs.of(name)
+            )
+        } else {
+            // Tasks that have failed only their requests have no error of their own.
+            let place =
+                if verdict.is_some() { RemedyKind::ServiceLogs } else { RemedyKind::ServiceTasks };
+            advice!("Find the cause with `{place}`, then deploy a fix.", place = place.of(name))
+        };
         let subject = self.service_subject(service);
-        let cause = Cause::withheld(&update.message);
+        let cause = Cause::of_rollout(verdict, &update.message);
         self.report_failure(DeployFailed, subject, outcome, &cause, step);
     }
 }

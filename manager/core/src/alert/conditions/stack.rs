@@ -44,12 +44,8 @@ impl Scan<'_> {
             logs = RemedyKind::StackLogs.of(name),
             remedy = remedy
         );
-        self.report_failure(
-            AlertCondition::DeployFailed,
-            subject,
-            text,
-            &Cause::withheld(&reasons),
-            step,
-        );
+        let verdict = rollout.verdicts.first().and_then(|first| first.verdict);
+        let cause = Cause::of_rollout(verdict, &reasons);
+        self.report_failure(AlertCondition::DeployFailed, subject, text, &cause, step);
     }
 }

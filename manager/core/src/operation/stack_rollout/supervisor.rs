@@ -4,8 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_proto::StackId;
+use shoal_proto::api::consequence::Consent;
 use shoal_proto::api::time::std_duration;
-use shoal_proto::v1::{RolloutState, RolloutStatus, RunState, StackRollout, StackRolloutState};
+use shoal_proto::v1::{
+    ConsequenceKind, Remedy, RemedyKind, RolloutState, RolloutStatus, RunState, StackRollout,
+    StackRolloutState,
+};
 
 use super::{cancellation, finish, targets, tracker};
 use crate::access::{Denied, Policy};
@@ -75,11 +79,8 @@ enum UndoError {
     #[error(transparent)]
     Image(#[from] MissingImage),
     // The command comes first, because alerts shorten the text.
-    #[error(
-        "to roll back, run \"ctl stack rollback {stack} --accept {}\": {required}",
-        required.kinds()
-    )]
-    Consent { stack: String, required: ConsentRequired },
+    #[error("to roll back, run \"{remedy}\": {required}")]
+    Consent { remedy: Box<Remedy>, required: ConsentRequired },
     #[error(transparent)]
     Conflict(#[from] Conflict),
 }
@@ -291,6 +292,9 @@ fn conclude(
     let reasons = status.reasons.iter().take(MAX_REASONS);
     let reasons = reasons.map(|reason| truncate(reason, MAX_TEXT_LEN)).collect();
     status.remedies.iter().cloned().for_each(|remedy| remedy.add_to(&mut rollout.remedies));
+    if rollout.state() != RollingBack {
+        rollout.verdicts = rollout::verdicts::of_targets(store, targets(&rollout));
+    }
     let wants_rollback = rollout.options.is_some_and(|options| options.rollback_on_failure)
         && rollout.previous_revision != 0;
     let is_image_update = !rollout.images.is_empty();
@@ -308,7 +312,12 @@ fn conclude(
             record_stop(store, &mut rollout);
             match undo_in_turn(store, stack, &rollout, expired, is_missing, context) {
                 Ok(changes) => return changes,
-                Err(error) => rollout.rollback_reasons = vec![error.to_string()],
+                Err(error) => {
+                    if let UndoError::Consent { remedy, .. } = &error {
+                        Remedy::clone(remedy).add_to(&mut rollout.remedies);
+                    }
+                    rollout.rollback_reasons = vec![error.to_string()];
+                }
             }
             RollbackFailed
         }
@@ -422,7 +431,11 @@ fn undo(
     context: &mut Context<'_>,
 ) -> Result<Changes, UndoError> {
     if !rollout.images.is_empty() {
-        return Ok(crate::git_source::image_update::undo(store, stack, rollout, context)?);
+        let changes = crate::git_source::image_update::undo(store, stack, rollout, context)?;
+        // Only the images change, and their check has covered the other consequences.
+        let others = ConsequenceKind::all().filter(|kind| *kind != ConsequenceKind::NewerSchema);
+        check_consent(store, stack, &changes, others.collect())?;
+        return Ok(changes);
     }
 
     let number = rollout.previous_revision;
@@ -438,10 +451,26 @@ fn undo(
         let user = rollout.author.as_ref().map_or("", |author| &author.user);
         Policy::new(store, access).for_user(user).authorize_changes(&mut changes)?;
     }
-    consequence::review(store, &changes, Request::new(Origin::AutomaticRollback))?
-        .accept()
-        .map_err(|required| UndoError::Consent { stack: stack.spec.name.clone(), required })?;
+    check_consent(store, stack, &changes, Consent::default())?;
     Ok(changes)
+}
+
+/// Checks that the automatic rollback in `changes` needs no more than `consent`.
+fn check_consent(
+    store: &Store,
+    stack: &Stack,
+    changes: &Changes,
+    consent: Consent,
+) -> Result<(), UndoError> {
+    let request = Request { consent, ..Request::new(Origin::AutomaticRollback) };
+    let Err(required) = consequence::review(store, changes, request)?.accept() else {
+        return Ok(());
+    };
+
+    let name = &stack.spec.name;
+    let command = format!("ctl stack rollback {name} --accept {}", required.kinds());
+    let remedy = Box::new(RemedyKind::RollBackStack.with_command(name, &command));
+    Err(UndoError::Consent { remedy, required })
 }
 
 /// Returns the stack's services to the revision `target`. Stopped services stay stopped.

@@ -8,6 +8,7 @@ mod moved_routes;
 mod prior_failures;
 mod protections;
 mod turns;
+mod verdicts;
 
 use std::sync::Arc;
 

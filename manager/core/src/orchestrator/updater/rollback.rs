@@ -15,6 +15,11 @@ pub(in crate::orchestrator) enum RollbackBlocked {
          public-route\""
     )]
     PublicRoute { service: String, lost: String },
+    #[error(
+        "that {risk}; to roll back anyway, run \"ctl service rollback {service} --accept \
+         newer-schema\""
+    )]
+    NewerSchema { service: String, risk: String },
     #[error("there is no earlier revision")]
     NoEarlierRevision,
     #[error("no reachable node has the earlier image; deploy that version again to build it")]
@@ -62,6 +67,9 @@ impl Updater<'_> {
             return Err(RollbackBlocked::MissingImage);
         }
         check_rollback(store, service, earlier)?;
+        if let Some(risk) = crate::orchestrator::newer_schema::describe(store, service) {
+            return Err(RollbackBlocked::NewerSchema { service: service.spec.name.clone(), risk });
+        }
         Ok(earlier)
     }
 }

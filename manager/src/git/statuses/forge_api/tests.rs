@@ -68,6 +68,35 @@ async fn every_result_is_accepted_by_every_forge() {
     }
 }
 
+#[test]
+fn description_has_the_counts_of_a_verdict() {
+    use CommitResult::{Deployed, Failed, RolledBack};
+    use shoal_proto::v1::{AnswerTotals, TrafficOutcome, TrafficVerdict};
+    let counts = "(failed requests: new version 900000 of 999999, old version 100000 of 9999999)";
+
+    for (result, outcome, expected) in [
+        (RolledBack, TrafficOutcome::NeverWorked, format!("Failed and rolled back {counts}")),
+        (Failed, TrafficOutcome::WorseThanOld, format!("Failed {counts}")),
+        (
+            Deployed,
+            TrafficOutcome::NoVerdict,
+            format!("Deployed with errors, but no verdict {counts}"),
+        ),
+        // The commit has failed for another reason.
+        (Failed, TrafficOutcome::NoVerdict, "Failed".to_owned()),
+    ] {
+        let traffic = Some(TrafficVerdict {
+            outcome: outcome.into(),
+            new: Some(AnswerTotals { requests: 999_999, failed: 900_000 }),
+            old: Some(AnswerTotals { requests: 9_999_999, failed: 100_000 }),
+            ..TrafficVerdict::default()
+        });
+        let text = description(&CommitStatus { traffic, ..status(result) });
+        assert_eq!(text, expected);
+        assert!(text.len() <= 140, "{text}");
+    }
+}
+
 /// The pipelines of one commit, oldest first: the branch or tag, and the state of Shoal's job.
 type Pipelines = Arc<Mutex<Vec<(String, String)>>>;
 

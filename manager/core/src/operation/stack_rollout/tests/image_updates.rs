@@ -256,3 +256,14 @@ fn update_fails_only_for_another_service_that_it_breaks() {
     assert_eq!(site.settle(), RollbackFailed);
     assert_eq!(site.web().image(), "app:1@a");
 }
+
+#[test]
+fn image_that_fails_its_requests_is_not_rolled_back_onto_an_untested_schema() {
+    for (served, state, image) in [(50, RolledBack, "app:1@a"), (0, RollbackFailed, "app:1@b")] {
+        let mut site = Site::following(&auto());
+        assert_eq!(site.push("b"), Succeeded);
+
+        assert_eq!(site.judge(shoal_proto::v1::TrafficOutcome::NeverWorked, served), state);
+        assert_eq!(site.serving(), [image; 2]);
+    }
+}
