@@ -23,6 +23,7 @@ mod protocol;
 pub mod public_key;
 pub mod spec;
 pub mod text;
+pub mod traffic;
 pub mod units;
 pub mod volume;
 
