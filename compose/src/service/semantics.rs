@@ -26,13 +26,20 @@ pub(super) fn apply(
         _ => UnhealthyAction::Restart,
     });
     let has = |key| service.get(key).is_some_and(is_set);
+    let has_policy = has("restart") || deploy_keys(service).any(|key| key == "restart_policy");
+    if has("x-shoal-schedule") && !has_policy {
+        // The default depends on the release that first deployed the job, so the managers set it.
+        task.restart = None;
+        return;
+    }
+
     let is_long_running =
         has("restart") || deploy_keys(service).any(|key| LONG_RUNNING_KEYS.contains(&key));
     let policy = task.restart.get_or_insert_default();
     if (is_awaited || !is_long_running) && policy.condition() == RestartCondition::Any {
         policy.set_condition(RestartCondition::OnFailure);
     }
-    if is_compose && !has("restart") && !has("x-shoal-schedule") {
+    if is_compose && !has("restart") {
         match is_awaited {
             // The deploy lasts as long as the command, so every failure is part of the deploy.
             true => policy.set_condition(RestartCondition::None),

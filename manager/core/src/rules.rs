@@ -15,6 +15,7 @@ pub(crate) mod full_disk;
 pub mod host_features;
 pub mod host_firewall;
 pub(crate) mod image_policy;
+mod job_retries;
 pub mod lockout;
 pub mod lookup;
 pub(crate) mod name;

@@ -21,7 +21,9 @@ pub(super) fn add(store: &Store, stack: &StackSpec, now: SystemTime, summary: &m
 
 fn continuing_run(store: &Store, spec: &ServiceSpec) -> Option<String> {
     let old = store.service_by_name(&spec.name)?;
-    let is_running = store.service_tasks(old.id).any(|task| task.is_live());
+    let is_running = store
+        .service_tasks(old.id)
+        .any(|task| task.is_live() && task.state() >= shoal_proto::v1::TaskState::Starting);
     is_running.then(|| {
         format!("job {}: run {} continues with its previous settings", spec.name, old.job.iteration)
     })

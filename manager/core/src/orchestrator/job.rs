@@ -1,5 +1,6 @@
 //! Reconciles jobs. Each run continues until enough tasks have succeeded.
 
+mod outdated;
 pub(super) mod start_order;
 pub(super) mod time_limit;
 
@@ -88,6 +89,10 @@ pub(super) fn reconcile(
     });
     for (slot, node) in occupied.into_iter().chain(vacant) {
         run.reconcile_slot(*slot, *node, tasks_of(slot), context, changes);
+    }
+
+    if allows_older_runs(service) {
+        outdated::replace_in_older_runs(service, &slots, &wanted, context, changes);
     }
 
     run.end(wanted.slots.len(), context, changes);
@@ -327,6 +332,8 @@ impl Run<'_> {
         } else if let Some(rule) = self.imposed_violation(task) {
             let reason = || format!("node no longer meets constraint {rule}");
             stop(task, TaskState::Shutdown, reason, context, changes);
+        } else if outdated::is_replaceable(self.service, task) {
+            stop(task, TaskState::Shutdown, outdated::reason, context, changes);
         } else {
             self.release(task, slot, context, changes);
             supersede_other_storage(task, slot, context, changes);

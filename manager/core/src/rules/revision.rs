@@ -71,12 +71,13 @@ impl RevisedService {
 #[must_use]
 pub fn initial(
     id: ServiceId,
-    spec: ServiceSpec,
+    mut spec: ServiceSpec,
     stack: Option<StackId>,
     short_name: &str,
     context: &Context<'_>,
 ) -> RevisedService {
     let is_scheduled = spec.schedule.is_some();
+    let has_current_retry_default = super::job_retries::apply_default(&mut spec, None);
     let mut service = Service {
         id,
         meta: Meta::default(),
@@ -90,7 +91,7 @@ pub fn initial(
         run: Default::default(),
         last_spec_version: 1,
         update: UpdateStatus::default(),
-        job: JobStatus::default(),
+        job: JobStatus { has_current_retry_default, ..JobStatus::default() },
         registry_auth: None,
         untrusted_tag: false,
         image_limits: Vec::new(),
@@ -229,12 +230,13 @@ pub(crate) fn reopen_run(service: &mut Service, context: &Context<'_>) {
 pub fn with_spec(
     store: &Store,
     old: &Service,
-    spec: ServiceSpec,
+    mut spec: ServiceSpec,
     origin: &str,
     context: &Context<'_>,
 ) -> RevisedService {
     let mut new = Service { removing: false, ..old.clone() };
     new.keeps_cloud_metadata &= spec.cloud_metadata.is_none();
+    new.job.has_current_retry_default = super::job_retries::apply_default(&mut spec, Some(old));
     if without_replicas(&spec) == without_replicas(&old.spec) && !old.removing {
         new.spec = Arc::new(spec);
         return RevisedService { service: new, revision: None };

@@ -12,7 +12,8 @@ use super::edit;
 /// Restart policy flags.
 #[derive(Debug, Args)]
 pub(super) struct Restart {
-    /// Restart a task when the condition is met [default: any, or on-failure for jobs]
+    /// Restart a task when the condition is met [default: any; on-failure for jobs; none for
+    /// scheduled jobs]
     #[arg(long, value_enum, value_name = "CONDITION")]
     restart_condition: Option<Condition>,
     /// Delay before a restart (up to 24h); doubles with each consecutive failure

@@ -2,6 +2,7 @@
 
 mod properties;
 mod runs;
+mod scheduled_runs;
 mod time_limit;
 
 use std::time::Duration;

@@ -108,11 +108,7 @@ fn take_policies(task: &mut TaskSpec, is_scheduled: bool, fields: &mut Fields) {
         RestartCondition::None => Some("no"),
     };
     if let Some(condition) = condition {
-        let default = match (is_scheduled, is_compose) {
-            (true, _) => "on-failure",
-            (false, true) => "no",
-            (false, false) => "always",
-        };
+        let default = if is_scheduled || is_compose { "no" } else { "always" };
         set(fields, "restart", condition, default);
     }
     policy.condition = 0;
