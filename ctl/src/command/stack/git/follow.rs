@@ -61,6 +61,8 @@ impl FollowArgs {
         let mut previous = None;
         // The number of a sync whose rollout has failed, and the error that says how that ended.
         let mut failed_rollout = None;
+        // The sync and the attempt whose rollout has been displayed.
+        let mut shown_attempt = None;
 
         loop {
             let (source, log) = reports.next(client).await?;
@@ -71,8 +73,12 @@ impl FollowArgs {
             let rollout_error =
                 failed_rollout.as_ref().filter(|(number, _)| *number == sync.number);
 
+            // Lines that have queued up behind the rollout's display describe waits that are over.
+            let attempt = Some((sync.number, sync.attempts));
+            let is_log_stale = shown_attempt == attempt || rollout_error.is_some();
+
             // In other states, the log belongs to an earlier sync.
-            if !self.quiet && state == sync.state() && rollout_error.is_none() {
+            if !self.quiet && state == sync.state() && !is_log_stale {
                 // An attempt's log ends with its error, which is reported with the state.
                 let lines = log.lines().take_while(|line| !line.starts_with("error: "));
                 lines.map(output::plain).for_each(output::note);
@@ -80,6 +86,7 @@ impl FollowArgs {
 
             match (state, rollout_error) {
                 (GitSourceState::Deploying, _) if is_new && !self.quiet => {
+                    shown_attempt = attempt;
                     match show_rollout(client, &sync).await {
                         Ok(code) if code != ExitCode::SUCCESS => return Ok(code),
                         Err(error) if error.is::<RolloutFailed>() => {
