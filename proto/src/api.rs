@@ -16,6 +16,7 @@ pub mod id;
 pub mod json;
 pub mod largest_field;
 pub mod operation;
+mod progress;
 mod recovery;
 pub(crate) mod redacted_debug;
 pub mod remedy;

@@ -5,6 +5,7 @@ mod catalog;
 mod compose_attributes;
 mod container_names;
 mod examples;
+mod grace_period;
 mod postgres_rollback;
 mod progress;
 mod project_files;

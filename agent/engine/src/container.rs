@@ -50,9 +50,7 @@ pub(crate) use runtime_request::{
 };
 pub(crate) use selinux::level_option;
 pub(crate) use start::{StartError, attach, blocking, may_run, start, state};
-pub(crate) use stop::{
-    grace, kill, max_stop_duration, send_signal, stop, stop_signal, wait_killed,
-};
+pub(crate) use stop::{kill, max_stop_duration, send_signal, stop, stop_signal, wait_killed};
 pub(crate) use userns::id_mapping;
 
 /// Exit code reported when the real one is unknown, because the host rebooted or the shim was

@@ -23,6 +23,7 @@ mod state_files;
 mod status_reports;
 mod task_commands;
 mod task_status_store;
+mod timeout_kills;
 pub(crate) mod userns;
 mod writable_dirs;
 
@@ -75,6 +76,7 @@ pub(crate) use state_files::StateFiles;
 pub(crate) use status_reports::{Reports, shorten};
 pub(crate) use task_commands::{StopOptions, TaskCommand, TaskCommands, TaskRequest};
 pub(crate) use task_status_store::StatusStore;
+use timeout_kills::TimeoutKills;
 pub(crate) use userns::UsernsPolicy;
 pub(crate) use writable_dirs::WritableDirStore;
 
@@ -166,6 +168,7 @@ pub struct Shared {
     /// Why this node accepts no new tasks, or `None` if it accepts them.
     pub unschedulable_reason: watch::Sender<Option<UnschedulableReason>>,
     pub(crate) restarts: Restarts,
+    pub(crate) timeout_kills: TimeoutKills,
     pub(crate) task_commands: TaskCommands,
     /// Whether a manager has sent the assignments since the agent started.
     pub(crate) is_synced: watch::Sender<bool>,

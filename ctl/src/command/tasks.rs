@@ -195,6 +195,7 @@ const TABLE: Table<'_> = Table {
     headers: &[
         ("ID", "ID"),
         ("Name", "NAME"),
+        ("Revision", "REVISION"),
         ("Image", "IMAGE"),
         ("Node", "NODE"),
         ("DesiredState", "DESIRED STATE"),
@@ -206,6 +207,7 @@ const TABLE: Table<'_> = Table {
     shown: &[
         "ID",
         "Name",
+        "Revision",
         "Image",
         "Node",
         "DesiredState",
@@ -231,11 +233,18 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
     let reasons =
         [status.error.as_str(), &task.stop_reason, host_reason, lost_reason, check_output];
     let reason = reasons.into_iter().find(|reason| !reason.is_empty()).unwrap_or_default();
+    let reason = if no_trunc { reason.to_owned() } else { output::summarize(reason, ERROR_WIDTH) };
+    let error = match status.describe_kill() {
+        Some(kill) if reason.is_empty() => kill,
+        Some(kill) => format!("{reason}; {kill}"),
+        None => reason,
+    };
 
     let ports: Vec<String> = status.host_ports(&task.ports).map(published).collect();
     let fields = object! {
         "ID": short(&task.id, no_trunc),
         "Name": name,
+        "Revision": if task.revision == 0 { String::new() } else { task.revision.to_string() },
         "Image": match no_trunc {
             true => container.image.as_str(),
             false => image_name::without_digest(&container.image),
@@ -244,7 +253,7 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
         "DesiredState": capitalized(&desired(task).to_string()),
         "CurrentState": if is_unknown { "Unknown".to_owned() } else { current(task, no_trunc) },
         "Health": health(task).to_string(),
-        "Error": if no_trunc { reason.to_owned() } else { output::summarize(reason, ERROR_WIDTH) },
+        "Error": error,
         "Ports": ports.join(","),
     };
     Row::new(&task.id, fields)
@@ -391,6 +400,25 @@ mod tests {
         assert_eq!(restored.cell("CurrentState"), "Unknown");
         stopped.status.get_or_insert_default().error = "exit code 1".to_owned();
         assert_eq!(reason(&stopped), "exit code 1");
+    }
+
+    #[test]
+    fn error_column_adds_a_kill_to_the_cause_of_the_stop() {
+        use shoal_proto::v1::HostShutdownStep::{Stop, Unspecified};
+        for (stop_reason, host_shutdown, cause) in [
+            ("", Unspecified, ""),
+            ("service was stopped", Unspecified, "service was stopped; "),
+            ("", Stop, "host shutdown; "),
+        ] {
+            let mut killed = task(TaskState::Shutdown, "");
+            killed.stop_reason = stop_reason.to_owned();
+            let status = killed.status.get_or_insert_default();
+            status.killed_after = Some(shoal_proto::ProtoDuration { seconds: 10, nanos: 0 });
+            status.set_host_shutdown(host_shutdown);
+
+            let shown = row(&killed, String::new(), &ListedNode::default(), false).cell("Error");
+            assert_eq!(shown, format!("{cause}killed after stop_grace_period (10s)"));
+        }
     }
 
     #[test]

@@ -1,14 +1,15 @@
 //! Waits for services to converge and displays their progress.
 //!
-//! A terminal shows live progress bars; other output gets one line per converged service. The
-//! managers decide the outcome. The watch reconnects if the agent stops, crashes or is upgraded.
+//! A terminal shows live progress bars; other output gets one line per converged service and per update
+//! delay. The managers decide the outcome. The watch reconnects if the agent stops, crashes or is
+//! upgraded.
 
 mod failure_logs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_proto::Timestamp;
@@ -103,6 +104,8 @@ pub(crate) async fn watch_rollout(
     loop {
         tokio::select! {
             _ = blocked_timer.tick() => {
+                // No report arrives while the time to the next start runs down.
+                display.show(&last.services);
                 notices.print_persistent_reasons(&display, &last.reasons);
                 if !options.quiet {
                     print_blockers(client, &display, stack_name, last.rollout.as_ref()).await;
@@ -122,6 +125,7 @@ pub(crate) async fn watch_rollout(
             }
         }
         notices.print_warnings(&display, &last.services);
+        notices.print_kills(&display, &last);
         notices.print_already_failing(&display, &last);
 
         if let Some(error) = cancellation_error(stack_name, &last) {
@@ -215,6 +219,15 @@ impl Notices {
         self.earlier_reasons = reasons.to_vec();
     }
 
+    fn print_kills(&mut self, display: &Display, status: &RolloutStatus) {
+        for task in &status.killed_tasks {
+            let line = format!("warning: {task}; handle the stop signal, or raise the period");
+            if self.printed.insert(line.clone()) {
+                display.print(line);
+            }
+        }
+    }
+
     fn print_already_failing(&mut self, display: &Display, status: &RolloutStatus) {
         for name in status.rollout.iter().flat_map(|rollout| &rollout.already_failing) {
             let line = format!(
@@ -278,9 +291,7 @@ fn timeout_error(
 fn timeout_message(timeout: Duration, awaited: &[AwaitedService], last: &RolloutStatus) -> String {
     let incomplete = last.services.iter().filter(|service| service.up < service.desired);
     let mut names: Vec<_> = incomplete
-        .map(|service| {
-            format!("{} ({}/{} {})", service.name, service.up, service.desired, service.state())
-        })
+        .map(|service| format!("{} ({})", service.name, service.describe(SystemTime::now())))
         .collect();
     if names.is_empty() {
         names.extend(awaited.iter().map(|service| service.name.clone()));
@@ -465,10 +476,13 @@ async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::R
     }
 }
 
+/// The counts, the target state and the next start of a service. A change may print a new line.
+type LineKey = (u64, u64, TaskState, Option<Timestamp>);
+
 /// The progress output: bars on a terminal, plain lines elsewhere, or nothing if quiet.
 enum Display {
     Live { all: MultiProgress, bars: BTreeMap<String, ProgressBar> },
-    Lines { last: BTreeMap<String, String> },
+    Lines { last: BTreeMap<String, LineKey> },
     None,
 }
 
@@ -485,20 +499,23 @@ impl Display {
 
     fn show(&mut self, services: &[ServiceProgress]) {
         for service in services {
-            let ServiceProgress { name, up, desired, .. } = service;
+            let ServiceProgress { name, up, desired, next_start_at, .. } = service;
+            let progress = service.describe(SystemTime::now());
             match self {
                 Self::Live { all, bars } => {
                     let bar = bars.entry(name.clone()).or_insert_with(|| add_bar(all, service));
                     bar.set_length(*desired);
                     bar.set_position(*up);
-                    bar.set_message(output::sanitize(&service.activity));
+                    bar.set_message(match service.activity.as_str() {
+                        "" => progress,
+                        activity => format!("{progress} ({})", output::sanitize(activity)),
+                    });
                 }
                 Self::Lines { last } => {
-                    let line = format!("{name}: {up}/{desired} {}", service.state());
-                    // Print only changes.
-                    let changed = last.insert(name.clone(), line.clone()).as_ref() != Some(&line);
-                    if changed && up == desired {
-                        output::note(line);
+                    let key = (*up, *desired, service.state(), *next_start_at);
+                    let has_changed = last.insert(name.clone(), key) != Some(key);
+                    if has_changed && (up == desired || next_start_at.is_some()) {
+                        output::note(format!("{name}: {progress}"));
                     }
                 }
                 Self::None => {}
@@ -526,7 +543,7 @@ impl Display {
 
 fn add_bar(all: &MultiProgress, service: &ServiceProgress) -> ProgressBar {
     let bar = all.add(ProgressBar::new(service.desired));
-    let style = ProgressStyle::with_template("{prefix:<24} {pos}/{len} {bar:20} {msg}");
+    let style = ProgressStyle::with_template("{prefix:<24} {bar:20} {msg}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     bar.set_prefix(output::sanitize(&service.name));
     bar
@@ -558,6 +575,10 @@ mod tests {
         assert_eq!(
             message(vec![progress("db", 2), progress("web", 1)]),
             "timed out after 20s waiting for web (1/2 running)"
+        );
+        assert_eq!(
+            message(vec![ServiceProgress { running: 2, ..progress("web", 1) }]),
+            "timed out after 20s waiting for web (1/2 updated, 2/2 running)"
         );
     }
 }

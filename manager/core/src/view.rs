@@ -57,7 +57,7 @@ pub fn service(store: &Store, service: &Service) -> v1::Service {
     v1::Service { revisions, ..with_vip_details(store, service.into()) }
 }
 
-/// Converts a task, adding its IPv6 addresses.
+/// Converts a task, adding its IPv6 addresses and its revision.
 #[must_use]
 pub fn task(store: &Store, task: &Task, omit_spec: bool) -> v1::Task {
     let networks = task.networks.iter().map(|held| {
@@ -69,7 +69,11 @@ pub fn task(store: &Store, task: &Task, omit_spec: bool) -> v1::Task {
         v1::NetworkAttachment { address6: ipv6.unwrap_or_default(), ..held.into() }
     });
     let spec = (!omit_spec).then(|| (*task.spec).clone());
-    v1::Task { spec, networks: networks.collect(), ..Task::wire_without_spec(task) }
+    let revision = store
+        .revisions(task.service)
+        .rfind(|revision| revision.spec_version == task.spec_version)
+        .map_or(0, |revision| revision.id.number);
+    v1::Task { spec, revision, networks: networks.collect(), ..Task::wire_without_spec(task) }
 }
 
 fn with_vip_details(store: &Store, mut service: v1::Service) -> v1::Service {

@@ -4,7 +4,9 @@
 //! `task.spec().container().image` needs neither a copy nor a check.
 
 use std::sync::LazyLock;
+use std::time::Duration;
 
+use crate::api::time::std_duration;
 use crate::v1;
 
 macro_rules! accessors {
@@ -34,6 +36,26 @@ accessors! {
     ServiceSpec { task: TaskSpec }
     Task { spec: TaskSpec, status: TaskStatus }
     TaskSpec { container: ContainerSpec, placement: Placement }
+}
+
+impl v1::ContainerSpec {
+    /// The default time between the stop signal and SIGKILL, as in Docker.
+    pub const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+    /// Returns the time between the stop signal and SIGKILL.
+    #[must_use]
+    pub fn grace_period(&self) -> Duration {
+        self.stop_grace_period.as_ref().map_or(Self::DEFAULT_GRACE_PERIOD, std_duration)
+    }
+}
+
+impl v1::Task {
+    /// Returns the time between the stop signal and SIGKILL, which a later spec may have changed.
+    #[must_use]
+    pub fn grace_period(&self) -> Duration {
+        let of_service = self.stop_grace_period.as_ref().map(std_duration);
+        of_service.unwrap_or_else(|| self.spec().container().grace_period())
+    }
 }
 
 impl v1::Service {

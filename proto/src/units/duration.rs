@@ -1,4 +1,4 @@
-//! Parsing of human-readable durations such as `1m30s`, `500ms` and `1h5m`.
+//! Parsing and formatting of human-readable durations such as `1m30s`, `500ms` and `1h5m`.
 
 use std::time::Duration;
 
@@ -64,9 +64,31 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
     Ok(Duration::from_nanos(nanos))
 }
 
+/// Formats a duration as in a compose file, such as `1m30s`. Drops fractions of a millisecond.
+#[must_use]
+pub fn format(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    let parts = [
+        (seconds / 3600, "h"),
+        (seconds / 60 % 60, "m"),
+        (seconds % 60, "s"),
+        (duration.subsec_millis().into(), "ms"),
+    ];
+    let parts = parts.into_iter().filter(|(count, _)| *count > 0);
+    let parts: Vec<String> = parts.map(|(count, unit)| format!("{count}{unit}")).collect();
+    if parts.is_empty() { "0s".to_owned() } else { parts.concat() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn formats_what_it_parses() {
+        for text in ["0s", "500ms", "10s", "1m", "1m30s", "1h5m", "48h1s1ms"] {
+            assert_eq!(format(parse(text).unwrap()), text);
+        }
+    }
 
     #[test]
     fn parses_human_readable_durations() {

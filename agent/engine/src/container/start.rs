@@ -111,7 +111,7 @@ async fn create(
 
     let image_signal = image.config().as_ref().and_then(|config| config.stop_signal().as_deref());
     let signal = super::stop_signal(spec, image_signal);
-    node.runtime.save_stop_settings(params.id, signal, super::grace(spec))?;
+    node.runtime.save_stop_settings(params.id, signal, spec.grace_period())?;
     if has_socket {
         // If the agent is stopping, its successor finds the socket.
         let _ = node.docker_sockets.created.send(params.id.to_owned());

@@ -5,7 +5,6 @@ use std::future::Future;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use shoal_proto::api::time::std_duration;
 use shoal_proto::spec::signal;
 use shoal_proto::v1::{ContainerSpec, Hook};
 use shoal_runtime::Runtime;
@@ -15,8 +14,8 @@ use super::hook;
 use super::start::blocking;
 use crate::node::Node;
 
-/// Default grace period, as in Docker.
-const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// Time that each pre-stop hook gets, even if the command's grace period is shorter.
+const MIN_HOOK_TIMEOUT: Duration = ContainerSpec::DEFAULT_GRACE_PERIOD;
 const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest pause of a container that is stopping.
 const RESUME_INTERVAL: Duration = Duration::from_millis(500);
@@ -29,20 +28,15 @@ pub(crate) fn stop_signal(spec: &ContainerSpec, image: Option<&str>) -> i32 {
     from_spec.or(image).and_then(signal::parse).unwrap_or(Signal::SIGTERM as i32)
 }
 
-/// Returns the grace period between the stop signal and SIGKILL.
-pub(crate) fn grace(spec: &ContainerSpec) -> Duration {
-    spec.stop_grace_period.as_ref().map_or(DEFAULT_GRACE_PERIOD, std_duration)
-}
-
 /// Returns the maximum time before [`stop`] sends SIGKILL, including hooks.
-pub(crate) fn max_stop_duration(spec: &ContainerSpec) -> Duration {
-    let grace = grace(spec);
+pub(crate) fn max_stop_duration(spec: &ContainerSpec, grace: Duration) -> Duration {
     let hooks = u32::try_from(spec.pre_stop.len()).unwrap_or(u32::MAX);
-    grace.max(DEFAULT_GRACE_PERIOD).saturating_mul(hooks).saturating_add(grace)
+    grace.max(MIN_HOOK_TIMEOUT).saturating_mul(hooks).saturating_add(grace)
 }
 
 /// Runs the pre-stop hooks, sends `signal`, and kills the container after `grace`. Returns when
-/// `exited`, which waits for the exit, completes.
+/// `exited`, which waits for the exit, completes. Calls `on_timeout` before the kill if the container
+/// has outlasted a grace period above zero.
 pub(crate) async fn stop<F: Future<Output = ()>>(
     node: &Node,
     id: &str,
@@ -50,11 +44,11 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
     signal: i32,
     grace: Duration,
     exited: impl Fn() -> F,
+    on_timeout: impl FnOnce(),
 ) {
     let _stopping = StopGuard::new(id);
     let graceful = async {
-        // Hooks get at least the default grace period, even if the command gets none.
-        let limit = Some(grace.max(DEFAULT_GRACE_PERIOD));
+        let limit = Some(grace.max(MIN_HOOK_TIMEOUT));
         if let Err(error) = hook::run(node, id, "pre_stop", pre_stop, limit).await {
             tracing::warn!(container.id = id, %error, "pre_stop hook failed; stopping the container anyway");
         }
@@ -69,7 +63,15 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
         });
         // The container can cause its shim to hang.
         let signaled = tokio::time::timeout(grace.max(SIGNAL_TIMEOUT), signaled).await;
-        matches!(signaled, Ok(Ok(()))) && tokio::time::timeout(grace, exited()).await.is_ok()
+        let has_exited = match signaled {
+            Ok(Ok(())) => tokio::time::timeout(grace, exited()).await.is_ok(),
+            Ok(Err(_)) => return false,
+            Err(_) => false,
+        };
+        if !has_exited {
+            on_timeout();
+        }
+        has_exited
     };
 
     let has_exited = tokio::select! {

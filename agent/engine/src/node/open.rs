@@ -170,6 +170,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         host_shutdown: watch::Sender::default(),
         unschedulable_reason: watch::Sender::default(),
         restarts: Restarts::default(),
+        timeout_kills: super::TimeoutKills::default(),
         task_commands: Default::default(),
         leaving: Mutex::default(),
     };

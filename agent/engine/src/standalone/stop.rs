@@ -70,7 +70,10 @@ impl StandaloneContainers {
         grace: Option<Duration>,
     ) -> Infallible {
         let spec = container.record().config.and_then(|config| config.spec).unwrap_or_default();
-        tokio::time::sleep(grace.unwrap_or_else(|| container::max_stop_duration(&spec))).await;
+        tokio::time::sleep(
+            grace.unwrap_or_else(|| container::max_stop_duration(&spec, spec.grace_period())),
+        )
+        .await;
         loop {
             if container.is_transitioning() {
                 // If the kill fails, keep waiting for the earlier operation.
@@ -100,7 +103,10 @@ impl StandaloneContainers {
     pub fn max_stop_duration(&self) -> Duration {
         let up = self.all().into_iter().filter(|container| container.is_up());
         let specs = up.filter_map(|container| container.record().config?.spec);
-        specs.map(|spec| container::max_stop_duration(&spec)).max().unwrap_or_default()
+        specs
+            .map(|spec| container::max_stop_duration(&spec, spec.grace_period()))
+            .max()
+            .unwrap_or_default()
     }
 
     /// Stops a container. The caller must hold [`StandaloneContainer::busy`].
@@ -118,12 +124,13 @@ impl StandaloneContainers {
         let record = container.record();
         let spec = record.config.as_ref().and_then(|config| config.spec.clone());
         let spec = spec.unwrap_or_default();
-        let grace = grace.unwrap_or_else(|| container::grace(&spec));
+        let grace = grace.unwrap_or_else(|| spec.grace_period());
         let stop_signal = || container::stop_signal(&spec, image_signal(&record).as_deref());
         let signal = signal.unwrap_or_else(stop_signal);
         let exited = || async { drop(container.wait_until(|_| !container.is_up()).await) };
         self.emit_event(container, "kill", &[("signal", signal.to_string())]);
-        container::stop(self.node(), &container.id, &spec.pre_stop, signal, grace, exited).await;
+        container::stop(self.node(), &container.id, &spec.pre_stop, signal, grace, exited, || ())
+            .await;
     }
 
     /// Sends a signal. SIGKILL and the container's stop signal also cancel earlier start requests.

@@ -42,7 +42,7 @@ impl Tasks {
         let new_deadline = now.max(progress.handover_ends) + WITHDRAW_TIMEOUT;
 
         let is_stuck = |task: &Task, since: Instant| {
-            let limit = max_stop_duration(task.spec().container());
+            let limit = max_stop_duration(task.spec().container(), task.grace_period());
             now.saturating_duration_since(since)
                 > limit.saturating_add(DRAIN_TIMEOUT + KILL_TIMEOUT)
         };

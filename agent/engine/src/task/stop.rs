@@ -47,8 +47,15 @@ pub(super) async fn stop(node: &Node, task: &Task, signal: Option<i32>, grace: O
         // If waiting fails, the container has exited or is waited for again later.
         let _ = node.runtime.wait(&task.id).await;
     };
-    let grace = grace.unwrap_or_else(|| container::grace(spec));
-    container::stop(node, &task.id, &spec.pre_stop, signal, grace, exited).await;
+    let grace = grace.unwrap_or_else(|| grace_period(node, task));
+    let record_kill = || node.timeout_kills.record(&task.id, grace);
+    container::stop(node, &task.id, &spec.pre_stop, signal, grace, exited, record_kill).await;
+}
+
+/// Returns the task's grace period according to its latest assignment.
+fn grace_period(node: &Node, task: &Task) -> Duration {
+    let assigned = node.statuses.assignments();
+    assigned.task(&task.id).unwrap_or(task).grace_period()
 }
 
 /// Stops a task's container at a user's request. With `restart`, the slot always gets a

@@ -244,6 +244,7 @@ impl Worker {
             false => self.launch().await?,
         };
         while matches!(end, StopReason::Manual) && self.until_started().await? {
+            self.status.killed_after = None;
             end = Box::pin(self.run_again()).await?;
         }
         Ok(end)

@@ -39,6 +39,8 @@ struct LocalAssignments {
     port_gates: BTreeMap<TaskId, v1::PortGate>,
     /// The tasks whose services give up data that they write to.
     departures: BTreeMap<TaskId, v1::Departure>,
+    /// The services' stop grace periods, for the tasks whose own specs have another.
+    grace_periods: BTreeMap<TaskId, shoal_proto::ProtoDuration>,
     /// The names of the dependencies of the services that have non-terminal tasks.
     dependencies: BTreeMap<ServiceId, Vec<String>>,
     /// Secrets and configs of non-terminal tasks.
@@ -91,6 +93,8 @@ impl Assignments {
         let departure_of =
             |task: &Arc<Task>| Some((task.id, crate::volume::writers::departure(store, task)?));
         let departures = tasks.values().filter_map(departure_of).collect();
+        let grace_period_of = |task: &Arc<Task>| Some((task.id, new_grace_period(store, task)?));
+        let grace_periods = tasks.values().filter_map(grace_period_of).collect();
 
         let local = Arc::new(LocalAssignments {
             tasks,
@@ -99,6 +103,7 @@ impl Assignments {
             strict_mounts,
             port_gates,
             departures,
+            grace_periods,
             payloads,
             volumes,
             volume_steps,
@@ -267,6 +272,7 @@ impl LocalAssignments {
                 old.meta.version == task.meta.version && old.desired == task.desired
             });
             let known = known && self.departures.get(id) == old.departures.get(id);
+            let known = known && self.grace_periods.get(id) == old.grace_periods.get(id);
             let dependencies = self.dependencies.get(&task.service);
             if !known || dependencies != old.dependencies.get(&task.service) {
                 let dependencies = dependencies.cloned().unwrap_or_default();
@@ -277,6 +283,7 @@ impl LocalAssignments {
                     strict_mounts: self.strict_mounts.contains(&task.service),
                     port_gate: self.port_gates.get(id).cloned(),
                     departure: self.departures.get(id).cloned(),
+                    stop_grace_period: self.grace_periods.get(id).copied(),
                     ..(&**task).into()
                 }));
             }
@@ -287,6 +294,14 @@ impl LocalAssignments {
         let gone = old.payloads.keys().filter(|id| !self.payloads.contains_key(*id));
         changes.extend(gone.map(|id| Change::RemovePayload(id.to_string())));
     }
+}
+
+/// Returns the stop grace period of the task's service, if the task's own spec has another. A deploy
+/// that raises the period is meant for the very work that its stop would cut short.
+fn new_grace_period(store: &Store, task: &Task) -> Option<shoal_proto::ProtoDuration> {
+    let period = store.service(task.service)?.spec.task().container().grace_period();
+    (period != task.spec.container().grace_period())
+        .then(|| shoal_proto::api::time::proto_duration(period))
 }
 
 /// Returns the change that removes the catalog entry `key` from a node.

@@ -4,6 +4,7 @@
 //! The result depends only on the store, so every manager gives the same answer. Predictions reuse
 //! the orchestrators' own rules. Tasks on unreachable nodes are not waited for.
 
+mod kills;
 mod ports;
 mod stopped;
 mod tracker;
@@ -60,14 +61,18 @@ pub enum RolloutOutcome {
 /// The progress of one service's rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// Number of tasks in the target state.
+    /// Number of current tasks in the target state.
     pub up: usize,
+    /// Number of slots that count in `up`, or that an outdated task still serves.
+    pub running: usize,
     /// Desired number of tasks.
     pub desired: usize,
     /// The target task state.
     pub state: TaskState,
     /// Current activity of the slowest task.
     pub activity: String,
+    /// When the update delay lets the next slot start updating.
+    pub next_start_at: Option<shoal_proto::Timestamp>,
 }
 
 /// Evaluates a service's rollout. The progress is `None` if there is nothing to show, such as for a
@@ -238,6 +243,12 @@ impl<'a> View<'a> {
         })
     }
 
+    /// Returns whether the slot is filled, or has a working task of any spec version.
+    fn is_served(&self, slot: Slot) -> bool {
+        let works = |task: &Arc<Task>| task.is_healthy() && task.is_live() && self.is_active(task);
+        self.is_filled(slot) || (!self.must_complete && self.in_slot(slot).any(works))
+    }
+
     /// Returns whether the task has exited with code 0, and its slot needs no other task.
     fn is_final_completion(&self, task: &Task) -> bool {
         if self.must_complete {
@@ -276,6 +287,8 @@ impl<'a> View<'a> {
         let up = self.wanted.slots.keys().filter(|slot| self.is_filled(**slot)).count();
         let progress = (desired > 0 || !self.service.is_global()).then(|| Progress {
             up,
+            running: self.wanted.slots.keys().filter(|slot| self.is_served(**slot)).count(),
+            next_start_at: self.service.update.next_start_at,
             desired,
             state: if self.must_complete || self.are_all_slots_done() {
                 TaskState::Complete
@@ -396,6 +409,8 @@ impl<'a> View<'a> {
         let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let progress = (wanted > 0 || !self.service.is_global()).then(|| Progress {
             up: count(completed),
+            running: count(completed),
+            next_start_at: None,
             desired: count(wanted),
             state: TaskState::Complete,
             activity: self.activity(),
@@ -474,7 +489,7 @@ impl<'a> View<'a> {
         }
 
         let empty = self.wanted.slots.keys().filter(|slot| !self.is_filled(**slot));
-        let reasons = self.group_messages(empty.filter_map(|slot| {
+        self.group_messages(empty.filter_map(|slot| {
             let newest = || self.in_slot(*slot).filter(|task| self.is_newest(task));
             let current = newest().rfind(|task| self.is_active(task));
             // The replacement task reports the restart time; the previous task has the error.
@@ -483,13 +498,7 @@ impl<'a> View<'a> {
             let text = failed.into_iter().chain(current.map(|task| task.status_text().to_owned()));
             let text: Vec<String> = text.filter(|text| !text.is_empty()).collect();
             (!text.is_empty()).then(|| (*slot, text.join("; ")))
-        }));
-
-        let in_progress = !self.service.is_updated() && !self.is_left_paused;
-        if reasons.is_empty() && in_progress {
-            return vec![format!("{}: {}", self.name(), self.service.update.state())];
-        }
-        reasons
+        }))
     }
 
     /// Formats slot messages, merging identical messages into one line.

@@ -9,6 +9,7 @@
 //! All inputs come from the tasks and [`UpdateStatus`], except for running and failure durations,
 //! which the leader tracks in memory.
 
+mod next_start;
 mod pacing;
 pub(super) mod rollback;
 mod slot_stage;
@@ -161,7 +162,7 @@ pub(super) fn plan(
         leader_state.stop_tracking(slots.values().flatten().map(|task| task.id));
     }
     let summary = updater.summarize(slots, wanted, leader_state);
-    match state {
+    let plan = match state {
         UpdateState::None | UpdateState::Completed | UpdateState::RolledBack => {
             Some(updater.plan_idle(&summary, context, changes))
         }
@@ -175,7 +176,9 @@ pub(super) fn plan(
         UpdateState::Updating | UpdateState::RollingBack => {
             updater.advance(is_rollback, &summary, context, changes)
         }
-    }
+    }?;
+    updater.record_next_start(&summary, &plan, context, changes);
+    Some(plan)
 }
 
 impl Updater<'_> {

@@ -296,6 +296,8 @@ impl Task {
             port_gate: None,
             departure: None,
             strict_mounts: false,
+            stop_grace_period: None,
+            revision: 0,
             waiting_for: task.waiting_for.clone(),
             generic_resources: task.generic_resources.clone(),
             stop_reason: task.stop_reason.clone(),

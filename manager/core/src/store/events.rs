@@ -5,6 +5,7 @@
 //! category is capped at [`MAX_ENTRIES`] entries, because every manager holds the history in memory.
 
 mod git_source;
+mod kills;
 mod volume;
 
 use std::cmp::Ordering;
@@ -155,8 +156,9 @@ impl History {
 }
 
 fn is_task_failure(entry: &HistoryEntry) -> bool {
-    let has_failed = |attribute: &HistoryAttribute| {
-        attribute.name == "state" && matches!(attribute.value.as_str(), "failed" | "rejected")
+    let has_failed = |attribute: &HistoryAttribute| match attribute.name.as_str() {
+        "state" => matches!(attribute.value.as_str(), "failed" | "rejected"),
+        name => name == kills::KILLED_AFTER,
     };
     entry.kind == "task"
         && (entry.action == "health_status: unhealthy" || entry.attributes.iter().any(has_failed))
@@ -260,7 +262,9 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
     match event {
         Event::Put { old, new } => match (old, new) {
             (None, Object::Task(new)) => Some(task(store, "create", new)),
-            (Some(Object::Task(old)), Object::Task(new)) => task_changed(store, old, new),
+            (Some(Object::Task(old)), Object::Task(new)) => {
+                kills::add_to(task_changed(store, old, new), store, old, new)
+            }
             (old, Object::Service(new)) => service(service_of(old.as_ref()), new),
             (old, Object::Node(new)) => node(node_of(old.as_ref()), new),
             (old, Object::Stack(new)) => stack(stack_of(old.as_ref()), new),

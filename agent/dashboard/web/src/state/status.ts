@@ -29,6 +29,7 @@ import {
   VolumeState,
 } from "@/generated";
 import { plural, sentenceCase } from "@/model/format";
+import { describeKill } from "@/model/progress";
 import {
   alertsAbout,
   cluster,
@@ -127,6 +128,12 @@ export function taskStatus(task: Task): Status {
 
 /** Explains a task's state. Empty if the task runs normally. */
 export function taskReason(task: Task): string {
+  const cause = stateCause(task);
+  const period = task.status?.killedAfter;
+  return period ? [cause, describeKill(period)].filter(Boolean).join("; ") : cause;
+}
+
+function stateCause(task: Task): string {
   const reason = task.status?.error || task.stopReason || task.waitingFor;
   if (reason) return reason;
   if (task.status?.state !== TaskState.RUNNING) return task.status?.message ?? "";

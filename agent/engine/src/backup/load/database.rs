@@ -67,7 +67,7 @@ impl Database {
                 || !spec.command.is_empty(),
             stop: (
                 container::stop_signal(spec, config.stop_signal().as_deref()),
-                container::grace(spec),
+                spec.grace_period(),
             ),
             input: None,
             scratch: None,

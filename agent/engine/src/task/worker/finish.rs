@@ -74,11 +74,19 @@ impl Worker {
             self.status.exit_code =
                 exit.map(|exit| exit.code).or(has_run.then_some(UNKNOWN_EXIT_CODE));
         }
+        self.record_kill(exit);
         self.status.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         self.status.pid = 0;
         // The routed ports remain. They show that the task was a server, and what to expect of its
         // successor.
         self.status.ports.clear();
+    }
+
+    /// Records in the status if the container was killed after its grace period.
+    pub(super) fn record_kill(&mut self, exit: Option<ExitStatus>) {
+        if let Some(grace_period) = self.node.timeout_kills.take(&self.task.id, exit) {
+            self.status.killed_after = Some(grace_period);
+        }
     }
 
     /// Records whether a host shutdown has interrupted the task, and returns the resulting outcome.

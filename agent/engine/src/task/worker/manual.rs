@@ -195,6 +195,7 @@ impl Worker {
         if self.status.pid != 0 {
             let exit = self.node.runtime.wait(&self.task.id).await.unwrap_or_default();
             self.status.exit_code = Some(exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code));
+            self.record_kill(exit);
         }
         self.commands.was_signaled = false;
         self.status.pid = 0;

@@ -216,6 +216,10 @@ impl Followed {
             let limit = timeout(&self.rollout).unwrap_or_default();
             status.set_state(RolloutState::Failed);
             status.reasons.insert(0, format!("timed out after {limit:?}"));
+            // The counts come last, because the other reasons name causes.
+            for service in status.services.iter().filter(|service| service.up < service.desired) {
+                status.reasons.push(format!("{}: {}", service.name, service.describe(context.now)));
+            }
         }
         status
     }

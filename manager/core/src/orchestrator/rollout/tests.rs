@@ -426,3 +426,48 @@ fn status_has_a_remedy_for_the_command_in_its_reasons() {
         assert!(status.reasons.concat().contains(&format!("\"{remedy}\"")), "{status:?}");
     }
 }
+
+#[test]
+fn outdated_task_counts_as_running_but_not_as_updated() {
+    let mut wait = Wait::new(web());
+    wait.update(UpdateState::Updating, "");
+    let counts = |wait: &Wait| {
+        let progress = evaluate(&wait.cluster.store, &wait.awaited, wait.cluster.now).1.unwrap();
+        (progress.up, progress.running)
+    };
+    assert_eq!(counts(&wait), (0, 0));
+
+    let old = Task { spec_version: 0, ..wait.task(1, TaskState::Running, "") };
+    wait.cluster.put(old);
+    assert_eq!(counts(&wait), (0, 1));
+
+    wait.add(2, TaskState::Running, "");
+    assert_eq!(counts(&wait), (1, 1));
+    // The monitor period is no reason to report.
+    assert_eq!(wait.outcome(), RolloutOutcome::InProgress(Vec::new()));
+}
+
+#[test]
+fn reports_the_kills_of_its_own_services_since_the_change() {
+    use shoal_proto::api::time::proto_duration;
+
+    let mut wait = Wait::new(web());
+    let other = service(2, "other", 1);
+    wait.cluster.put(other.clone());
+    wait.awaited.since += Duration::from_secs(2);
+
+    for (number, owner) in [(1_u64, web()), (2, web()), (3, other)] {
+        wait.cluster.now += Duration::from_secs(1);
+        let mut killed = placed(task(number.into(), &owner, number), 1, TaskState::Running);
+        wait.cluster.put(killed.clone());
+        killed.status.set_state(TaskState::Shutdown);
+        killed.status.killed_after = Some(proto_duration(Duration::from_secs(90)));
+        let events = wait.cluster.put(killed);
+        let origin = crate::store::Origin { time: timestamp(wait.cluster.now), author: None };
+        wait.cluster.store.record_history(&origin, &events);
+    }
+
+    let killed = kills::killed_tasks(&wait.cluster.store, &[wait.awaited]);
+    let lines: Vec<String> = killed.iter().map(ToString::to_string).collect();
+    assert_eq!(lines, ["web.2 was killed after stop_grace_period (1m30s)"]);
+}

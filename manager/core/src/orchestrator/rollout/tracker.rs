@@ -212,6 +212,8 @@ fn combine_services(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -
         status.services.extend(progress.map(|progress| ServiceProgress {
             name: service.name.clone(),
             up: progress.up as u64,
+            running: progress.running as u64,
+            next_start_at: progress.next_start_at,
             desired: progress.desired as u64,
             state: progress.state.into(),
             activity: progress.activity,
@@ -249,6 +251,7 @@ fn combine_services(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -
     };
     status.set_state(state);
     status.reasons = reasons;
+    status.killed_tasks = super::kills::killed_tasks(store, awaited);
     let waits_only_for_ports = state == RolloutState::InProgress && only_conflicts_remain;
     CombinedStatus { status, waits_only_for_ports }
 }

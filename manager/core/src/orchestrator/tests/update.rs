@@ -352,6 +352,32 @@ fn respects_delay_longer_than_monitor_period() {
 }
 
 #[test]
+fn leader_publishes_the_end_of_the_delay() {
+    let mut script = Script::new(2, UpdateConfig { delay: seconds(3600), ..config() });
+    let time_left = |script: &Script| {
+        let at = shoal_proto::api::time::system_time(&script.service().update.next_start_at?);
+        Some(at.duration_since(script.cluster.now).unwrap().as_secs())
+    };
+    script.deploy("app:2");
+    script.run_agents();
+    script.wait(60);
+    assert_eq!(time_left(&script), Some(3540));
+
+    let version = script.cluster.store.version();
+    script.wait(60);
+    assert_eq!(script.cluster.store.version(), version, "waiting causes no write");
+
+    // A new leader starts the delay again.
+    script.memory = LeaderState::default();
+    script.reconcile();
+    script.wait(60);
+    assert_eq!(time_left(&script), Some(3540));
+
+    script.wait(3540);
+    assert_eq!(time_left(&script), None);
+}
+
+#[test]
 fn start_first_runs_the_new_task_before_the_old_one_stops() {
     let order = UpdateOrder::StartFirst.into();
     let mut script = Script::new(2, UpdateConfig { order, ..config() });

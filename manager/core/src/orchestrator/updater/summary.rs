@@ -32,6 +32,8 @@ pub(super) struct SlotSummary {
     pub(super) good: usize,
     /// Slots that have passed the monitor period but not the update delay.
     pub(super) pacing: usize,
+    /// When the first of the `pacing` slots passes the update delay.
+    pub(super) delay_ends_at: Option<SystemTime>,
     /// The errors of the slots in [`Stage::Failed`].
     failed: Vec<String>,
     /// The errors of the slots in [`Stage::Overdue`].
@@ -92,6 +94,7 @@ impl Updater<'_> {
                     summary.good += 1;
                     if let Some(until) = self.paced_until(tasks, leader_state) {
                         summary.pacing += 1;
+                        summary.delay_ends_at = earliest(summary.delay_ends_at, Some(until));
                         summary.wake_at = earliest(summary.wake_at, Some(until));
                     }
                 }

@@ -10,12 +10,15 @@ import {
   type DeployStackResponse,
   RolloutState,
   type RolloutStatus,
+  type ServiceProgress,
   type Stack,
   StackRolloutState,
 } from "@/generated";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
+import { describeKilledTask, describeProgress } from "@/model/progress";
 import { cluster } from "@/state/cluster";
+import { now } from "@/state/page";
 import type { Status } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { IconButton } from "@/ui/Button";
@@ -82,6 +85,19 @@ export function Rollout({ stack }: { stack: Stack }) {
   );
 }
 
+function ServiceMeter({ progress, tone }: { progress: ServiceProgress; tone: Status["tone"] }) {
+  const { name, up, desired, activity } = progress;
+  return (
+    <Meter
+      label={name}
+      value={Number(up)}
+      max={Number(desired)}
+      tone={tone}
+      detail={`${activity && `${activity} · `}${describeProgress(progress, now.value)}`}
+    />
+  );
+}
+
 function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
   const [progress, setProgress] = useState<Query<RolloutStatus>>({});
   useAbortableEffect(
@@ -116,17 +132,10 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
   return (
     <Card title={`Rollout of revision ${deployed.stack?.revision}`} actions={actions} padded>
       <Loaded query={progress}>
-        {({ services, reasons, remedies, rollout }) => (
+        {({ services, reasons, remedies, rollout, killedTasks }) => (
           <>
-            {services.map(({ name, up, desired, activity }) => (
-              <Meter
-                key={name}
-                label={name}
-                value={Number(up)}
-                max={Number(desired)}
-                tone={status.tone}
-                detail={`${activity && `${activity} · `}${up} of ${desired}`}
-              />
+            {services.map((service) => (
+              <ServiceMeter key={service.name} progress={service} tone={status.tone} />
             ))}
             <Notices
               tone={status.tone === "bad" ? "bad" : "warning"}
@@ -138,6 +147,7 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
               messages={[...deployed.warnings, ...services.flatMap(({ warnings }) => warnings)]}
               remedies={deployed.remedies}
             />
+            <Notices tone="warning" messages={killedTasks.map(describeKilledTask)} />
             <Notices tone="warning" messages={rollout?.alreadyFailing.map(alreadyFailing) ?? []} />
             <Notices tone="neutral" messages={deployed.notes} remedies={deployed.remedies} />
           </>

@@ -1,7 +1,9 @@
 import { UpdateState } from "@/generated";
-import { plural, sentenceCase } from "@/model/format";
+import { sentenceCase } from "@/model/format";
 import { paths } from "@/model/paths";
+import { describeProgress } from "@/model/progress";
 import { cluster, type LiveService, stackNameOf, tasksOfService } from "@/state/cluster";
+import { now } from "@/state/page";
 import { isCurrent, isJob, serviceStatus } from "@/state/status";
 import { canManage, canReadLogs } from "@/state/user";
 import { Card } from "@/ui/Card";
@@ -82,6 +84,7 @@ function UpdateProgress({ service: { update, counts } }: { service: LiveService 
     return null;
   const paused =
     update.state === UpdateState.PAUSED || update.state === UpdateState.ROLLBACK_PAUSED;
+  const progress = { ...counts, up: counts.updated, nextStartAt: update.nextStartAt };
   return (
     <Card
       title="Rollout"
@@ -94,7 +97,7 @@ function UpdateProgress({ service: { update, counts } }: { service: LiveService 
     >
       <Meter
         label={sentenceCase(UpdateState[update.state])}
-        detail={`${counts.updated} of ${plural(counts.desired, "task")} up to date`}
+        detail={describeProgress(progress, now.value)}
         value={Number(counts.updated)}
         max={Number(counts.desired)}
         tone={paused ? "warning" : "busy"}

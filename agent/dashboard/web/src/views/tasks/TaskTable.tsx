@@ -19,6 +19,7 @@ import { TaskReason } from "./TaskReason";
 const COLUMNS: Column<Task>[] = [
   { title: "Task", cell: (task) => <Link href={paths.task(task.id)}>{taskName(task)}</Link> },
   { title: "Status", cell: (task) => <Badge {...taskStatus(task)} /> },
+  { title: "Revision", cell: ({ revision }) => (revision ? String(revision) : null) },
   { title: "Node", cell: ({ nodeId }) => (nodeId ? <NodeLink id={nodeId} /> : null) },
   { title: "Since", cell: ({ status }) => <Time value={status?.since} /> },
   {
