@@ -70,9 +70,48 @@ impl HttpTarget {
     }
 }
 
+/// Returns the path that a health check requests from its own container, without the query. For a
+/// command, that is the path of its first URL on the loopback interface.
+#[must_use]
+pub fn checked_path(check: Option<&HealthCheck>) -> Option<String> {
+    if let Ok(Some(target)) = HttpTarget::of(check) {
+        return Some(target.path.path().to_owned());
+    }
+    let is_separator =
+        |character: char| character.is_whitespace() || "\"'();|&>".contains(character);
+    let mut words = check?.test.iter().flat_map(|argument| argument.split(is_separator));
+    words.find_map(loopback_path).map(str::to_owned)
+}
+
+/// Returns the path of a URL on the loopback interface. As for curl, the scheme is optional.
+fn loopback_path(url: &str) -> Option<&str> {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let (authority, target) = rest.split_at(rest.find('/')?);
+    let is_loopback = ["localhost", "127.0.0.1", "0.0.0.0", "[::1]"].iter().any(|host| {
+        authority.strip_prefix(host).is_some_and(|port| port.is_empty() || port.starts_with(':'))
+    });
+    target.split(['?', '#']).next().filter(|path| is_loopback && path.len() <= MAX_TARGET_LEN)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_the_path_that_a_check_requests_from_its_container() {
+        for (http, command, expected) in [
+            ("8000/up?token=x", "", Some("/up")),
+            ("", "curl -f http://localhost:8000/up || exit 1", Some("/up")),
+            ("", "wget -O /dev/null 127.0.0.1/a/b?token=x", Some("/a/b")),
+            ("", "python -c \"urlopen('http://localhost:$PORT/up/')\"", Some("/up/")),
+            ("", "curl https://localhost.example.com/secret", None),
+            ("", "pg_isready -h localhost", None),
+        ] {
+            let test = command.lines().map(str::to_owned).collect();
+            let check = HealthCheck { http: http.to_owned(), test, ..HealthCheck::default() };
+            assert_eq!(checked_path(Some(&check)).as_deref(), expected, "{http}{command}");
+        }
+    }
 
     #[test]
     fn accepts_only_a_port_and_a_path() {

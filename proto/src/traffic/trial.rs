@@ -16,7 +16,7 @@ pub const VOTE_SLOTS: u32 = 4096;
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client's right to vote with one request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Ballot {
     trial: u64,
     slot: u32,

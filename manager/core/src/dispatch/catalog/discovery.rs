@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 
+use shoal_proto::spec::http_check;
 use shoal_proto::spec::template::{self, TemplateContext};
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
@@ -32,7 +33,13 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         ingress.chain(host).cloned().collect()
     };
 
+    // Visitors request the root path too, so its answers always count.
+    let health_path =
+        http_check::checked_path(service.spec.task().container().healthcheck.as_ref())
+            .filter(|path| !routes.is_empty() && path != "/");
+
     ServiceFrontend {
+        health_path: health_path.unwrap_or_default(),
         password_files,
         routes,
         former_routes,
