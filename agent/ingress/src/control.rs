@@ -28,6 +28,8 @@ pub(crate) const SET_ACCESS_LOG: u8 = b'L';
 pub(crate) const SET_HEALTH: u8 = b'Y';
 /// Requests the counters of all routes as JSON.
 pub(crate) const GET_STATS: u8 = b'C';
+/// Applies an encoded `TrafficWatch` and requests its `TrafficReport`, both by service name.
+pub(crate) const GET_TRAFFIC: u8 = b'R';
 
 /// Returns the update that turns one full configuration into another.
 pub(crate) fn difference(old: &ProxyUpdate, new: &ProxyUpdate) -> ProxyUpdate {

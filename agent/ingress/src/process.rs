@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use prost::Message;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use shoal_proto::v1::ProxyUpdate;
+use shoal_proto::v1::{ProxyUpdate, TrafficWatch};
 use shoal_proxy_process::Confine;
 use shoal_proxy_process::protocol::{self, DRAIN, HAND_OVER, OK, SOCKET};
 use tokio::net::{UnixListener, UnixStream};
@@ -21,7 +21,9 @@ use tokio::time::{sleep, timeout};
 use self::access_log::AccessLog;
 use self::config::Config;
 use self::workers::{Listener, Workers};
-use crate::control::{GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HEALTH, SET_HTTP, SET_HTTPS, UPDATE};
+use crate::control::{
+    GET_STATS, GET_TRAFFIC, PROFILE, SET_ACCESS_LOG, SET_HEALTH, SET_HTTP, SET_HTTPS, UPDATE,
+};
 use crate::proxy::{Proxy, Scheme, Unhealthy};
 
 /// How long a process without listeners waits for an agent before it exits.
@@ -134,6 +136,10 @@ impl Server {
                     response = serde_json::to_vec(&self.proxy.health_check().is_polled())?;
                 }
                 GET_STATS => response = serde_json::to_vec(&self.proxy.stats())?,
+                GET_TRAFFIC => {
+                    let watch = TrafficWatch::decode(&*frame.payload)?;
+                    response = self.proxy.traffic(&watch).encode_to_vec();
+                }
                 _ => return Err(io::ErrorKind::InvalidData.into()),
             }
             protocol::send(agent, OK, &response).await?;

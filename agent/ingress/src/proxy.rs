@@ -36,6 +36,7 @@ mod stats;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod traffic;
 mod wakeup;
 
 use std::collections::{BTreeMap, HashMap};
@@ -44,6 +45,7 @@ use std::sync::Arc;
 
 use shoal_lock::RwLock;
 pub use shoal_proto::spec::route::ClusterAddresses;
+use shoal_proto::v1::{TrafficReport, TrafficWatch};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -176,6 +178,11 @@ impl Proxy {
                     balancer.close();
                 }
             }
+            Change::ResetTraffic(service) => {
+                if let Some(balancer) = state.read().services.get(&service) {
+                    balancer.traffic.reset();
+                }
+            }
             Change::Certificate { host, pem } => self.0.certificates.set(host, pem.as_ref())?,
             Change::Challenges(challenges) => state.write().challenges = challenges,
         }
@@ -204,5 +211,15 @@ impl Proxy {
     pub fn stats(&self) -> Vec<RouteStats> {
         let state = self.0.state.read();
         state.routes.iter().map(|(host, route)| route.counters.read(host, &route.config)).collect()
+    }
+
+    /// Starts or renews the trials of `watch`, and returns the answers of its services. Both messages
+    /// have service names as their keys.
+    pub(crate) fn traffic(&self, watch: &TrafficWatch) -> TrafficReport {
+        let state = self.0.state.read();
+        let services = watch.trials.iter().filter_map(|(name, trial)| {
+            Some((name.clone(), state.services.get(name)?.traffic.report(*trial)))
+        });
+        TrafficReport { services: services.collect() }
     }
 }

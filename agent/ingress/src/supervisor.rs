@@ -3,6 +3,7 @@
 mod access_log;
 mod health_check;
 mod listeners;
+mod traffic;
 
 use std::io;
 use std::os::fd::AsFd;
@@ -10,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use prost::Message;
-use shoal_proto::v1::FailingRoute;
+use shoal_proto::v1::{FailingRoute, TrafficReport, TrafficWatch};
 use shoal_spawn::sync::Modify as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -53,6 +54,7 @@ enum Command {
     SetHealth(Option<Unhealthy>, oneshot::Sender<bool>),
     Apply(Box<IngressConfig>, oneshot::Sender<()>),
     Stats(oneshot::Sender<Vec<RouteStats>>),
+    Traffic(TrafficWatch, oneshot::Sender<TrafficReport>),
 }
 
 impl Ingress {
@@ -145,6 +147,10 @@ impl Supervisor {
                     }
                     Some(Command::Stats(response)) => match self.stats().await {
                         Ok(stats) => drop(response.send(stats)),
+                        Err(_) => self.restart().await,
+                    },
+                    Some(Command::Traffic(watch, response)) => match self.traffic(&watch).await {
+                        Ok(report) => drop(response.send(report)),
                         Err(_) => self.restart().await,
                     },
                 },

@@ -69,6 +69,10 @@ impl Config {
         let mut removals = Vec::new();
         for (service, new) in services {
             let old = set(&mut self.applied.routes, &service, new.clone());
+            let keeps_name = !old.routes.is_empty() && !new.routes.is_empty();
+            if keeps_name && old.service_id != new.service_id {
+                changes.push(Change::ResetTraffic(service.clone()));
+            }
             for HttpRoute { host, .. } in old.routes {
                 self.hosts
                     .entry(host.clone())
@@ -91,6 +95,7 @@ impl Config {
                 let route = Route {
                     maintenance,
                     identity_headers,
+                    health_path: Some(new.health_path.clone()).filter(|path| !path.is_empty()),
                     former_backends: former.remove(&location).unwrap_or_default(),
                     ..route(&service, spec, &new)
                 };
@@ -200,6 +205,7 @@ fn route(service: &str, spec: &HttpRoute, all: &ProxyRoutes) -> Route {
         idle_timeout: spec.idle_timeout.as_ref().map(std_duration),
         hold_timeout: spec.hold_timeout.as_ref().map(std_duration),
         sticky_cookie: Some(spec.sticky_cookie.clone()).filter(|name| !name.is_empty()),
+        health_path: None,
         access_log: spec.access_log,
     }
 }
@@ -227,5 +233,18 @@ mod tests {
         assert_eq!((routes.len(), &*routes[0].service, &**removed), (1, "green", "blue"));
         config.update(full(&[]));
         assert!(config.hosts.is_empty() && config.applied == ProxyUpdate::default());
+    }
+
+    #[test]
+    fn answers_are_forgotten_only_when_another_service_takes_the_name() {
+        let mut config = Config::default();
+        for (id, host, is_reset) in
+            [("1", "a.lan", false), ("1", "b.lan", false), ("2", "b.lan", true)]
+        {
+            let mut update = full(&[("web", host)]);
+            update.routes.get_mut("web").unwrap().service_id = id.to_owned();
+            let reset = Change::ResetTraffic("web".to_owned());
+            assert_eq!(config.update(update).contains(&reset), is_reset, "{id} {host}");
+        }
     }
 }

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::endpoint::{Endpoint, Outage, Targets};
 use super::rejection::Rejection;
+use super::traffic::Traffic;
 
 /// How long other endpoints are preferred after a failed attempt to connect.
 const AVOID_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,6 +23,7 @@ const AVOID_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Balancer {
     state: watch::Sender<State>,
     turn: AtomicUsize,
+    pub(super) traffic: Traffic,
 }
 
 #[derive(Default)]
@@ -91,6 +93,19 @@ impl Balancer {
             .or_else(in_turn)
             .or_else(|| endpoints.iter().min_by_key(last_failure))
             .cloned()
+    }
+
+    /// Chooses one of the endpoints that have not failed recently, by the random number `draw`.
+    pub(super) fn choose_at_random(
+        &self,
+        targets: Targets<'_>,
+        draw: u64,
+    ) -> Option<Arc<Endpoint>> {
+        let state = self.state.borrow();
+        let working: Vec<_> =
+            state.endpoints.iter().filter(|endpoint| !is_avoided(endpoint, targets)).collect();
+        let index = (draw as usize).checked_rem(working.len())?;
+        Some(Arc::clone(working[index]))
     }
 
     /// Returns whether an endpoint other than `chosen` has not failed recently.

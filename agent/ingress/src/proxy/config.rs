@@ -47,6 +47,8 @@ pub enum Change {
     },
     /// Removes a service. Its requests fail at once instead of being held.
     RemoveService(String),
+    /// Forgets the answers of a service, because another service has taken over its name.
+    ResetTraffic(String),
     /// Replaces the certificate of a host.
     Certificate {
         /// The host.
@@ -122,6 +124,8 @@ pub struct Route {
     pub hold_timeout: Option<Duration>,
     /// Name of the cookie that keeps a client on one task.
     pub sticky_cookie: Option<String>,
+    /// The path of the tasks' health check, whose answers say nothing about a release.
+    pub health_path: Option<String>,
     /// Whether to log the requests.
     pub access_log: bool,
 }

@@ -3,6 +3,7 @@
 //! A request is retried only if no task can have seen it, or if its method is safe (RFC 9110,
 //! section 9.2.1) and it has no body.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use super::endpoint::socket::{FAILOVER_TIMEOUT, SILENCE_TIMEOUT, SocketHandle};
 use super::endpoint::{ConnectError, Endpoint, Lease, Targets};
 use super::headers::is_grpc;
 use super::rejection::Rejection;
+use super::stats::is_task_failure;
+use super::traffic::Tally;
 
 /// The default of a route's response timeout and idle timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,12 +52,22 @@ fn default_timeout(head: &Parts) -> Duration {
     if is_grpc(head) { Duration::MAX } else { DEFAULT_TIMEOUT }
 }
 
+/// Returns why the client's request body has failed, if it has.
+fn upload_failure(upload: Option<&Arc<Mutex<Upload>>>) -> Option<Rejection> {
+    match *upload?.lock() {
+        Upload::Failed(rejection) => Some(rejection),
+        Upload::WaitingForClient(_) | Upload::WaitingForTask(_) => None,
+    }
+}
+
 /// Where to send a request.
 pub(super) struct Destination<'a> {
     pub(super) balancer: &'a Balancer,
     pub(super) route: &'a Route,
     /// The value of the client's sticky cookie.
     pub(super) cookie: Option<&'a str>,
+    /// The client's address.
+    pub(super) client: IpAddr,
 }
 
 impl Destination<'_> {
@@ -68,13 +81,17 @@ impl Destination<'_> {
         let is_small = request.body().size_hint().upper().is_some_and(|n| n <= SMALL_BODY_BYTES)
             && !request.headers().contains_key(header::UPGRADE);
         let targets = Targets { route: self.route, is_http2: request.version() == Version::HTTP_2 };
+        // With a sticky cookie, the client would choose the version that it votes on.
+        let voter = self.cookie.is_none().then_some(self.client);
+        let mut tally = self.balancer.traffic.start(&request, self.route, voter);
 
         let mut max_idle = if is_repeatable { POOL_TIMEOUT } else { SHORT_POOL_TIMEOUT };
         let mut failures = 0;
         // Connections to lost nodes count toward the response timeout, not toward `MAX_ATTEMPTS`.
         let mut losses = 0_u32;
         while failures < MAX_ATTEMPTS {
-            let chosen = self.balancer.choose(targets, self.cookie);
+            let chosen = self.choose(targets, &mut tally);
+            let chosen_version = chosen.as_ref().map(|endpoint| endpoint.spec_version);
             let reused =
                 chosen.as_ref().and_then(|endpoint| endpoint.reuse(targets.at(endpoint), max_idle));
             let mut lease = match reused {
@@ -82,6 +99,10 @@ impl Destination<'_> {
                 // Boxed to keep the future of every request small.
                 None => Box::pin(self.connect(targets, chosen)).await?,
             };
+            let version = lease.endpoint.spec_version;
+            if chosen_version != Some(version) {
+                tally.abstain();
+            }
 
             // A live task with a full receive buffer or accept queue takes no data either, so the
             // response timeout must come first.
@@ -103,6 +124,9 @@ impl Destination<'_> {
                 biased;
                 result = lease.send(Request::from_parts(head, body)) => result,
                 rejection = self.expire(upload.as_ref(), watched, default_timeout) => {
+                    if rejection == Rejection::ResponseTimeout {
+                        tally.record(version, true);
+                    }
                     return Err(rejection);
                 }
             };
@@ -110,10 +134,19 @@ impl Destination<'_> {
                 Ok(response) => {
                     // `expire` may have shortened the timeout.
                     lease.socket.set_silence_timeout(silence_timeout);
+                    tally.record(version, is_task_failure(response.status()));
                     return Ok((response, lease));
                 }
                 Err(unsent) => unsent.or(copy),
             };
+
+            // A healthy task may close a pooled connection just as a request arrives.
+            let may_be_stale = !lease.is_new && retry.is_some();
+            if !may_be_stale && !lease.socket.is_lost() && upload_failure(upload.as_ref()).is_none()
+            {
+                tally.record(version, true);
+            }
+            tally.abstain();
 
             if lease.socket.is_lost() {
                 lease.endpoint.record_failure(targets.at(&lease.endpoint));
@@ -130,10 +163,17 @@ impl Destination<'_> {
             max_idle = Duration::ZERO;
         }
 
-        match upload.map(|upload| *upload.lock()) {
-            Some(Upload::Failed(rejection)) => Err(rejection),
-            _ => Err(Rejection::BadResponse),
+        Err(upload_failure(upload.as_ref()).unwrap_or(Rejection::BadResponse))
+    }
+
+    /// Chooses the task for an attempt: a random task if the request votes.
+    fn choose(&self, targets: Targets<'_>, tally: &mut Tally<'_>) -> Option<Arc<Endpoint>> {
+        let random = tally.draw().and_then(|draw| self.balancer.choose_at_random(targets, draw));
+        if random.is_some() {
+            return random;
         }
+        tally.abstain();
+        self.balancer.choose(targets, self.cookie)
     }
 
     fn response_timeout(&self) -> Duration {

@@ -246,7 +246,8 @@ impl Exchange<'_> {
         let cookie =
             cookie_name.and_then(|name| headers::cookie(&head.headers, name)).map(str::to_owned);
 
-        let destination = Destination { balancer, route, cookie: cookie.as_deref() };
+        let destination =
+            Destination { balancer, route, cookie: cookie.as_deref(), client: self.origin.address };
         if route.backend_tls.is_some() {
             let buffers = crate::backend_tls::TLS_BUFFER_BYTES;
             self.charge.set_extra_bytes(self.charge.extra_bytes() + buffers);

@@ -77,14 +77,19 @@ impl<T> Outcomes<T> {
     }
 }
 
+/// Returns whether a task's response is a server error. Any client can cause 501 and 505 with an
+/// unsupported method or version.
+pub(super) fn is_task_failure(status: StatusCode) -> bool {
+    !matches!(status.as_u16(), 0..=499 | 501 | 505)
+}
+
 impl Outcomes<AtomicU64> {
     /// Counts the end of a forwarded request.
     pub(super) fn finish(&self, result: Result<StatusCode, &Rejection>) {
-        let counter = match result.map(|status| status.as_u16()) {
-            Ok(400) => &self.bad_requests,
-            // Any client can cause 501 and 505 with an unsupported method or version.
-            Ok(..=499 | 501 | 505) => &self.served,
-            Ok(_) => &self.server_errors,
+        let counter = match result {
+            Ok(StatusCode::BAD_REQUEST) => &self.bad_requests,
+            Ok(status) if is_task_failure(status) => &self.server_errors,
+            Ok(_) => &self.served,
             Err(Rejection::BadResponse) => &self.invalid_responses,
             Err(Rejection::ResponseTimeout) => &self.timeouts,
             Err(Rejection::ConnectFailed) => &self.connect_failures,

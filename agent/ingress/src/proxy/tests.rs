@@ -4,6 +4,7 @@ mod admission;
 mod backends;
 mod forward_auth;
 mod load_balancer;
+mod traffic;
 mod unusual_messages;
 
 use std::convert::Infallible;
@@ -48,8 +49,12 @@ async fn task(
     mut request: Request<Incoming>,
 ) -> std::io::Result<Response<BoxBody<Bytes, hyper::Error>>> {
     let text = |text: String| Full::from(text).map_err(|never: Infallible| match never {}).boxed();
+    let status = |code: &str| Response::builder().status(code).body(text(String::new())).unwrap();
     match request.uri().path() {
         "/crash" => return Err(std::io::ErrorKind::Other.into()),
+        "/second-crashes" if name == SECOND => return Err(std::io::ErrorKind::Other.into()),
+        "/second-fails" if name == SECOND => return Ok(status("500")),
+        "/status" => return Ok(status(request.uri().query().unwrap())),
         "/hang" => std::future::pending().await,
         "/large" => return Ok(Response::new(text("x".repeat(100_000)))),
         "/early" => {

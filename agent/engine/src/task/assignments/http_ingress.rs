@@ -82,6 +82,8 @@ impl Assigned {
                 maintenance: service.maintenance.clone(),
                 password_files,
                 former_routes: service.former_routes.clone(),
+                health_path: service.health_path.clone(),
+                service_id: service.service_id.clone(),
             },
             tasks: tasks.collect(),
         }

@@ -71,7 +71,8 @@ impl Exchange<'_> {
         let request = original.describe(path, self.route.config.identity_headers.as_ref())?;
         let balancer = self.connection.shared.state.read().services.get(&route.service).cloned();
         let balancer = balancer.as_deref().ok_or(Rejection::AuthUnavailable)?;
-        let destination = Destination { balancer, route, cookie: None };
+        let destination =
+            Destination { balancer, route, cookie: None, client: self.origin.address };
         match tokio::time::timeout(auth.timeout, destination.send(request)).await {
             Ok(Ok((response, lease))) if !response.status().is_informational() => {
                 Ok(response.map(|body| Content::Task { body, _lease: lease }))
