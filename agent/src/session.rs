@@ -5,12 +5,14 @@ mod connection;
 mod inventory;
 mod logs;
 mod takeover;
+mod traffic;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow, bail};
+use futures_util::stream::BoxStream;
 use prost::Message as _;
 use shoal_core::dispatch::resume::Received;
 use shoal_core::rules::version;
@@ -23,7 +25,7 @@ use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
     AgentMessage, Assignments, AssignmentsAck, Heartbeat, Hello, ManagerMessage, NodeDescription,
-    NodeMembership, StatusUpdate, agent_message,
+    NodeMembership, StatusUpdate, TrafficReport, TrafficWatch, agent_message,
 };
 use shoal_spawn::sync::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -256,6 +258,7 @@ async fn run_session(
         advertised,
         renewed,
         logs: logs::Publishers::new(node.clone(), connection.endpoint.clone()),
+        traffic: traffic::reports(node, TrafficWatch::default()),
         heartbeat: heartbeat_timer(HEARTBEAT_INTERVAL),
         acked_heartbeat: None,
         cluster_protocol: None,
@@ -302,6 +305,8 @@ struct Session<'a> {
     /// This node's certificate. A renewal ends the session.
     renewed: watch::Receiver<NodeCertificate>,
     logs: logs::Publishers,
+    /// The reports for the manager's last [`TrafficWatch`].
+    traffic: BoxStream<'a, TrafficReport>,
     heartbeat: Interval,
     /// The last acknowledged heartbeat, until it has renewed the lease.
     acked_heartbeat: Option<u64>,
@@ -343,6 +348,9 @@ impl Session<'_> {
                 }
                 report = images.next() => {
                     outbound.send(wrap(agent_message::Message::Images(report))).await?;
+                }
+                Some(report) = self.traffic.next() => {
+                    outbound.send(wrap(agent_message::Message::Traffic(report))).await?;
                 }
 
                 message = inbound.next() => {
@@ -394,6 +402,7 @@ impl Session<'_> {
                 self.inbox.queue.push(assignments, applied);
             }
             Some(Message::LogSubscription(subscription)) => self.logs.handle(subscription),
+            Some(Message::TrafficWatch(watch)) => self.traffic = traffic::reports(self.node, watch),
             Some(Message::DiscardLogs(removed)) => {
                 self.node.task_logs.discard(&removed.service_ids, SystemTime::now());
             }
