@@ -15,6 +15,18 @@ const DEFAULT_OPENSSL: &str = "OPENSSL_CONF=/dev/null";
 /// Longer than the time for which the ingress waits for a first request.
 const ATTACK_SECONDS: u32 = 20;
 
+/// The headers of a browser's request, all of which the ingress hashes to recognize a repeat.
+const BROWSER_HEADERS: [&str; 8] = [
+    "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0",
+    "Accept: text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8",
+    "Accept-Language: en-US,en;q=0.5",
+    "Accept-Encoding: gzip, deflate, br, zstd",
+    "Cookie: csrftoken=0123456789abcdef0123456789abcdef; sessionid=0123456789abcdef0123456789abcdef",
+    "Sec-Fetch-Dest: document",
+    "Sec-Fetch-Mode: navigate",
+    "Sec-Fetch-Site: same-origin",
+];
+
 const BACKEND: &str = "user root; events { worker_connections 4096; }
 http { access_log off; keepalive_requests 100000000; server { listen 8000; return 200 'hello'; } }";
 
@@ -103,6 +115,7 @@ pub(crate) fn measure(runs: usize) {
     }
     drop(peers);
     measure_options(&agent, runs, &mut report);
+    measure_counting(&agent, runs, &mut report);
 
     let change = |run| [10, 1000].map(|routes| change_route(&agent, routes, run));
     let (few, many) = (0..runs).map(change).map(|[few, many]| (few, many)).unzip();
@@ -123,13 +136,41 @@ fn measure_options(agent: &Agent, runs: usize, report: &mut Report) {
     });
     deploy(agent, "options", &format!("[{}]", routes.join(", ")));
     wait("the routes", || answers(agent, "https://localhost", "authenticated.test"));
-    let round = |_| options.map(|(name, _)| run_wrk(agent, 443, &format!("{name}.test"))[0]);
+    let round =
+        |_| options.map(|(name, _)| run_wrk(agent, 443, &format!("{name}.test"), "/", &[])[0]);
     let rounds: Vec<_> = (0..runs).map(round).collect();
     let samples = |route: usize| rounds.iter().map(|round| round[route]).collect();
     for (route, (name, _)) in options.iter().enumerate().skip(1) {
         let title = format!("{name} route: throughput, requests/s; vs. plain route");
         report.add(&title, samples(route), Some(samples(0)), "");
     }
+}
+
+/// Measures the cost of counting answers by spec version. The ingress does not count the path of a
+/// service's health check, so two paths of one route differ only in that.
+fn measure_counting(agent: &Agent, runs: usize, report: &mut Report) {
+    let compose = "services: {web: {image: nginx, healthcheck: {x-shoal-http: 8000/up, interval: 1s}, \
+         x-shoal-ingress: [{host: counted.test, port: 8000, tls: internal}], \
+         volumes: ['./backend.conf:/etc/nginx/nginx.conf:ro']}}";
+    agent.must(&[
+        "stack",
+        "deploy",
+        "--detach",
+        "-f",
+        &agent.file("compose.yml", compose),
+        "counted",
+    ]);
+    wait("the route", || answers(agent, "https://localhost", "counted.test"));
+
+    // The symmetric order cancels a drift of the machine's speed.
+    let round = |_| {
+        let [first, second, third, fourth] = ["/on", "/up", "/up", "/on"]
+            .map(|path| run_wrk(agent, 443, "counted.test", path, &BROWSER_HEADERS)[0]);
+        (f64::midpoint(first, fourth), f64::midpoint(second, third))
+    };
+    let (counted, uncounted) = (0..runs).map(round).unzip();
+    let title = "counted answers: throughput, requests/s; vs. uncounted path";
+    report.add(title, counted, Some(uncounted), ">= 0.98");
 }
 
 /// Measures what 1,000 hostile connections from 50 addresses do to a client at another address.
@@ -230,28 +271,17 @@ fn start_peers(agent: &Agent) -> Vec<Peer> {
 }
 
 /// Returns the throughput and the p99 in milliseconds of 64 HTTP/1.1 connections.
-fn run_wrk(agent: &Agent, port: u16, host: &str) -> [f64; 2] {
-    let url = format!("https://localhost:{port}/");
+fn run_wrk(agent: &Agent, port: u16, host: &str, path: &str, headers: &[&str]) -> [f64; 2] {
+    let url = format!("https://localhost:{port}{path}");
     let script = agent.file(
         "wrk.lua",
         "function done(run, latency) print(run.requests / run.duration * 1e6, latency:percentile(99) / 1e3) end",
     );
-    let wrk = agent.host.run(
-        "env",
-        &[
-            DEFAULT_OPENSSL,
-            "wrk",
-            "-t1",
-            "-c64",
-            "-d",
-            LOAD_SECONDS,
-            "-H",
-            &format!("Host: {host}"),
-            "-s",
-            &script,
-            &url,
-        ],
-    );
+    let host = format!("Host: {host}");
+    let mut args = vec![DEFAULT_OPENSSL, "wrk", "-t1", "-c64", "-d", LOAD_SECONDS, "-H", &host];
+    args.extend(headers.iter().flat_map(|header| ["-H", *header]));
+    args.extend(["-s", script.as_str(), url.as_str()]);
+    let wrk = agent.host.run("env", &args);
     assert!(!wrk.contains("Non-2xx"), "{wrk}");
     let (rate, p99) = wrk.lines().last().and_then(|line| line.split_once('\t')).unwrap();
     [rate, p99].map(|figure| figure.parse().unwrap())
@@ -259,7 +289,7 @@ fn run_wrk(agent: &Agent, port: u16, host: &str) -> [f64; 2] {
 
 /// Returns the [`FIGURES`] for 64 concurrent HTTPS requests.
 fn load(agent: &Agent, port: u16) -> [f64; 4] {
-    let [rate, p99] = run_wrk(agent, port, "localhost");
+    let [rate, p99] = run_wrk(agent, port, "localhost", "/", &[]);
     let url = format!("https://localhost:{port}/");
     let log = agent.file("h2load.log", "");
     let _ = agent.host.run(
