@@ -64,7 +64,7 @@ pub use socket_relay::Relay;
 pub use sshd::Sshd;
 pub use system::{System, SystemLab};
 pub use teardown::remove_cgroup;
-pub use wait::{timeout_multiplier, until};
+pub use wait::{timeout_multiplier, until, until_within};
 
 use std::path::PathBuf;
 

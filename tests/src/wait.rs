@@ -23,6 +23,16 @@ pub fn timeout_multiplier() -> u32 {
 /// state on timeout.
 pub fn until<T: Debug>(what: &str, probe: impl Fn() -> T, done: impl Fn(&T) -> bool) -> T {
     let timeout = if Switch::any_exists() { CLUSTER_TIMEOUT } else { TIMEOUT };
+    until_within(timeout, what, probe, done)
+}
+
+/// Polls like [`until`], for something that takes up to `timeout`.
+pub fn until_within<T: Debug>(
+    timeout: Duration,
+    what: &str,
+    probe: impl Fn() -> T,
+    done: impl Fn(&T) -> bool,
+) -> T {
     let first = Instant::now();
     let deadline = first + timeout * timeout_multiplier();
     loop {

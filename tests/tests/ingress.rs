@@ -11,6 +11,7 @@ mod check;
 mod dashboard_domain;
 mod dashboard_domain_faults;
 mod django;
+mod django_releases;
 mod dns01;
 mod dns01_faults;
 mod edge_nodes;
@@ -29,6 +30,8 @@ mod routing;
 mod single_sign_on;
 mod site_options;
 mod source_address;
+mod verdict;
+mod visitors;
 
 use std::process::Command;
 
