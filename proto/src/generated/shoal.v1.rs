@@ -4759,6 +4759,8 @@ pub enum RemedyKind {
     CreateSecret = 40,
     /// Sync the Git source of a stack again.
     SyncSource = 41,
+    /// Approve the canaries of a stack.
+    ApproveCanary = 430,
 }
 impl RemedyKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4809,6 +4811,7 @@ impl RemedyKind {
             Self::Backups => "REMEDY_KIND_BACKUPS",
             Self::CreateSecret => "REMEDY_KIND_CREATE_SECRET",
             Self::SyncSource => "REMEDY_KIND_SYNC_SOURCE",
+            Self::ApproveCanary => "REMEDY_KIND_APPROVE_CANARY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4856,6 +4859,7 @@ impl RemedyKind {
             "REMEDY_KIND_BACKUPS" => Some(Self::Backups),
             "REMEDY_KIND_CREATE_SECRET" => Some(Self::CreateSecret),
             "REMEDY_KIND_SYNC_SOURCE" => Some(Self::SyncSource),
+            "REMEDY_KIND_APPROVE_CANARY" => Some(Self::ApproveCanary),
             _ => None,
         }
     }
@@ -5662,7 +5666,7 @@ pub enum AlertCondition {
     SyncFailed = 151,
     /// The branch or tag of a Git source has been unreadable for a long time.
     SourceUnreachable = 152,
-    /// A commit of a Git source waits for approval.
+    /// A commit of a Git source, or the canary of a service, waits for approval.
     ApprovalRequired = 153,
     /// For an hour, a commit of a running stack cannot be deployed. See GitSource.hold.
     SyncHeld = 194,
@@ -9934,6 +9938,9 @@ pub struct TaskStatus {
     /// Why the scheduler holds the task, if `error` continues with advice.
     #[prost(string, tag = "380")]
     pub cause: ::prost::alloc::string::String,
+    /// The stop grace period, if the node killed the container because it outlasted that period.
+    #[prost(message, optional, tag = "471")]
+    pub killed_after: ::core::option::Option<::prost_types::Duration>,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";
@@ -10114,6 +10121,14 @@ pub struct Task {
     /// See Service.strict_mounts. Set only in assignments.
     #[prost(bool, tag = "310")]
     pub strict_mounts: bool,
+    /// The service's stop grace period, if it differs from the one in `spec`, which it then overrides.
+    /// Set only in assignments.
+    #[prost(message, optional, tag = "471")]
+    pub stop_grace_period: ::core::option::Option<::prost_types::Duration>,
+    /// Number of the service's latest revision that has this task's settings, or 0 if none is retained.
+    /// Filled in by the control API.
+    #[prost(uint64, tag = "472")]
+    pub revision: u64,
 }
 impl ::prost::Name for Task {
     const NAME: &'static str = "Task";
@@ -15339,6 +15354,60 @@ crate::grpc::wire_message!(GetRootRequest);
 crate::grpc::wire_message!(GetRootResponse);
 crate::grpc::wire_message!(IssueCertificateRequest);
 crate::grpc::wire_message!(IssueCertificateResponse);
+/// The first step of an update. Rollbacks and restarts skip it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Canary {
+    /// Number of tasks to update first. At least 1, and fewer than the service's replicas.
+    #[prost(uint64, tag = "1")]
+    pub replicas: u64,
+    /// How long these tasks must run before the update continues. If unset, the update waits for
+    /// Stacks.ApproveStack.
+    #[prost(message, optional, tag = "2")]
+    pub duration: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for Canary {
+    const NAME: &'static str = "Canary";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Canary".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Canary".into()
+    }
+}
+/// How far an update has come with its canary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CanaryState {
+    /// The update has no canary, or the leader has not examined it yet.
+    Unspecified = 0,
+    /// Only the canary's tasks may have the new spec.
+    Active = 1,
+    /// The canary has passed, was approved or was skipped.
+    Over = 2,
+}
+impl CanaryState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CANARY_STATE_UNSPECIFIED",
+            Self::Active => "CANARY_STATE_ACTIVE",
+            Self::Over => "CANARY_STATE_OVER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CANARY_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "CANARY_STATE_ACTIVE" => Some(Self::Active),
+            "CANARY_STATE_OVER" => Some(Self::Over),
+            _ => None,
+        }
+    }
+}
 /// The cluster's encryption setting.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterEncryption {
@@ -16829,6 +16898,150 @@ crate::grpc::wire_message!(ReadBackupsResponse);
 crate::grpc::wire_message!(StateChunk);
 crate::grpc::wire_message!(SavedState);
 crate::grpc::wire_message!(RestoreImagesResponse);
+/// A wait of an update in the state UPDATING. No further old task is replaced, and the leader compares
+/// the answers of both versions.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateHold {
+    #[prost(enumeration = "UpdateHoldKind", tag = "1")]
+    pub kind: i32,
+    #[prost(message, optional, tag = "2")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Planned length of a hold of the kind CANARY.
+    #[prost(message, optional, tag = "3")]
+    pub duration: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for UpdateHold {
+    const NAME: &'static str = "UpdateHold";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateHold".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateHold".into()
+    }
+}
+/// Requests that the HTTP ingress has forwarded to one version of a service.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AnswerTotals {
+    /// All counted requests, including the failed requests.
+    #[prost(uint64, tag = "1")]
+    pub requests: u64,
+    /// Requests that got a 5xx other than 501 and 505, an invalid response or a timeout.
+    #[prost(uint64, tag = "2")]
+    pub failed: u64,
+}
+impl ::prost::Name for AnswerTotals {
+    const NAME: &'static str = "AnswerTotals";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AnswerTotals".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AnswerTotals".into()
+    }
+}
+/// The leader's judgment of a new version by its answers. The counts are those at the time of the
+/// judgment.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficVerdict {
+    #[prost(enumeration = "TrafficOutcome", tag = "1")]
+    pub outcome: i32,
+    /// Spec version of the judged tasks.
+    #[prost(uint64, tag = "2")]
+    pub spec_version: u64,
+    /// Answers of the judged version.
+    #[prost(message, optional, tag = "3")]
+    pub new: ::core::option::Option<AnswerTotals>,
+    /// Answers of the earlier versions, from about 10 minutes before the update.
+    #[prost(message, optional, tag = "4")]
+    pub old: ::core::option::Option<AnswerTotals>,
+    /// The part of `old` since the first new task started to run.
+    #[prost(message, optional, tag = "5")]
+    pub old_beside_new: ::core::option::Option<AnswerTotals>,
+}
+impl ::prost::Name for TrafficVerdict {
+    const NAME: &'static str = "TrafficVerdict";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TrafficVerdict".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TrafficVerdict".into()
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UpdateHoldKind {
+    /// The new version fails more requests than the old version. The leader ends the hold.
+    Suspicion = 0,
+    /// A canary, which ends after `duration`.
+    Canary = 1,
+    /// A canary, which ends when a user approves it.
+    Approval = 2,
+}
+impl UpdateHoldKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Suspicion => "UPDATE_HOLD_KIND_SUSPICION",
+            Self::Canary => "UPDATE_HOLD_KIND_CANARY",
+            Self::Approval => "UPDATE_HOLD_KIND_APPROVAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UPDATE_HOLD_KIND_SUSPICION" => Some(Self::Suspicion),
+            "UPDATE_HOLD_KIND_CANARY" => Some(Self::Canary),
+            "UPDATE_HOLD_KIND_APPROVAL" => Some(Self::Approval),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TrafficOutcome {
+    /// The new version is under suspicion, and the update is held.
+    Suspected = 0,
+    /// The new version has stopped failing, and the update has continued.
+    Cleared = 1,
+    /// The suspicion was neither confirmed nor cleared. The update has continued, with a warning.
+    NoVerdict = 2,
+    /// The update has failed: the new version fails far more clients than the old version beside it.
+    WorseThanOld = 3,
+    /// The update has failed: the new version has served nobody, and fails requests that the old
+    /// version has served.
+    NeverWorked = 4,
+}
+impl TrafficOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Suspected => "TRAFFIC_OUTCOME_SUSPECTED",
+            Self::Cleared => "TRAFFIC_OUTCOME_CLEARED",
+            Self::NoVerdict => "TRAFFIC_OUTCOME_NO_VERDICT",
+            Self::WorseThanOld => "TRAFFIC_OUTCOME_WORSE_THAN_OLD",
+            Self::NeverWorked => "TRAFFIC_OUTCOME_NEVER_WORKED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRAFFIC_OUTCOME_SUSPECTED" => Some(Self::Suspected),
+            "TRAFFIC_OUTCOME_CLEARED" => Some(Self::Cleared),
+            "TRAFFIC_OUTCOME_NO_VERDICT" => Some(Self::NoVerdict),
+            "TRAFFIC_OUTCOME_WORSE_THAN_OLD" => Some(Self::WorseThanOld),
+            "TRAFFIC_OUTCOME_NEVER_WORKED" => Some(Self::NeverWorked),
+            _ => None,
+        }
+    }
+}
 /// The server that gets a source's commit statuses, and the progress of their delivery.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GitForge {
@@ -16892,6 +17105,9 @@ pub struct CommitStatus {
     /// The result.
     #[prost(enumeration = "CommitResult", tag = "2")]
     pub result: i32,
+    /// The first of GitSync.verdicts, if there is one.
+    #[prost(message, optional, tag = "430")]
+    pub traffic: ::core::option::Option<TrafficVerdict>,
 }
 impl ::prost::Name for CommitStatus {
     const NAME: &'static str = "CommitStatus";
@@ -17449,6 +17665,10 @@ pub struct StackRollout {
     /// The actions for the commands in `reasons` and `rollback_reasons`.
     #[prost(message, repeated, tag = "380")]
     pub remedies: ::prost::alloc::vec::Vec<Remedy>,
+    /// The services whose answers have failed the rollout, or were suspicious without a verdict. Set
+    /// once the request's own rollout has ended.
+    #[prost(message, repeated, tag = "430")]
+    pub verdicts: ::prost::alloc::vec::Vec<ServiceVerdict>,
 }
 impl ::prost::Name for StackRollout {
     const NAME: &'static str = "StackRollout";
@@ -17458,6 +17678,26 @@ impl ::prost::Name for StackRollout {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.StackRollout".into()
+    }
+}
+/// The judgment of a service's new version by its answers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServiceVerdict {
+    /// Full service name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// The outcome, and the counts of both versions.
+    #[prost(message, optional, tag = "2")]
+    pub verdict: ::core::option::Option<TrafficVerdict>,
+}
+impl ::prost::Name for ServiceVerdict {
+    const NAME: &'static str = "ServiceVerdict";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ServiceVerdict".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ServiceVerdict".into()
     }
 }
 /// The state that a rollout expects of a service.
@@ -18256,6 +18496,9 @@ pub struct GitSync {
     /// The actions for the commands in `error`.
     #[prost(message, repeated, tag = "380")]
     pub remedies: ::prost::alloc::vec::Vec<Remedy>,
+    /// StackRollout.verdicts of the finished rollout.
+    #[prost(message, repeated, tag = "430")]
+    pub verdicts: ::prost::alloc::vec::Vec<ServiceVerdict>,
 }
 impl ::prost::Name for GitSync {
     const NAME: &'static str = "GitSync";
@@ -18575,6 +18818,9 @@ pub struct UpdateConfig {
     /// The update fails if no slot makes progress for this long. Defaults to 10 min.
     #[prost(message, optional, tag = "7")]
     pub progress_deadline: ::core::option::Option<::prost_types::Duration>,
+    /// Updates a few tasks first. Not valid for a rollback.
+    #[prost(message, optional, tag = "430")]
+    pub canary: ::core::option::Option<Canary>,
 }
 impl ::prost::Name for UpdateConfig {
     const NAME: &'static str = "UpdateConfig";
@@ -18604,10 +18850,29 @@ pub struct UpdateStatus {
     /// Whether this is an automatic rollback after a failed update or deploy.
     #[prost(bool, tag = "6")]
     pub after_failure: bool,
+    /// Progress of the update's canary.
+    #[prost(enumeration = "CanaryState", tag = "430")]
+    pub canary: i32,
+    /// Full name of the dependency whose canary must pass before this update replaces a task.
+    #[prost(string, tag = "431")]
+    pub awaited_canary: ::prost::alloc::string::String,
+    /// When the latest hold, or the wait for `awaited_canary`, ended.
+    #[prost(message, optional, tag = "432")]
+    pub hold_ended_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// When UpdateConfig.delay lets the next slot start updating. Unset unless the update waits for that.
+    #[prost(message, optional, tag = "471")]
+    pub next_start_at: ::core::option::Option<::prost_types::Timestamp>,
     /// Set if a user has ended the update or the run, such as "canceled by ann". It then raises no alert,
     /// and a job or one-shot service gets no new task until it is deployed or updated again.
     #[prost(string, tag = "201")]
     pub cancellation: ::prost::alloc::string::String,
+    /// Set while the update is held.
+    #[prost(message, optional, tag = "420")]
+    pub hold: ::core::option::Option<UpdateHold>,
+    /// Set once the answers of the new version have raised a suspicion or failed the update. An
+    /// automatic rollback of the service keeps the verdict that has caused it.
+    #[prost(message, optional, tag = "421")]
+    pub traffic: ::core::option::Option<TrafficVerdict>,
 }
 impl ::prost::Name for UpdateStatus {
     const NAME: &'static str = "UpdateStatus";
@@ -18701,6 +18966,10 @@ pub struct JobStatus {
     /// Whether a scheduled run was skipped since the latest run began, other than by a suspension.
     #[prost(bool, tag = "211")]
     pub missed_run: bool,
+    /// Whether the restart policy of a scheduled job was determined by release 0.4 or later. Otherwise,
+    /// a spec without a policy keeps the unlimited retries that were the default before.
+    #[prost(bool, tag = "471")]
+    pub has_current_retry_default: bool,
 }
 impl ::prost::Name for JobStatus {
     const NAME: &'static str = "JobStatus";
@@ -22397,6 +22666,15 @@ pub struct RolloutStatus {
     /// The leader's record, without `services`, if the request selects a stack's rollout.
     #[prost(message, optional, tag = "15")]
     pub rollout: ::core::option::Option<StackRollout>,
+    /// Whether an update of the rollout is held. That time counts toward no timeout.
+    #[prost(bool, tag = "430")]
+    pub held: bool,
+    /// Set if the rollout makes no more progress until a user approves its canary.
+    #[prost(message, optional, tag = "431")]
+    pub approval: ::core::option::Option<Remedy>,
+    /// Tasks that were killed after their stop grace period since the change. Up to ten per service.
+    #[prost(message, repeated, tag = "471")]
+    pub killed_tasks: ::prost::alloc::vec::Vec<KilledTask>,
     /// The actions for the commands in `reasons`.
     #[prost(message, repeated, tag = "380")]
     pub remedies: ::prost::alloc::vec::Vec<Remedy>,
@@ -22411,11 +22689,31 @@ impl ::prost::Name for RolloutStatus {
         "/shoal.v1.RolloutStatus".into()
     }
 }
+/// A task that did not exit within its stop grace period.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KilledTask {
+    /// The task's name, SERVICE.SLOT.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The period that the task had.
+    #[prost(message, optional, tag = "2")]
+    pub grace_period: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for KilledTask {
+    const NAME: &'static str = "KilledTask";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.KilledTask".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.KilledTask".into()
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServiceProgress {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Number of tasks that have reached the target state.
+    /// Number of tasks that have the target spec and have reached the target state.
     #[prost(uint64, tag = "2")]
     pub up: u64,
     #[prost(uint64, tag = "3")]
@@ -22429,6 +22727,18 @@ pub struct ServiceProgress {
     /// Distinct warnings that nodes reported for the current tasks.
     #[prost(string, repeated, tag = "6")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of slots that count in `up`, or that an outdated task still serves.
+    #[prost(uint64, tag = "471")]
+    pub running: u64,
+    /// See UpdateStatus.next_start_at.
+    #[prost(message, optional, tag = "472")]
+    pub next_start_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Set while the update is held.
+    #[prost(message, optional, tag = "420")]
+    pub hold: ::core::option::Option<UpdateHold>,
+    /// The judgment of the awaited version by its answers, if there is one.
+    #[prost(message, optional, tag = "421")]
+    pub traffic: ::core::option::Option<TrafficVerdict>,
 }
 impl ::prost::Name for ServiceProgress {
     const NAME: &'static str = "ServiceProgress";
@@ -25626,6 +25936,9 @@ pub enum ConsequenceKind {
     LockedRoute = 20,
     /// A deploy replaces an edit of the compose files that was made in the dashboard.
     DashboardEdit = 21,
+    /// A release has failed its requests, and the rollback returns to code that has not been seen to
+    /// work since the release's migration.
+    NewerSchema = 22,
 }
 impl ConsequenceKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -25655,6 +25968,7 @@ impl ConsequenceKind {
             Self::KeptVolume => "CONSEQUENCE_KIND_KEPT_VOLUME",
             Self::LockedRoute => "CONSEQUENCE_KIND_LOCKED_ROUTE",
             Self::DashboardEdit => "CONSEQUENCE_KIND_DASHBOARD_EDIT",
+            Self::NewerSchema => "CONSEQUENCE_KIND_NEWER_SCHEMA",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -25681,6 +25995,7 @@ impl ConsequenceKind {
             "CONSEQUENCE_KIND_KEPT_VOLUME" => Some(Self::KeptVolume),
             "CONSEQUENCE_KIND_LOCKED_ROUTE" => Some(Self::LockedRoute),
             "CONSEQUENCE_KIND_DASHBOARD_EDIT" => Some(Self::DashboardEdit),
+            "CONSEQUENCE_KIND_NEWER_SCHEMA" => Some(Self::NewerSchema),
             _ => None,
         }
     }
@@ -30995,6 +31310,10 @@ pub struct ServiceFrontend {
     /// Replaces `routes` for the tasks of other spec versions that listen on other ports.
     #[prost(message, repeated, tag = "117")]
     pub former_routes: ::prost::alloc::vec::Vec<FormerRoutes>,
+    /// The path that the health check of a routed service requests, if it is known. The ingress does
+    /// not count its answers.
+    #[prost(string, tag = "118")]
+    pub health_path: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ServiceFrontend {
     const NAME: &'static str = "ServiceFrontend";
@@ -32369,6 +32688,43 @@ impl ::prost::Name for RollbackStackResponse {
         "/shoal.v1.RollbackStackResponse".into()
     }
 }
+/// Selects the stack whose canaries are approved.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApproveStackRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Fail with ABORTED unless this is the stack's latest revision.
+    #[prost(uint64, optional, tag = "2")]
+    pub expected_revision: ::core::option::Option<u64>,
+}
+impl ::prost::Name for ApproveStackRequest {
+    const NAME: &'static str = "ApproveStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ApproveStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ApproveStackRequest".into()
+    }
+}
+/// Response of Stacks.ApproveStack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ApproveStackResponse {
+    /// The rollout that continues. `updated` names the approved services.
+    #[prost(message, optional, tag = "1")]
+    pub deployed: ::core::option::Option<DeployStackResponse>,
+}
+impl ::prost::Name for ApproveStackResponse {
+    const NAME: &'static str = "ApproveStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ApproveStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ApproveStackResponse".into()
+    }
+}
 /// Selects the stack that is about to be deployed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetDeployStateRequest {
@@ -32895,6 +33251,22 @@ pub mod stacks_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Ends the canaries that hold the updates of a stack's services, also before their time is over.
+        /// Fails with FAILED_PRECONDITION if there is none. Does not wait for the rollout.
+        pub fn approve_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ApproveStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::ApproveStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/ApproveStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Starts returning a stack's revision, images and data to a backup. Replaced data is kept as stale
         /// copies. Does not wait for the result.
         pub fn restore_stack(
@@ -33169,6 +33541,15 @@ pub mod stacks_server {
             tonic::Response<super::RollbackStackResponse>,
             tonic::Status,
         >;
+        /// Ends the canaries that hold the updates of a stack's services, also before their time is over.
+        /// Fails with FAILED_PRECONDITION if there is none. Does not wait for the rollout.
+        async fn approve_stack(
+            &self,
+            request: tonic::Request<super::ApproveStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApproveStackResponse>,
+            tonic::Status,
+        >;
         /// Starts returning a stack's revision, images and data to a backup. Replaced data is kept as stale
         /// copies. Does not wait for the result.
         async fn restore_stack(
@@ -33415,6 +33796,13 @@ pub mod stacks_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Stacks/ApproveStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::approve_stack(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Stacks/RestoreStack" => {
                     call.with_message(
                         inner,
@@ -33560,6 +33948,8 @@ crate::grpc::wire_message!(PlanShutdownRequest);
 crate::grpc::wire_message!(PlanShutdownResponse);
 crate::grpc::wire_message!(RollbackStackRequest);
 crate::grpc::wire_message!(RollbackStackResponse);
+crate::grpc::wire_message!(ApproveStackRequest);
+crate::grpc::wire_message!(ApproveStackResponse);
 crate::grpc::wire_message!(RestoreStackRequest);
 crate::grpc::wire_message!(RestoreStackResponse);
 crate::grpc::wire_message!(GetStackRestoreRequest);
@@ -35966,6 +36356,12 @@ pub struct ProxyRoutes {
     pub maintenance: ::prost::alloc::vec::Vec<Maintenance>,
     #[prost(message, repeated, tag = "117")]
     pub former_routes: ::prost::alloc::vec::Vec<FormerRoutes>,
+    /// See ServiceFrontend.
+    #[prost(string, tag = "118")]
+    pub health_path: ::prost::alloc::string::String,
+    /// Tells the service from an earlier service with the same name.
+    #[prost(string, tag = "119")]
+    pub service_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ProxyRoutes {
     const NAME: &'static str = "ProxyRoutes";
@@ -37534,9 +37930,146 @@ crate::grpc::wire_message!(GetSecretRequest);
 crate::grpc::wire_message!(GetSecretResponse);
 crate::grpc::wire_message!(RemoveSecretRequest);
 crate::grpc::wire_message!(RemoveSecretResponse);
+/// The services whose answers the node must report. It replaces the previous list, and each session
+/// begins with an empty list.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrafficWatch {
+    /// The ID of the current trial by service ID, or 0 outside a trial. Another ID starts a new trial.
+    /// The ID is the key that assigns clients to slots, so it must be random and equal on all nodes.
+    #[prost(btree_map = "string, uint64", tag = "1")]
+    pub trials: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+}
+impl ::prost::Name for TrafficWatch {
+    const NAME: &'static str = "TrafficWatch";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TrafficWatch".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TrafficWatch".into()
+    }
+}
+/// Sent every second while the node's ingress has routes to a watched service. Counts are not deltas.
+/// They restart at zero with the proxy process, and when a service is renamed or loses its routes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrafficReport {
+    /// By service ID.
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub services: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ServiceTraffic,
+    >,
+}
+impl ::prost::Name for TrafficReport {
+    const NAME: &'static str = "TrafficReport";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TrafficReport".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TrafficReport".into()
+    }
+}
+/// What the tasks of a service have answered to one node's ingress.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceTraffic {
+    /// The trial that the votes and repeats belong to, or 0.
+    #[prost(uint64, tag = "1")]
+    pub trial: u64,
+    /// The versions that have answered most recently, in no particular order.
+    #[prost(message, repeated, tag = "2")]
+    pub versions: ::prost::alloc::vec::Vec<VersionTraffic>,
+}
+impl ::prost::Name for ServiceTraffic {
+    const NAME: &'static str = "ServiceTraffic";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ServiceTraffic".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ServiceTraffic".into()
+    }
+}
+/// What the tasks of one spec version have answered.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VersionTraffic {
+    #[prost(uint64, tag = "1")]
+    pub spec_version: u64,
+    /// All answers.
+    #[prost(message, optional, tag = "2")]
+    pub total: ::core::option::Option<AnswerCounts>,
+    /// The answers of the current minute and of the ten minutes before it.
+    #[prost(message, optional, tag = "3")]
+    pub recent: ::core::option::Option<AnswerCounts>,
+    /// The last three answers, newest first.
+    #[prost(message, repeated, tag = "4")]
+    pub last_answers: ::prost::alloc::vec::Vec<LastAnswer>,
+    /// Failures during the trial of GET requests that another version had served.
+    #[prost(uint64, tag = "5")]
+    pub repeats_failed: u64,
+    /// The slots of the clients whose first request in the trial was served. Slots are below 4,096,
+    /// and each occurs at most once in a ServiceTraffic.
+    #[prost(uint32, repeated, tag = "6")]
+    pub served_votes: ::prost::alloc::vec::Vec<u32>,
+    /// The slots of the clients whose first request in the trial failed.
+    #[prost(uint32, repeated, tag = "7")]
+    pub failed_votes: ::prost::alloc::vec::Vec<u32>,
+}
+impl ::prost::Name for VersionTraffic {
+    const NAME: &'static str = "VersionTraffic";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VersionTraffic".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VersionTraffic".into()
+    }
+}
+/// A number of answers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AnswerCounts {
+    /// All answers, including the failures.
+    #[prost(uint64, tag = "1")]
+    pub answered: u64,
+    /// Invalid responses, timeouts, and responses with a 5xx status other than 501 and 505.
+    #[prost(uint64, tag = "2")]
+    pub failed: u64,
+}
+impl ::prost::Name for AnswerCounts {
+    const NAME: &'static str = "AnswerCounts";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AnswerCounts".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AnswerCounts".into()
+    }
+}
+/// One of the last answers of a version.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastAnswer {
+    /// Time from the answer to the report.
+    #[prost(message, optional, tag = "1")]
+    pub age: ::core::option::Option<::prost_types::Duration>,
+    #[prost(bool, tag = "2")]
+    pub failed: bool,
+}
+impl ::prost::Name for LastAnswer {
+    const NAME: &'static str = "LastAnswer";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.LastAnswer".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.LastAnswer".into()
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AgentMessage {
-    #[prost(oneof = "agent_message::Message", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "agent_message::Message", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub message: ::core::option::Option<agent_message::Message>,
 }
 /// Nested message and enum types in `AgentMessage`.
@@ -37556,6 +38089,8 @@ pub mod agent_message {
         Inventory(super::Inventory),
         #[prost(message, tag = "6")]
         Images(super::ImageReport),
+        #[prost(message, tag = "7")]
+        Traffic(super::TrafficReport),
     }
 }
 impl ::prost::Name for AgentMessage {
@@ -37793,7 +38328,7 @@ impl ::prost::Name for AssignmentsAck {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ManagerMessage {
-    #[prost(oneof = "manager_message::Message", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "manager_message::Message", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub message: ::core::option::Option<manager_message::Message>,
 }
 /// Nested message and enum types in `ManagerMessage`.
@@ -37816,6 +38351,8 @@ pub mod manager_message {
         HeartbeatAck(super::HeartbeatAck),
         #[prost(message, tag = "7")]
         DiscardLogs(super::DiscardLogs),
+        #[prost(message, tag = "8")]
+        TrafficWatch(super::TrafficWatch),
     }
 }
 impl ::prost::Name for ManagerMessage {
