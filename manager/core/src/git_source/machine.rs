@@ -167,11 +167,11 @@ fn knows_head(source: &GitSource) -> bool {
     !source.is_suspended() && !source.needs_poll() && source.status.unreachable_since.is_none()
 }
 
-/// Returns whether a newer commit need not wait for the rollout of the latest sync, which is failing.
+/// Returns whether a newer commit, or new settings, need not wait for the rollout of the latest sync,
+/// which is failing.
 fn is_superseded(store: &Store, source: &GitSource, now: SystemTime) -> bool {
-    let is_newer = |sync: &GitSync| sync.commit_id() != source.status.head;
     knows_head(source)
-        && source.status.sync.as_ref().is_some_and(is_newer)
+        && !source.has_current_sync()
         && turn(store, &source.status.stack, now) == Turn::Proceed
 }
 

@@ -241,6 +241,25 @@ fn sync_supersedes_a_failing_rollout_and_returns_to_the_last_good_revision() {
 }
 
 #[test]
+fn new_settings_supersede_a_rollout_whose_task_does_not_become_ready() {
+    let mut site = Site::new();
+    site.poll("first");
+    site.submit(site.request(&app("1"))).unwrap();
+    let store = site.cluster.store.clone();
+    let web = store.service_by_name("app_web").unwrap();
+    let mut waiting =
+        crate::testing::placed(crate::testing::task(1, web, 1), 1, TaskState::Starting);
+    waiting.status.since = Some(shoal_proto::api::time::timestamp(site.cluster.now));
+    site.cluster.put(waiting);
+
+    site.cluster.now += Duration::from_secs(30);
+    assert_eq!(site.poll("first"), Deploying);
+    let set_variables = [("PORT".to_owned(), "8000".to_owned())].into();
+    site.set(ADMIN, &SetGitSourceRequest { set_variables, ..with_url(URL) }).unwrap();
+    assert_eq!(site.push("first", &app("1")), Synced);
+}
+
+#[test]
 fn sync_names_the_operation_that_it_waits_for_and_fails_after_the_time_limit() {
     let mut site = Site::new().running(&app("1"));
     let restore = v1::StackRestore { stack: "app".to_owned(), ..v1::StackRestore::default() };
