@@ -152,11 +152,12 @@ impl StackPass<'_, '_, '_> {
             orchestrator::manual_stop::cancel(self.store, old, self.context, self.changes);
         }
 
-        // Deploying the same spec again retries what has failed.
-        if new.service == *old && !old.is_job() {
+        // A deploy that keeps the tasks retries what has failed. It may have corrected a route, a
+        // dependency or a deadline, and must not inherit the error of the paused update.
+        if new.service.spec_version == old.spec_version && !old.is_job() {
             orchestrator::retry_now(self.store, old, self.context, self.changes);
             if orchestrator::is_safe_to_resume(self.store, old, self.context.now) {
-                new.service = revision::resumed(old, self.context);
+                new.service = revision::resumed(&new.service, self.context);
             }
         }
 
