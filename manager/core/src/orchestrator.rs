@@ -10,6 +10,7 @@ pub(crate) mod diagnosis;
 mod fencing;
 pub(crate) mod finished_work;
 mod global;
+mod held_back;
 pub(crate) mod host_shutdown;
 mod job;
 mod job_runs;
@@ -213,7 +214,8 @@ pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
             }
             continue;
         }
-        if task.desired != TaskState::Running || task.spec_version != service.spec_version {
+        let is_held = task.desired != TaskState::Running || !task.status.awaited_writer.is_empty();
+        if is_held || task.spec_version != service.spec_version {
             return false;
         }
         live += 1;

@@ -238,3 +238,32 @@ fn run_and_wait_survive_agent_restart() {
     assert_eq!((code, &*shown), (Some(0), "3\n"), "{notes}{}", agent.log());
     until("the container is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
 }
+
+#[test]
+fn deploy_waits_for_an_old_task_that_stops_within_its_grace_period() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let file = |command: &str, update_config: &str| {
+        let text = format!(
+            "services:
+  worker:
+    image: busybox
+    command: [sh, -c, '{command}']
+    stop_grace_period: 1h
+    deploy: {{update_config: {{monitor: 100ms{update_config}}}}}
+"
+        );
+        agent.file("app.yml", &text)
+    };
+    let limit = 5 * shoal_tests::timeout_multiplier();
+    let worker =
+        |seconds: u32| format!("trap \"sleep {seconds}; exit\" TERM; while :; do sleep 0.1; done");
+    agent.must(&["stack", "deploy", "-f", &file(&worker(limit + 1), ""), "app"]);
+
+    let next = file(&worker(0), &format!(", x-shoal-progress-deadline: {limit}s"));
+    let timeout = format!("--timeout={limit}s");
+    agent.must(&["stack", "deploy", "-f", &next, "--rollback-on-failure", &timeout, "app"]);
+}

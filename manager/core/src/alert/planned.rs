@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{
-    Health, ManualState, RunState, TaskActivity, TaskState, VolumeOperationKind,
-};
+use shoal_proto::v1::{Health, ManualState, RunState, TaskActivity, TaskState};
 use shoal_proto::{ServiceId, Timestamp};
 
 use crate::ingress::health::ready_tasks;
@@ -79,12 +77,7 @@ pub(super) fn held_services<'a>(
     store: &'a Store,
     volume: &'a Volume,
 ) -> impl Iterator<Item = &'a Arc<Service>> {
-    // The users of a volume on a drained node wait during all phases of its move.
-    let is_moving = volume.running_operation().is_some_and(|operation| {
-        matches!(operation.kind(), VolumeOperationKind::Move | VolumeOperationKind::Switch)
-    });
-
-    let users = volume.services().filter(move |_| is_moving || volume.held_by().is_some());
+    let users = volume.services().filter(move |_| volume.delays_new_tasks());
     users.filter_map(move |name| store.service_by_name(name)).filter(move |service| {
         store.service_tasks(service.id).any(|task| task.is_live() && task.node.is_none())
     })

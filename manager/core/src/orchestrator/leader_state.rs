@@ -23,6 +23,8 @@ pub struct LeaderState {
     failing_since: BTreeMap<ServiceId, BTreeMap<Slot, Duration>>,
     /// When each task with a future timestamp was first seen.
     ahead_since: BTreeMap<TaskId, Duration>,
+    /// When the deadline of each task that was held back started again. `None` while it is held.
+    released_at: BTreeMap<TaskId, Option<Duration>>,
     /// When a conflict that would roll back each revision was first seen.
     port_conflict_since: BTreeMap<RevisionId, Duration>,
     /// The rollback targets whose image no node has, as of the start of the pass.
@@ -47,6 +49,7 @@ impl LeaderState {
         self.running_since
             .retain(|id, _| store.task(*id).is_some_and(|task| task.state() == TaskState::Running));
         self.ahead_since.retain(|id, _| store.task(*id).is_some());
+        self.released_at.retain(|id, _| store.task(*id).is_some());
         self.failing_since.retain(|id, _| store.service(*id).is_some());
         self.port_conflict_since.retain(|id, _| {
             store.revisions(id.service).next_back().is_some_and(|revision| revision.id == *id)
@@ -130,6 +133,18 @@ impl LeaderState {
             self.uptime.saturating_sub(seen)
         });
         self.took_over_at.map_or(elapsed, |start| elapsed.min(self.uptime.saturating_sub(start)))
+    }
+
+    /// Records that Shoal holds the task back.
+    pub(super) fn record_wait(&mut self, task: TaskId) {
+        self.released_at.insert(task, None);
+    }
+
+    /// Returns the time since the task, which is no longer held back, was first seen free. Returns
+    /// `None` if this leader has never seen it held back.
+    pub(super) fn released_for(&mut self, task: TaskId) -> Option<Duration> {
+        let since = *self.released_at.get_mut(&task)?.get_or_insert(self.uptime);
+        Some(self.uptime.saturating_sub(since))
     }
 
     /// Returns how long this leader has seen the task running.

@@ -5,6 +5,7 @@
 //! the orchestrators' own rules. Tasks on unreachable nodes are not waited for.
 
 mod kills;
+mod own_time;
 mod ports;
 mod stopped;
 mod tracker;

@@ -23,6 +23,7 @@ use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{UpdateConfig, UpdateFailureAction, UpdateOrder, UpdateState, UpdateStatus};
 
 use self::summary::SlotSummary;
+use super::held_back::HeldBack;
 use super::leader_state::LeaderState;
 use super::slots::{DesiredSlots, Slots};
 use super::update_budget::Budget;
@@ -86,6 +87,7 @@ struct Updater<'a> {
     store: &'a Store,
     service: &'a Service,
     rules: UpdateRules,
+    held_back: HeldBack<'a>,
     /// When the latest update or rollback started.
     began: Option<SystemTime>,
     now: SystemTime,
@@ -156,9 +158,11 @@ pub(super) fn plan(
         && revision::rollback_target(store, service)
             .is_some_and(|earlier| leader_state.without_image.contains(&earlier.id));
     let now = context.now;
-    let updater = Updater { store, service, rules, began, now, in_progress, lacks_earlier_image };
+    let held_back = HeldBack::new(store, service, now);
+    let updater =
+        Updater { store, service, rules, held_back, began, now, in_progress, lacks_earlier_image };
 
-    if !in_progress {
+    if service.is_updated() {
         leader_state.stop_tracking(slots.values().flatten().map(|task| task.id));
     }
     let summary = updater.summarize(slots, wanted, leader_state);

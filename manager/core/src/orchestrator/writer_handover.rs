@@ -4,9 +4,10 @@
 //! The orchestrator stops it where the wait would otherwise never end. No node sees both writers of
 //! shared storage, so the orchestrator holds those tasks back itself.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::v1::TaskState;
+use shoal_proto::v1::{Mount, TaskState};
 
 use super::fencing::{self, Lost};
 use super::leader_state::LeaderState;
@@ -81,6 +82,29 @@ pub(super) fn waiting_reason(
     leader_state: &LeaderState,
     context: &Context<'_>,
 ) -> Option<String> {
+    for (mount, writer) in retiring_writers(store, service) {
+        match leader_state.lost(store, writer, context.now) {
+            Lost::Gone => {}
+            Lost::Until(_) => return Some(fencing::waiting_reason(store, writer)),
+            Lost::No => {
+                let Task { service_name, slot, .. } = &**writer;
+                let data = describe(&mount.source);
+                return Some(format!(
+                    "waiting for {service_name}.{slot} to stop writing to {data}"
+                ));
+            }
+        }
+    }
+    None
+}
+
+/// Returns the tasks of removed or stopped services that may still write to the shared storage of
+/// `service`, each with the mount of that storage.
+pub(super) fn retiring_writers<'a>(
+    store: &'a Store,
+    service: &'a Service,
+) -> Vec<(&'a Mount, &'a Arc<Task>)> {
+    let mut writers = Vec::new();
     for mount in sole_writer_mounts(store, service, service.spec.task()) {
         let retiring =
             store.services().filter(|other| other.id != service.id && is_retiring(other));
@@ -93,22 +117,10 @@ pub(super) fn waiting_reason(
                     writes_to(&task.spec, mount) && task.status.ran_beside(&writer.status)
                 })
             };
-            if !may_write || !writes_to(&writer.spec, mount) || has_shared() {
-                continue;
-            }
-
-            match leader_state.lost(store, writer, context.now) {
-                Lost::Gone => {}
-                Lost::Until(_) => return Some(fencing::waiting_reason(store, writer)),
-                Lost::No => {
-                    let Task { service_name, slot, .. } = &**writer;
-                    let data = describe(&mount.source);
-                    return Some(format!(
-                        "waiting for {service_name}.{slot} to stop writing to {data}"
-                    ));
-                }
+            if may_write && writes_to(&writer.spec, mount) && !has_shared() {
+                writers.push((mount, writer));
             }
         }
     }
-    None
+    writers
 }

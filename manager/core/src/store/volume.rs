@@ -345,6 +345,14 @@ impl Volume {
             .filter(|operation| operation.holds_volume() || self.state != VolumeState::Ready)
     }
 
+    /// Returns whether an operation may keep the new tasks of the volume's users unscheduled. The
+    /// users of a volume on a drained node wait during all phases of its move.
+    pub(crate) fn delays_new_tasks(&self) -> bool {
+        use VolumeOperationKind::{Move, Switch};
+        let kind = self.running_operation().map(VolumeOperation::kind);
+        matches!(kind, Some(Move | Switch)) || self.held_by().is_some()
+    }
+
     /// Converts the record for a client, which must not see the shared secret of its mirror.
     #[must_use]
     pub fn without_secret(&self) -> v1::ClusterVolume {

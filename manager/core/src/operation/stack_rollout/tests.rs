@@ -5,6 +5,7 @@ mod access_rules;
 mod image_updates;
 mod interruptions;
 mod moved_routes;
+mod own_time;
 mod prior_failures;
 mod protections;
 mod turns;

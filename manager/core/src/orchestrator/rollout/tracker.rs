@@ -84,6 +84,9 @@ impl Tracker {
             add_conversion(store, name, &mut status);
         }
 
+        status.held |= status.state() == RolloutState::InProgress
+            && super::own_time::is_held(store, &self.targets, &self.conversions, now);
+
         self.update_conflict_timer(waits_only_for_ports, uptime);
         if self.fails_at.is_some_and(|at| at <= uptime) {
             status.set_state(RolloutState::Failed);

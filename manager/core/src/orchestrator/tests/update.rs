@@ -1,6 +1,7 @@
 //! Rolling update tests. Expectations list the non-terminal tasks of service web as `SLOT:VERSION`,
 //! with the state unless it is running, followed by the update status.
 
+mod deadlines;
 mod full_disk;
 mod health;
 mod ports;
@@ -416,6 +417,10 @@ fn failure_pauses_update_and_keeps_old_spec() {
     };
     script.cluster.put(resumed);
     script.run_agents();
+    // The retried task has run for one second of its monitor period.
+    script.assert_state("1:2 2:1 3:1, updating");
+    script.wait(4);
+    script.run_agents();
     script.assert_state("1:2 2:2 3:1, updating");
 }
 
@@ -672,6 +677,7 @@ fn new_service_that_never_starts_is_reported_at_deadline() {
         "1:1 new, paused (web.1: created: did not reach the running state within 30 s)",
     );
     script.run_agents();
+    script.wait(5);
     script.assert_state("1:1, completed");
 }
 

@@ -1,9 +1,9 @@
 //! Determines how far one slot has progressed toward the current spec.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::system_time;
+use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{Health, TaskState, UpdateState};
 
 use super::Updater;
@@ -11,6 +11,9 @@ use crate::orchestrator::leader_state::LeaderState;
 use crate::orchestrator::restart::{Decision, decide, is_done};
 use crate::orchestrator::slots;
 use crate::store::Task;
+
+/// Interval between checks of a task that is held back, because its wait can end without an event.
+const HELD_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A slot's progress toward the current spec.
 #[derive(Debug)]
@@ -132,11 +135,7 @@ impl Updater<'_> {
         failure: Option<String>,
         leader_state: &mut LeaderState,
     ) -> Stage {
-        // Only the tasks of a running update are monitored; others count as having passed.
-        let ran = match self.in_progress && self.is_from_update(current) {
-            true => leader_state.running_for(current),
-            false => self.rules.monitor,
-        };
+        let ran = self.monitored_for(current, leader_state).unwrap_or(self.rules.monitor);
         if ran < self.rules.monitor {
             let until = self.now + (self.rules.monitor - ran);
             return failure.map_or(Stage::Busy(until), |text| Stage::Failed(text, Some(until)));
@@ -146,6 +145,22 @@ impl Updater<'_> {
             true => Stage::Busy(self.now + self.rules.deadline),
             false => Stage::Good,
         }
+    }
+
+    /// Returns how long a running task has run, or `None` if it needs no monitor period. A paused
+    /// update monitors its tasks too, or it would complete on a retry that is about to fail.
+    fn monitored_for(&self, task: &Task, leader_state: &mut LeaderState) -> Option<Duration> {
+        if self.service.is_updated() {
+            return None;
+        }
+        if self.is_from_update(task) {
+            return Some(leader_state.running_for(task));
+        }
+
+        // A resumed update takes over tasks that follow a failure, or that did not run yet.
+        let since = system_time(task.status.since.as_ref()?);
+        let is_untested = task.failures > 0 || self.began.is_some_and(|began| since > began);
+        is_untested.then(|| abs_diff(self.now, since))
     }
 
     /// Returns the stage of a slot whose task `current` has yet to run or to become healthy.
@@ -173,9 +188,18 @@ impl Updater<'_> {
             }
         }
 
+        if self.held_back.wait_of(current, tasks).is_some() {
+            leader_state.record_wait(first.id);
+            return Stage::Busy(self.now + HELD_CHECK_INTERVAL.min(self.rules.deadline));
+        }
+
+        // A revision that keeps the tasks may have corrected what they wait for, such as a port.
+        let latest = self.store.revisions(self.service.id).next_back();
+        let revised = latest.map(|revision| system_time(&revision.meta.created_at));
         let created = system_time(&first.meta.created_at);
-        let since = self.began.max(returned).map_or(created, |began| began.max(created));
+        let since = self.began.max(returned).max(revised).map_or(created, |at| at.max(created));
         let elapsed = leader_state.elapsed_since(first.id, since, self.now);
+        let elapsed = leader_state.released_for(first.id).map_or(elapsed, |free| free.min(elapsed));
         let remaining = self.rules.deadline.saturating_sub(elapsed);
         if !remaining.is_zero() {
             return Stage::Busy(self.now + remaining);
