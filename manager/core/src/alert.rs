@@ -77,6 +77,7 @@ pub struct Evaluator {
     first_seen: BTreeMap<ProblemKey, SystemTime>,
     last_pass: Option<SystemTime>,
     interruptions: planned::Interruptions,
+    failed_checks: conditions::FailedChecks,
     /// How often each recent problem has ended, and when it last did.
     recoveries: BTreeMap<ProblemKey, (usize, SystemTime)>,
     /// Whether the alerts about other objects than nodes stay as they are.
@@ -112,6 +113,7 @@ impl Evaluator {
             recoveries: self.recoveries.clone(),
             last_pass: Some(now),
             interruptions: planned::Interruptions::default(),
+            failed_checks: conditions::FailedChecks::default(),
             reads_only_nodes: self.reads_only_nodes,
         };
         let elapsed = self.last_pass.and_then(|at| now.duration_since(at).ok()).unwrap_or_default();
@@ -122,7 +124,9 @@ impl Evaluator {
             conditions::scan_nodes(store, &active, unreachable, now)
         } else {
             next.interruptions = self.interruptions.updated(store, now);
-            conditions::scan(store, &active, unreachable, &next.interruptions, now)
+            next.failed_checks = self.failed_checks.updated(store, now);
+            let Self { interruptions, failed_checks, .. } = &next;
+            conditions::scan(store, &active, unreachable, interruptions, failed_checks, now)
         };
 
         let mut notifications = Vec::new();

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use shoal_tests::{Agent, Output, images_missing, serial_guard, skip, until};
+use shoal_tests::{Agent, Output, images_missing, serial_guard, skip, until, until_within};
 
 use crate::backup::volume_backups;
 use crate::ingress::self_signed;
@@ -66,14 +66,20 @@ services:
     }
     for command in [&["service", "restart", "app_db"][..], &["stack", "deploy", "-f", &file, "app"]]
     {
-        let status = || agent.ctl(&["status"]).stdout;
-        until("the database has exited", status, |status| status.contains("app_db has a stopped"));
+        let containers = || agent.must(&["ps"]);
+        until("the database has exited", containers, |all| !all.contains("app_db"));
         agent.must(command);
-        until("the database runs", status, |status| !status.contains("app_db has a stopped"));
+        assert!(containers().contains("app_db"));
+        // It exits again before it has been healthy for a minute.
+        assert!(agent.ctl(&["status"]).stdout.contains("app_db has a stopped"));
     }
     agent.must(&["service", "update", "--args", "python3 /app working", "app_writes"]);
     let status = || agent.ctl(&["status"]).stdout;
-    until("the fix resolves the alert", status, |status| !status.contains("app_writes"));
+    // The alerts of a service last for a healthy minute.
+    let timeout = Duration::from_secs(120);
+    until_within(timeout, "the fix resolves the alert", status, |status| {
+        !status.contains("app_writes")
+    });
 }
 
 #[test]

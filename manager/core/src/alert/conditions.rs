@@ -15,6 +15,7 @@ mod image;
 mod mirror;
 mod operation;
 mod project_file;
+mod recovery;
 mod service;
 mod stack;
 mod volume;
@@ -37,6 +38,7 @@ use shoal_proto::v1::{
 use shoal_proto::{Advice, AlertId, Timestamp, advice};
 
 pub(super) use host::{finding_fact, is_urgent};
+pub(super) use recovery::FailedChecks;
 
 use super::cause::Cause;
 use super::planned::Interruptions;
@@ -112,6 +114,7 @@ pub(super) fn scan(
     active: &BTreeMap<ProblemKey, &Arc<Alert>>,
     unreachable: &BTreeSet<u64>,
     interruptions: &Interruptions,
+    failed_checks: &FailedChecks,
     now: SystemTime,
 ) -> BTreeMap<ProblemKey, Problem> {
     if store.holds_tasks() {
@@ -125,10 +128,14 @@ pub(super) fn scan(
     scan.floating_addresses();
     scan.bypassed_routes();
     scan.encryption();
-    for service in store.services().filter(|service| !service.removing && !service.is_stopped()) {
-        if !finished_work::is_canceled(store, service) {
+    for service in store.services() {
+        if service.removing || finished_work::is_canceled(store, service) {
+            continue;
+        }
+        if !service.is_stopped() {
             scan.service(service, &routes, interruptions);
         }
+        scan.await_recovery(service, failed_checks);
     }
     store.stacks().for_each(|stack| scan.stack(stack));
     store.restores().for_each(|restore| scan.restore(restore));

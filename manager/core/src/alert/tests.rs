@@ -6,6 +6,7 @@ mod managers;
 mod mirrors;
 mod outages;
 mod planned_operations;
+mod recovery;
 mod routing;
 
 use std::num::NonZeroU64;
@@ -219,7 +220,7 @@ fn task_problems_are_raised_and_resolved() {
     fixture.add_task(2, &web, TaskState::Failed, |task| task.status.oom_killed = true);
     assert_eq!(fixture.after(1), ["oom_kill"]);
     fixture.add_task(3, &web, TaskState::Running, |task| task.status.set_health(Health::Unhealthy));
-    assert_eq!(fixture.after(600), ["service_unhealthy"]);
+    assert_eq!(fixture.after(600), ["oom_kill", "service_unhealthy"]);
     fixture.cluster.put(web.marked_for_removal());
     assert_eq!(fixture.after(1), NONE);
 }

@@ -12,7 +12,7 @@ use super::{job, slots};
 use crate::store::{Service, Store, Task};
 
 /// How long a task must be healthy before its slot counts as recovered.
-const STABLE_PERIOD: Duration = Duration::from_secs(60);
+pub(crate) const STABLE_PERIOD: Duration = Duration::from_secs(60);
 /// How long a task's failure counts toward a crash loop or is reported as an OOM kill.
 const FAILURE_WINDOW: Duration = Duration::from_secs(600);
 /// Run time after which a command that other services start after counts as long-running.
@@ -136,6 +136,47 @@ impl<'a> Diagnosis<'a> {
             self.crash_loop.get_or_insert(cause.unwrap_or(previous));
         }
     }
+}
+
+/// The numbers of a service's slots by how far they have recovered. Slots whose work is finished, or
+/// whose container an operator has stopped, do not count.
+#[derive(Debug, Default)]
+pub(crate) struct Recovery {
+    /// Slots whose task has been healthy for [`STABLE_PERIOD`].
+    pub(crate) stable: usize,
+    /// Slots whose task is starting, is unhealthy, or has only just become healthy or ended.
+    pub(crate) unproven: usize,
+    /// Slots that stay empty, for lack of a node or because of their restart policy.
+    pub(crate) missing: usize,
+}
+
+/// Counts the slots of a long-running service. `was_unhealthy` says whether a task has failed its
+/// health check within [`STABLE_PERIOD`].
+pub(crate) fn recovery(
+    store: &Store,
+    service: &Service,
+    was_unhealthy: impl Fn(&Task) -> bool,
+    now: SystemTime,
+) -> Recovery {
+    let mut found = Recovery::default();
+    for tasks in slots::by_slot(store, service).into_values() {
+        let Some(last) = slots::last(service, &tasks) else { continue };
+        if last.is_suspended() || is_finished_work(store, service, last) {
+            continue;
+        }
+
+        let has_lasted = time_in_state(last, now) >= STABLE_PERIOD;
+        let is_unschedulable =
+            last.is_live() && last.node.is_none() && !last.status.error.is_empty();
+        if store.is_lost(last) || is_unschedulable || (has_lasted && last.state().is_terminal()) {
+            found.missing += 1;
+        } else if has_lasted && last.is_healthy() && !was_unhealthy(last) {
+            found.stable += 1;
+        } else {
+            found.unproven += 1;
+        }
+    }
+    found
 }
 
 /// Returns whether a task has succeeded and was meant to exit, so that a start does not repeat it.

@@ -1,13 +1,13 @@
 //! Invariants: a long outage has an alert, a planned operation has none, and alerts end with their
 //! cause.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use shoal_proto::v1::AlertCondition::{self, CrashLoop, DeployFailed, HostError, SyncFailed};
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{Alert, ListAlertsRequest};
 use shoal_tests::api_client::call;
-use shoal_tests::until;
+use shoal_tests::{until, until_within};
 
 use super::lab::Lab;
 use super::model::Model;
@@ -79,5 +79,7 @@ pub(super) fn wait_until_resolved(lab: &Lab, model: &Model) {
         HostError => !alert.summary.ends_with("reports: the manager has crashed repeatedly"),
         _ => true,
     };
-    until("the alerts are resolved", || summaries(lab, is_outdated), Vec::is_empty);
+    // The alerts of a service last for a healthy minute.
+    let timeout = Duration::from_secs(120);
+    until_within(timeout, "the alerts are resolved", || summaries(lab, is_outdated), Vec::is_empty);
 }

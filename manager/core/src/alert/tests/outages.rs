@@ -93,7 +93,7 @@ fn closed_port_fails_a_route_that_has_no_traffic() {
     assert_eq!(fixture.during(90), ["route_failing"]);
     fixture.assert_says("a.test: port 3000 refuses connections; the task listens on 80");
     fixture.set_task(2, &web(), TaskState::Running, |task| task.slot.0 = 2);
-    assert_eq!(fixture.after(1), NONE, "the other task serves");
+    assert_eq!(fixture.after(60), NONE, "the other task serves");
 }
 
 #[test]
