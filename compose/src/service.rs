@@ -1,5 +1,6 @@
 //! Converts a compose service to a `ServiceSpec`.
 
+mod canary;
 mod container;
 mod depends_on;
 mod deploy;

@@ -159,6 +159,7 @@ pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-affinity", "deploy.placement"),
     ("x-shoal-anti-affinity", "deploy.placement"),
     ("x-shoal-backup", "a volume at the top level or a bind mount"),
+    ("x-shoal-canary", "deploy.update_config"),
     ("x-shoal-cloud-metadata", "the service itself"),
     ("x-shoal-disposable", "a volume at the top level, an anonymous volume or a bind mount"),
     ("x-shoal-docker-socket", "the service itself"),

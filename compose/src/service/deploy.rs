@@ -31,6 +31,10 @@ pub(super) fn read(
 
     let mode = spec.mode.as_ref().and_then(|mode| mode.mode.as_ref());
     let is_job = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));
+    let replicas = match mode {
+        Some(Mode::Replicated(mode)) => Some(mode.replicas),
+        _ => None,
+    };
     if let Some(section) = deploy.subsection("restart_policy") {
         restart(section, task, is_job, log);
     }
@@ -42,8 +46,8 @@ pub(super) fn read(
 
     task.placement = placement::read(names, &mut deploy, log);
     task.priority = deploy.parsed("x-shoal-priority", log, priority).unwrap_or(0);
-    spec.update = update::read(&mut deploy, update::UPDATE, log);
-    spec.rollback = update::read(&mut deploy, update::ROLLBACK, log);
+    spec.update = update::read(&mut deploy, update::UPDATE, replicas, log);
+    spec.rollback = update::read(&mut deploy, update::ROLLBACK, replicas, log);
 
     ineffective::check(&deploy, spec, task, log);
     deploy.finish(log);

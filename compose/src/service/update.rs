@@ -2,6 +2,7 @@
 
 use shoal_proto::v1::{UpdateConfig, UpdateFailureAction, UpdateOrder};
 
+use super::canary;
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
 use crate::value_error::ValueError;
@@ -10,7 +11,13 @@ pub(super) const UPDATE: &str = "update_config";
 pub(super) const ROLLBACK: &str = "rollback_config";
 
 /// Converts the update or rollback configuration in `key`. Returns `None` if nothing is set.
-pub(super) fn read(deploy: &mut Section<'_>, key: &str, log: &mut Log) -> Option<UpdateConfig> {
+/// `replicas` is `None` unless the service is replicated.
+pub(super) fn read(
+    deploy: &mut Section<'_>,
+    key: &str,
+    replicas: Option<u64>,
+    log: &mut Log,
+) -> Option<UpdateConfig> {
     let mut section = deploy.subsection(key)?;
     let mut config = UpdateConfig {
         delay: section.duration("delay"),
@@ -20,6 +27,12 @@ pub(super) fn read(deploy: &mut Section<'_>, key: &str, log: &mut Log) -> Option
         max_failure_ratio: section.parsed("max_failure_ratio", log, ratio).unwrap_or(0.0),
         ..UpdateConfig::default()
     };
+    if key == UPDATE {
+        config.canary = canary::read(&mut section, replicas, log);
+    } else {
+        section.reject(canary::KEY, "a rollback has no canary; move it to update_config", log);
+    }
+
     let is_circular = |text: &str| key == ROLLBACK && text == "rollback";
     section.warn_no_effect_if("failure_action", is_circular, "a failed rollback pauses", log);
     let action = section.parsed("failure_action", log, |text| match text {
@@ -31,7 +44,11 @@ pub(super) fn read(deploy: &mut Section<'_>, key: &str, log: &mut Log) -> Option
         }
         other => Err(format!("invalid failure action {other:?}: expected pause or continue")),
     });
-    config.set_failure_action(action.unwrap_or(UpdateFailureAction::Pause));
+    // A failed canary would otherwise keep serving.
+    let has_canary = config.canary.is_some();
+    let default =
+        if has_canary { UpdateFailureAction::Rollback } else { UpdateFailureAction::Pause };
+    config.set_failure_action(action.unwrap_or(default));
     config.set_order(match section.text("order").as_deref() {
         Some("start-first") => UpdateOrder::StartFirst,
         _ => UpdateOrder::StopFirst,

@@ -101,5 +101,11 @@ const UPDATE: &[Attribute] = &[
     attr("monitor", Kind::Duration),
     attr("order", Kind::Choice(&["start-first", "stop-first"])),
     print_if_set("parallelism", Kind::Integer),
+    print_if_set("x-shoal-canary", Kind::Record(CANARY)),
     print_if_set("x-shoal-progress-deadline", Kind::Duration),
+];
+
+const CANARY: &[Attribute] = &[
+    required_with_hint("for", Kind::Text, "approval, or a duration such as 10m"),
+    print_if_set("replicas", Kind::Integer),
 ];

@@ -12,6 +12,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("x-shoal-affinity", "Places tasks with the tasks of these services."),
     ("x-shoal-anti-affinity", "Places tasks away from the tasks of these services."),
     ("x-shoal-backup", "Sets the backup schedule and retention. Use false for no backups."),
+    ("x-shoal-canary", "Updates a few tasks first, and waits for a time or for approval."),
     ("x-shoal-cloud-metadata", "Lets the tasks reach the cloud provider's metadata service."),
     ("x-shoal-disposable", "Lets tasks move to another node without this data."),
     ("x-shoal-docker-socket", "Sets the role that a mounted Docker socket grants."),

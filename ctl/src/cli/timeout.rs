@@ -6,6 +6,8 @@ use anyhow::bail;
 use clap::Args;
 use shoal_proto::units::duration;
 
+use crate::ui::hold_clock::HOLD_CLOCK;
+
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct TimeoutFlag {
     /// Maximum time to wait; 0 waits indefinitely
@@ -35,9 +37,12 @@ impl TimeoutFlag {
             let Some(timeout) = self.timeout.filter(|timeout| !timeout.is_zero()) else {
                 return wait.await;
             };
-            match tokio::time::timeout(timeout, wait).await {
-                Ok(result) => result,
-                Err(_) => bail!("timed out after {timeout:?}; the change continues in the cluster"),
+            tokio::select! {
+                biased;
+                result = wait => result,
+                () = HOLD_CLOCK.sleep(timeout) => {
+                    bail!("timed out after {timeout:?}; the change continues in the cluster")
+                }
             }
         }
     }

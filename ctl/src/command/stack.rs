@@ -1,5 +1,6 @@
 //! Defines the `ctl stack` subcommands and implements `ls`.
 
+mod approve;
 mod build;
 mod choices;
 mod clone;
@@ -77,6 +78,8 @@ pub(crate) enum Command {
     History(history::History),
     /// Restore a stack's services, images, configs and secrets from an earlier revision
     Rollback(history::Rollback),
+    /// End a stack's canaries, and update the remaining tasks
+    Approve(approve::Approve),
     /// Return a stack's revision, images and data to a backup
     Restore(restore::Restore),
     /// Back up a stack's revision, images and volumes, and print the backup's ID
@@ -193,6 +196,7 @@ pub(super) async fn run(
         Command::History(args) => args.run(client).await,
         Command::Restore(args) => args.run(client).await,
         Command::Rollback(args) => args.run(client).await,
+        Command::Approve(args) => args.run(client).await,
         Command::Backup { stack, args } => args.run(client, stack).await,
         Command::Stop(args) => args.run(client).await,
         Command::Start(args) => args.set(client, RunState::Started).await,

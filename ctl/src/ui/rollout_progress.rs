@@ -16,7 +16,7 @@ use shoal_proto::Timestamp;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::watch_event::Object;
 use shoal_proto::v1::{
-    AwaitedService, ListTasksRequest, Operation, RolloutState, RolloutStatus, Service,
+    AwaitedService, ListTasksRequest, Operation, Remedy, RolloutState, RolloutStatus, Service,
     ServiceProgress, Stack, StackRollout, StackRolloutState, TaskState, UpdateState, WatchKind,
     WatchRequest, WatchRolloutRequest,
 };
@@ -26,11 +26,14 @@ use tonic::{Code, Status, Streaming};
 
 use crate::client::Client;
 use crate::stream_resume::{RETRY_INTERVAL, should_reconnect, with_retry};
+use crate::ui::hold_clock::HOLD_CLOCK;
 use crate::ui::waits::{self, EXIT_INTERRUPTED};
 use crate::ui::{output, port_conflicts};
 
 /// How long a blocking reason must persist before it is printed.
 const BLOCKED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// The exit code of `ctl stack plan --exit-code` for changes that are not deployed.
+pub(crate) const EXIT_AWAITING_APPROVAL: u8 = 2;
 const NOT_CONVERGED: &str = "services failed to converge";
 
 /// The error for a rollout that failed or timed out, as opposed to a failure to watch it.
@@ -94,7 +97,7 @@ pub(crate) async fn watch_rollout(
 
     // Without a timeout, the duration is a placeholder: the `select!` below ignores the deadline.
     let deadline =
-        tokio::time::sleep(options.timeout.unwrap_or(Duration::from_secs(u32::MAX.into())));
+        HOLD_CLOCK.sleep(options.timeout.unwrap_or(Duration::from_secs(u32::MAX.into())));
     tokio::pin!(deadline);
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
@@ -149,6 +152,10 @@ pub(crate) async fn watch_rollout(
         }
 
         display.show(&last.services);
+        if let Some(approval) = &last.approval {
+            display.finish();
+            return Ok(awaiting_approval(approval));
+        }
         match last.state() {
             RolloutState::InProgress => {}
             RolloutState::Done => {
@@ -352,6 +359,32 @@ pub(crate) fn interrupted() -> ExitCode {
     ExitCode::from(EXIT_INTERRUPTED)
 }
 
+/// Names the command that continues the rollout, and returns the exit code for it.
+fn awaiting_approval(approval: &Remedy) -> ExitCode {
+    let command = output::sanitize(approval);
+    output::note(format!("The canary is running. To update the other tasks, run \"{command}\"."));
+    ExitCode::from(EXIT_AWAITING_APPROVAL)
+}
+
+/// Waits without output until the rollout of `stack` has any result, or needs an approval. Only the
+/// latter has an exit code other than 0.
+pub(crate) async fn watch_for_approval(
+    client: &mut Client,
+    services: Vec<AwaitedService>,
+    stack: Option<&Stack>,
+) -> anyhow::Result<ExitCode> {
+    let mut reports = Reports::new(services, stack, Duration::ZERO);
+    loop {
+        let status = reports.next(client).await?;
+        if let Some(approval) = &status.approval {
+            return Ok(awaiting_approval(approval));
+        }
+        if status.state() != RolloutState::InProgress {
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+}
+
 /// A stream of rollout status reports that reconnects after an agent restart.
 struct Reports {
     request: WatchRolloutRequest,
@@ -388,12 +421,21 @@ impl Reports {
                 }
             };
             match reports.message().await {
-                Ok(Some(report)) => return Ok(report),
+                Ok(Some(report)) => {
+                    HOLD_CLOCK.set_held(report.held);
+                    return Ok(report);
+                }
                 Err(status) if !should_reconnect(&status) => return Err(status),
                 Ok(None) | Err(_) => self.open = None,
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+    }
+}
+
+impl Drop for Reports {
+    fn drop(&mut self) {
+        HOLD_CLOCK.set_held(false);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Control API operations on stacks and services. Each is validated and then committed as one
 //! atomic change.
 
+mod canary_notes;
 mod clone_overrides;
 mod compose_names;
 mod conflicts;

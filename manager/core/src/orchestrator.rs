@@ -4,6 +4,7 @@
 //! Each loop examines one service and records changes. All inputs come from the store, except for
 //! elapsed times, which the leader tracks in [`LeaderState`].
 
+pub(crate) mod canary;
 mod cron;
 pub(crate) mod dependency;
 pub(crate) mod diagnosis;

@@ -5,6 +5,7 @@
 mod backup;
 mod backup_causes;
 mod bypass;
+mod canary;
 mod disk;
 mod edge;
 mod effects;

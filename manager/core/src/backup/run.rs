@@ -253,7 +253,7 @@ fn advance(
         }
         Phase::Volumes => {
             for stack in store.stacks() {
-                if deploys::warning(&run, stack).is_some() {
+                if deploys::warning(store, &run, stack).is_some() {
                     deploys::record(&mut run, &stack.spec.name);
                 }
             }

@@ -2,17 +2,18 @@
 
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::Timestamp;
 use shoal_proto::v1::{
     GitSourceState, Operation, OperationKind as Kind, RunState, StackRestoreState, StackRollout,
     StackRolloutState, TaskState, UpdateState,
 };
 
 use super::{Activity, Record, Scope, Stage, describe, is_within};
-use crate::orchestrator::{dependency, one_shots, run_state};
+use crate::orchestrator::{canary, dependency, one_shots, run_state};
 use crate::store::{Service, Stack, Store, Task};
 use crate::volume::mounts;
 
-/// Age at which a rollout or an update counts as failing.
+/// Age at which a rollout or an update counts as failing. The end of a hold restarts it.
 const ROLLOUT_WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time for which a task may await its ports, its health or a dependency before its rollout is slow.
 const READINESS_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -86,9 +87,13 @@ pub(super) fn of_service(store: &Store, service: &Service, now: SystemTime) -> O
 
     let subject = format!("service {name}");
     let (stage, operation) = if is_updating && !is_in_rollout && !service.is_stopped() {
-        let (stage, progress) = match is_update_failing(store, service, now) {
-            true => (Stage::FailingUpdate, "not converging"),
-            false => (Stage::ServiceUpdate, "converging"),
+        let hold = canary::blocking_hold(store, service);
+        let (stage, progress) = if hold.is_some_and(|hold| hold.is_planned()) {
+            (Stage::FailingUpdate, "canary")
+        } else if is_update_failing(store, service, now) {
+            (Stage::FailingUpdate, "not converging")
+        } else {
+            (Stage::ServiceUpdate, "converging")
         };
         let update = describe(Kind::Update, name, subject, service.update.started_at);
         (stage, Operation { progress: progress.to_owned(), ..update })
@@ -202,10 +207,14 @@ fn rollout(store: &Store, stack: &Stack, rollout: &StackRollout, now: SystemTime
         (false, true) => Kind::Deploy,
         (false, false) => Kind::ImageUpdate,
     };
-    let (stage, progress) = match is_failing(store, rollout, now) {
-        true => (Stage::FailingRollout, "not converging"),
-        false if is_slow(store, rollout, now) => (Stage::SlowRollout, "converging"),
-        false => (Stage::Rollout, "converging"),
+    let (stage, progress) = if canary::resting_since(store, stack).is_some() {
+        (Stage::Canary, "canary")
+    } else if is_failing(store, rollout, now) {
+        (Stage::FailingRollout, "not converging")
+    } else if is_slow(store, rollout, now) {
+        (Stage::SlowRollout, "converging")
+    } else {
+        (Stage::Rollout, "converging")
     };
 
     let key = format!("{name}-{}", rollout.number);
@@ -219,16 +228,32 @@ fn rollout(store: &Store, stack: &Stack, rollout: &StackRollout, now: SystemTime
 
 /// Returns whether the rollout is unlikely to succeed without a fix.
 fn is_failing(store: &Store, rollout: &StackRollout, now: SystemTime) -> bool {
-    !is_within(rollout.started_at, ROLLOUT_WAIT_TIMEOUT, now)
+    is_overdue(rollout.started_at, awaited_services(store, rollout), now)
         || awaited_services(store, rollout).any(|service| has_task_in_trouble(store, service, now))
 }
 
 /// Returns whether the service's update is unlikely to end without a fix.
 fn is_update_failing(store: &Store, service: &Service, now: SystemTime) -> bool {
-    !is_within(service.update.started_at, ROLLOUT_WAIT_TIMEOUT, now)
+    is_overdue(service.update.started_at, std::iter::once(service), now)
         || has_task_in_trouble(store, service, now)
         || dependency::unsatisfiable(store, service).is_some()
         || dependency::needs_failed_one_shot(store, service)
+}
+
+/// Returns whether the updates of `services` have lasted too long since `started_at`, and since their
+/// latest hold.
+fn is_overdue<'a>(
+    started_at: Option<Timestamp>,
+    mut services: impl Iterator<Item = &'a Service>,
+    now: SystemTime,
+) -> bool {
+    let is_recent = |time| is_within(time, ROLLOUT_WAIT_TIMEOUT, now);
+    !is_recent(started_at)
+        && !services.any(|service| is_suspected(service) || is_recent(service.update.hold_ended_at))
+}
+
+fn is_suspected(service: &Service) -> bool {
+    service.hold().is_some_and(|hold| !hold.is_planned())
 }
 
 fn has_task_in_trouble(store: &Store, service: &Service, now: SystemTime) -> bool {
@@ -244,8 +269,11 @@ fn has_task_in_trouble(store: &Store, service: &Service, now: SystemTime) -> boo
 }
 
 /// Returns whether a task of the rollout has awaited its ports, its health or a dependency for so
-/// long that the next deploy may be its fix.
+/// long that the next deploy may be its fix, or whether an update is held on suspicion.
 pub(super) fn is_slow(store: &Store, rollout: &StackRollout, now: SystemTime) -> bool {
+    if awaited_services(store, rollout).any(is_suspected) {
+        return true;
+    }
     !is_within(rollout.started_at, READINESS_WAIT_TIMEOUT, now)
         && awaited_services(store, rollout).any(|service| has_slow_task(store, service, now))
 }

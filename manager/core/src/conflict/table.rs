@@ -121,15 +121,18 @@ pub enum Stage {
     Upload,
     /// The services of a deploy, rollback or image update converge.
     Rollout,
-    /// A rollout has a task that has awaited its ports, its health or a dependency for 20 seconds.
+    /// A rollout has a task that has awaited its ports, its health or a dependency for 20 seconds,
+    /// or an update that is held on suspicion.
     SlowRollout,
     /// A rollout has a task that has failed or has no node, or has lasted for 10 minutes.
     FailingRollout,
+    /// A rollout only waits for its canaries.
+    Canary,
     /// A sync fetches its commit or builds its images.
     Build,
     /// A service is updated outside a rollout.
     ServiceUpdate,
-    /// Such an update is failing as a rollout would, or awaits a migration that has failed.
+    /// Such an update is failing as a rollout would, or awaits a failed migration or a canary.
     FailingUpdate,
     /// A service restarts, or a user has just started it.
     Start,
@@ -141,7 +144,7 @@ pub enum Stage {
 
 impl Stage {
     /// Every stage.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Removal,
         Self::Restore,
         Self::Migration,
@@ -154,6 +157,7 @@ impl Stage {
         Self::Rollout,
         Self::SlowRollout,
         Self::FailingRollout,
+        Self::Canary,
         Self::Build,
         Self::ServiceUpdate,
         Self::FailingUpdate,
@@ -194,6 +198,7 @@ pub fn decision(action: Action, stage: Stage) -> Decision {
         Stage::Rollout => during_rollout(action),
         Stage::SlowRollout => during_slow_rollout(action),
         Stage::FailingRollout => during_failing_rollout(action),
+        Stage::Canary => during_canary(action),
         Stage::Build => during_build(action),
         Stage::ServiceUpdate => during_service_update(action),
         Stage::FailingUpdate => during_failing_update(action),
@@ -470,6 +475,30 @@ fn during_failing_rollout(action: Action) -> Decision {
         | Action::Clone
         | Action::Drain
         | Action::Upgrade => Decision::Proceed,
+    }
+}
+
+/// A canary can last for days, so it delays no backup and no fix. An upgrade would restart the
+/// proxies that count its answers.
+fn during_canary(action: Action) -> Decision {
+    match action {
+        Action::ImageUpdate | Action::Upgrade => Decision::Wait,
+        Action::Restore => Decision::Replace,
+        Action::Deploy
+        | Action::Sync
+        | Action::Rollback
+        | Action::AutomaticRollback
+        | Action::TimeoutRollback
+        | Action::Stop
+        | Action::Remove => Decision::Supersede,
+        Action::Update
+        | Action::Start
+        | Action::VolumeRestore
+        | Action::Backup
+        | Action::VolumeBackup
+        | Action::Move
+        | Action::Clone
+        | Action::Drain => Decision::Proceed,
     }
 }
 

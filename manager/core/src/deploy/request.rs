@@ -65,6 +65,7 @@ pub fn decide_deploy(
     }
     apply_mirrors(store, &mut summary, context, changes)?;
     summary.notes.extend(merged.notes);
+    super::canary_notes::add(store, changes, &mut summary);
 
     for service in spec.services.iter().flat_map(|declared| &declared.spec) {
         let login = request.registry_auths.get(&service.name);

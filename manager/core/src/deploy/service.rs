@@ -73,6 +73,7 @@ pub fn create_service(
     validate::service(&spec, context.now)?;
     super::upgrade_gate::check(store, &spec)?;
     validate::image_update_policy(None, &spec)?;
+    validate::canary_approval(None, &spec)?;
     if let Some(other) = store.service_by_name(&spec.name) {
         let name = spec.name;
         return Err(match other.removing {
@@ -118,6 +119,7 @@ pub fn update_service(
     validate::service(&spec, context.now)?;
     let stack = service.stack.and_then(|id| store.stack(id)).map(Arc::as_ref);
     validate::image_update_policy(stack, &spec)?;
+    validate::canary_approval(stack, &spec)?;
     super::clone_overrides::follow_outbound_label(stack, &mut spec);
     super::upgrade_gate::check(store, &spec)?;
     validate::immutable_fields(service, &spec)?;

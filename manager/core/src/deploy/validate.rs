@@ -201,6 +201,16 @@ pub(super) fn image_update_policy(
     Ok(())
 }
 
+/// Checks that a canary that waits for approval has a stack that a user can approve.
+pub(super) fn canary_approval(stack: Option<&Stack>, spec: &ServiceSpec) -> Result<(), SpecError> {
+    let canary = spec.update.and_then(|config| config.canary);
+    if stack.is_none() && canary.is_some_and(|canary| canary.duration.is_none()) {
+        let rule = "a canary that waits for approval needs a stack; give it a duration";
+        return Err(invalid(&format!("service {:?}", spec.name), rule));
+    }
+    Ok(())
+}
+
 /// Validates volume options and names, which become directory names on nodes. Templated names are
 /// validated after expansion.
 fn volumes(object: &str, task: &TaskSpec) -> Result<(), SpecError> {

@@ -43,6 +43,8 @@ pub fn status(
         _ => RolloutState::Failed,
     });
     if !rollout.is_active() {
+        status.held = false;
+        status.approval = None;
         status.reasons.clone_from(&rollout.reasons);
         status.remedies.clone_from(&rollout.remedies);
     }

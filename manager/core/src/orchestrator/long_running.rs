@@ -18,8 +18,9 @@ use super::slots::{self, DesiredSlots, Eviction, EvictionRules, Slots, by_slot};
 use super::update_budget::Budget;
 use super::updater::{self, Plan};
 use super::{
-    dependency, global, host_shutdown, manual_stop, mirror_outage, new_task, reaper, remove_task,
-    replicated, slot_storage, stop, supersede_storage, unreachable_reason, writer_handover,
+    canary, dependency, global, host_shutdown, manual_stop, mirror_outage, new_task, reaper,
+    remove_task, replicated, slot_storage, stop, supersede_storage, unreachable_reason,
+    writer_handover,
 };
 use crate::allocator;
 use crate::clock_random::{Context, earliest};
@@ -87,6 +88,7 @@ pub(super) fn reconcile(
         eviction_rules: &EvictionRules::from_slots(service, &slots),
         leader_state,
         start_first: updater::may_overlap(service),
+        stable_task: canary::stable_task(store, service).map(Arc::as_ref),
         is_proven,
         is_updated,
         now: context.now,
@@ -171,6 +173,8 @@ struct Pass<'a> {
     eviction_rules: &'a EvictionRules,
     leader_state: &'a LeaderState,
     start_first: bool,
+    /// During a canary, a task of the version that the other slots keep.
+    stable_task: Option<&'a Task>,
     /// Whether a task of the current spec is running successfully.
     is_proven: bool,
     /// Whether no update is in progress or paused.
@@ -197,8 +201,16 @@ impl Pass<'_> {
         let frees_space = |slot: Slot| {
             tasks_of(slot).iter().any(|task| full_disk::update_frees_space(self.store, task))
         };
+        // A canary takes the place of the canary that it supersedes.
+        let is_stable = |slot: Slot| {
+            let mut live = tasks_of(slot).iter().filter(|task| task.is_live());
+            self.stable_task
+                .is_some_and(|stable| live.all(|task| task.spec_version == stable.spec_version))
+        };
         let mut order: Vec<_> = wanted.slots.into_iter().collect();
-        order.sort_by_cached_key(|(slot, _)| (!frees_space(*slot), has_healthy_task(*slot), *slot));
+        order.sort_by_cached_key(|&(slot, _)| {
+            (!frees_space(slot), is_stable(slot), has_healthy_task(slot), slot)
+        });
 
         let mut wake_at = None;
         for (slot, node) in order {
@@ -258,6 +270,14 @@ impl SlotPass<'_> {
         }
 
         let last = slots::last(self.pass.service, self.tasks);
+        if last.is_none()
+            && let Some(stable) = self.pass.stable_task
+            && !budget.try_begin()
+        {
+            // An added slot does not enlarge the canary.
+            return self.create_task((&stable.spec, stable.spec_version), context, changes);
+        }
+
         let update_has_begun = |last: &Task| self.is_current(last) || self.is_stand_in(last);
         let Some(last) = last.filter(|last| !update_has_begun(last)) else {
             // The slot is empty or already updating, so its new task needs no budget.
@@ -269,7 +289,7 @@ impl SlotPass<'_> {
         let is_paused =
             matches!(service.update.state(), UpdateState::Paused | UpdateState::RollbackPaused);
         let is_starting = service.has_retired(last) && self.live().next().is_none();
-        let may_begin_at_once = is_starting && !is_paused;
+        let may_begin_at_once = is_starting && !is_paused && !service.is_in_canary();
         if may_begin_at_once || budget.try_begin() {
             return self.create_task(newest_spec, context, changes);
         }

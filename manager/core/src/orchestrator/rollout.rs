@@ -4,6 +4,7 @@
 //! The result depends only on the store, so every manager gives the same answer. Predictions reuse
 //! the orchestrators' own rules. Tasks on unreachable nodes are not waited for.
 
+mod holds;
 mod kills;
 mod own_time;
 mod ports;

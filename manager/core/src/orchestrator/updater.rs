@@ -9,6 +9,7 @@
 //! All inputs come from the tasks and [`UpdateStatus`], except for running and failure durations,
 //! which the leader tracks in memory.
 
+mod canary;
 mod next_start;
 mod pacing;
 pub(super) mod rollback;
@@ -139,7 +140,7 @@ pub(crate) fn is_safe_to_resume(store: &Store, service: &Service, now: SystemTim
 }
 
 /// Plans the next update step and records changes to the update status. Returns `None` if it starts
-/// a rollback, which changes the spec.
+/// a rollback, which changes the spec, or a canary.
 pub(super) fn plan(
     store: &Store,
     service: &Service,
@@ -151,7 +152,7 @@ pub(super) fn plan(
 ) -> Option<Plan> {
     let state = service.update.state();
     let is_rollback = is_rollback(service);
-    let rules = UpdateRules::from_config(config(service));
+    let rules = UpdateRules::from_config(config(service)).during_canary(store, service);
     let began = service.update.started_at.as_ref().map(system_time);
     let in_progress = matches!(state, UpdateState::Updating | UpdateState::RollingBack);
     let lacks_earlier_image = in_progress
@@ -165,7 +166,8 @@ pub(super) fn plan(
     if service.is_updated() {
         leader_state.stop_tracking(slots.values().flatten().map(|task| task.id));
     }
-    let summary = updater.summarize(slots, wanted, leader_state);
+    let mut summary = updater.summarize(slots, wanted, leader_state);
+    summary.failed.extend(canary::rejection(store, service));
     let plan = match state {
         UpdateState::None | UpdateState::Completed | UpdateState::RolledBack => {
             Some(updater.plan_idle(&summary, context, changes))
@@ -181,12 +183,23 @@ pub(super) fn plan(
             updater.advance(is_rollback, &summary, context, changes)
         }
     }?;
+    let plan = updater.limit_to_canary(plan, &summary);
     updater.record_next_start(&summary, &plan, context, changes);
     Some(plan)
 }
 
 impl Updater<'_> {
-    fn record_status(&self, update: UpdateStatus, context: &Context<'_>, changes: &mut Changes) {
+    fn record_status(
+        &self,
+        mut update: UpdateStatus,
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) {
+        let waits =
+            |status: &UpdateStatus| status.hold.is_some() || !status.awaited_canary.is_empty();
+        if waits(&self.service.update) && !waits(&update) {
+            update.hold_ended_at = Some(context.stamp());
+        }
         if update != self.service.update {
             changes.update(context, Service { update, ..self.service.clone() });
         }
@@ -230,7 +243,7 @@ impl Updater<'_> {
     }
 
     /// Continues, completes, pauses or rolls back the update in progress. Returns `None` if it
-    /// starts a rollback.
+    /// starts a rollback or a canary.
     fn advance(
         &self,
         is_rollback: bool,
@@ -255,6 +268,13 @@ impl Updater<'_> {
                     return Some(self.pause(is_rollback, summary, message, context, changes));
                 }
             }
+        }
+
+        if let Some(update) = self.canary_step(summary, context.stamp()) {
+            let begins = !self.service.is_in_canary() && update.is_in_canary();
+            self.record_status(update, context, changes);
+            // Until the canary is stored, an empty slot would get the new spec.
+            return (!begins).then(|| self.paused_plan(summary));
         }
 
         let is_updated = summary.old + summary.busy + summary.empty == 0;

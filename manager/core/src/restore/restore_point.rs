@@ -119,7 +119,7 @@ impl RestorePoint {
         let record = archived.stack_by_name(stack).ok_or_else(missing)?;
         let mut point = Self::new(archived, stack).ok_or_else(missing)?;
         point.backup = Some(backup.clone());
-        point.warnings.extend(run::deploys::warning(run, record));
+        point.warnings.extend(run::deploys::warning(archived, run, record));
 
         if let Some(replaced) = contents::replaced_revision(archived, run, record) {
             point.revision = history::with_data(archived, replaced);

@@ -172,6 +172,11 @@ pub(crate) fn new_ports(store: &Store, service: &Service) -> Vec<PortSpec> {
 /// update completed cleanly never counts as failed, because later failures may have an external
 /// cause.
 fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
+    // A rollback to a version that has not passed its canary would give it every task.
+    if store.service(revision.id.service).is_some_and(|service| service.is_in_canary()) {
+        return true;
+    }
+
     let has_worked = |service: &Arc<Service>| match service.update.state() {
         // A non-empty message means that the update tolerated failures.
         UpdateState::Completed => service.update.message.is_empty(),
@@ -300,6 +305,7 @@ pub fn resumed(old: &Service, context: &Context<'_>) -> Service {
         state: state.into(),
         // Resetting the start discards earlier failures.
         started_at: Some(context.stamp()),
+        canary: old.update.canary,
         ..UpdateStatus::default()
     };
     new
@@ -326,6 +332,13 @@ fn has_same_tasks(spec: &ServiceSpec, other: &ServiceSpec) -> bool {
     spec.name == other.name
         && spec.task == other.task
         && host_ports(&spec.ports) == host_ports(&other.ports)
+}
+
+/// Returns whether the tasks of `spec` differ from those of `old` only by a forced update.
+pub(crate) fn is_restart(spec: &ServiceSpec, old: &ServiceSpec) -> bool {
+    let mut forced = old.clone();
+    forced.task.get_or_insert_default().force_update = spec.task().force_update;
+    has_same_tasks(spec, &forced)
 }
 
 /// Returns the host-mode mappings in a form that ignores their order, names and spelling.

@@ -227,7 +227,9 @@ fn is_incomplete(store: &Store, stack: &Stack) -> bool {
             let is_paused =
                 matches!(update.state(), UpdateState::Paused | UpdateState::RollbackPaused)
                     && update.started_version >= last.meta.created_version;
-            is_paused || crate::orchestrator::pending_one_shots(store, service).next().is_some()
+            is_paused
+                || service.is_in_canary()
+                || crate::orchestrator::pending_one_shots(store, service).next().is_some()
         })
 }
 

@@ -286,6 +286,10 @@ fn rollout(page: &mut DetailView, config: Option<&UpdateConfig>) {
         },
     );
     page.field("Progress Deadline", duration(config.progress_deadline.as_ref()));
+    if let Some(canary) = config.canary {
+        let length = canary.duration.map_or("approval".to_owned(), |set| duration(Some(&set)));
+        page.field("Canary", format!("{} for {length}", canary.replicas));
+    }
 }
 
 fn restart(page: &mut DetailView, task: &TaskSpec) {

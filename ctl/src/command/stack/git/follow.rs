@@ -15,12 +15,13 @@ use super::{answers, get, review, show, sources};
 use crate::client::Client;
 use crate::command::ingress::report_routes;
 use crate::stream_resume::{should_reconnect, with_retry};
-use crate::ui::rollout_progress::{RolloutFailed, WaitOptions, interrupted, watch_rollout};
+use crate::ui::rollout_progress::{
+    EXIT_AWAITING_APPROVAL, RolloutFailed, WaitOptions, interrupted, watch_for_approval,
+    watch_rollout,
+};
 use crate::ui::{closed_ports, output, port_conflicts, waits};
 
 pub(super) const EXIT_CODES_HELP: &str = "Exits with 0 once the commit is deployed, with 2 if it only waits for approval, and otherwise with 1.";
-/// The exit code of `ctl stack plan --exit-code` for changes that are not deployed.
-const EXIT_AWAITING_APPROVAL: u8 = 2;
 /// Delay before reopening a stream that has ended without a result.
 const REOPEN_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of failed attempts, about a minute's worth, after which a command stops waiting. A mistyped
@@ -85,9 +86,9 @@ impl FollowArgs {
             }
 
             match (state, rollout_error) {
-                (GitSourceState::Deploying, _) if is_new && !self.quiet => {
+                (GitSourceState::Deploying, _) if is_new => {
                     shown_attempt = attempt;
-                    match show_rollout(client, &sync).await {
+                    match show_rollout(client, &sync, self.quiet).await {
                         Ok(code) if code != ExitCode::SUCCESS => return Ok(code),
                         Err(error) if error.is::<RolloutFailed>() => {
                             failed_rollout = Some((sync.number, error));
@@ -125,8 +126,13 @@ fn is_active(state: GitSourceState) -> bool {
     matches!(state, Pending | Building | Deploying | Retrying)
 }
 
-/// Displays the rollout of `sync` as a manual deploy does, with the logs of failed tasks.
-async fn show_rollout(client: &mut Client, sync: &GitSync) -> anyhow::Result<ExitCode> {
+/// Displays the rollout of `sync` as a manual deploy does, with the logs of failed tasks. If
+/// `is_quiet`, reports only that it needs an approval.
+async fn show_rollout(
+    client: &mut Client,
+    sync: &GitSync,
+    is_quiet: bool,
+) -> anyhow::Result<ExitCode> {
     let stacks = client.list(ListStacksRequest::default()).await?;
     let stack = stacks
         .into_iter()
@@ -145,6 +151,9 @@ async fn show_rollout(client: &mut Client, sync: &GitSync) -> anyhow::Result<Exi
         since: rollout.started_at,
         ..AwaitedService::default()
     });
+    if is_quiet {
+        return watch_for_approval(client, services.collect(), stack.as_ref()).await;
+    }
     watch_rollout(client, services.collect(), stack.as_ref(), WaitOptions::default()).await
 }
 

@@ -13,6 +13,7 @@ use shoal_proto::v1::{
 
 use super::{Cause, Scan, subject};
 use crate::conflict::is_stack_stopped;
+use crate::orchestrator::canary;
 use crate::store::{GitSource, Stack};
 
 /// How long polls must fail before they raise an alert.
@@ -124,6 +125,10 @@ impl Scan<'_> {
             && self.is_recent(rollout.ended_at);
         let has_own_alert = rollout.is_guarded() || is_failed_start;
         if !rollout.changed || !has_own_alert {
+            return;
+        }
+        // A canary can last for days, and the rollout says nothing about the old tasks.
+        if canary::resting_since(store, stack).is_some() {
             return;
         }
 

@@ -45,6 +45,7 @@ impl Scan<'_> {
         interruptions: &Interruptions,
     ) {
         self.update(service);
+        self.canary(service);
         let tasks = counts(self.store, service);
         if !service.is_job() && tasks.desired + tasks.completed == 0 {
             return;

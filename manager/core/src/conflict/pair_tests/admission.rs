@@ -58,7 +58,7 @@ fn each_stage_is_derived_from_its_records() {
             Stage::Dump | Stage::Capture | Stage::Upload => (Kind::Backup, "volume app_data", true),
             Stage::Outage | Stage::Transfer => (Kind::Move, "volume app_data", true),
             Stage::StuckTransfer => (Kind::Move, "volume app_data", false),
-            Stage::Rollout | Stage::SlowRollout | Stage::FailingRollout => {
+            Stage::Rollout | Stage::SlowRollout | Stage::FailingRollout | Stage::Canary => {
                 (Kind::Deploy, "stack app", true)
             }
             Stage::Build => (Kind::Sync, "stack app", true),

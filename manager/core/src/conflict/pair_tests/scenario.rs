@@ -7,7 +7,7 @@ use std::time::Duration;
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{
-    BackUpVolumeRequest, BackupDump, BackupPolicy, BackupRunPhase, CloneStackRequest,
+    BackUpVolumeRequest, BackupDump, BackupPolicy, BackupRunPhase, Canary, CloneStackRequest,
     ContainerSpec, Dependency, DependencyCondition, DeployStackRequest, Mount, MoveVolumeRequest,
     NodeAvailability, RestartCondition, RolloutOptions, RunState, ServiceSpec, StackRolloutState,
     StackSource, StackSpec, StackVolume, StartVolumeImportRequest, TaskState, UpdateOrder,
@@ -38,6 +38,8 @@ pub(super) const READY_LABEL: &str = "ready";
 const RUNNING_VERSION: u32 = 3;
 /// The version that an action deploys.
 pub(super) const REQUESTED_VERSION: u32 = 5;
+/// Exceeds the time in which two operations meet.
+const CANARY_PERIOD: Duration = Duration::from_secs(20);
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Exceeds the time for which a backup lets deploys go first.
 pub(super) const BACKUP_WAIT_TIMEOUT: Duration = Duration::from_secs(125);
@@ -93,9 +95,14 @@ fn require_ready_node(spec: &mut ServiceSpec) {
     placement.constraints.push(format!("node.labels.{READY_LABEL}==true"));
 }
 
-/// Returns whether the pair can occur. A service's own update is no stage during a rollout.
+/// Returns whether the pair can occur. A service's own update is no stage during a rollout, and a
+/// canary does not time out.
 pub(super) fn is_possible(action: Action, stage: Stage) -> bool {
-    !(is_automatic_rollback(action) && matches!(stage, Stage::ServiceUpdate | Stage::FailingUpdate))
+    match stage {
+        Stage::ServiceUpdate | Stage::FailingUpdate => !is_automatic_rollback(action),
+        Stage::Canary => action != Action::TimeoutRollback,
+        _ => true,
+    }
 }
 
 /// Returns whether the action needs a rollout to undo, which the stage does not have.
@@ -106,6 +113,7 @@ pub(super) fn needs_stalled_rollout(action: Action, stage: Stage) -> bool {
             | Stage::Rollout
             | Stage::SlowRollout
             | Stage::FailingRollout
+            | Stage::Canary
             | Stage::DueBackup
     );
     is_automatic_rollback(action) && !has_rollout
@@ -130,6 +138,7 @@ impl Site {
             Stage::Rollout => assert_eq!(self.deploy(&new_web), Answer::Done),
             Stage::SlowRollout => self.slow_down_rollout(&new_web),
             Stage::FailingRollout => self.stall_rollout(),
+            Stage::Canary => self.begin_canary(new_web),
             Stage::Build => {
                 self.head = SLOW_COMMIT;
                 self.is_frozen = true;
@@ -175,6 +184,12 @@ impl Site {
         }
         self.report_task("web", TaskState::Starting);
         self.cluster.now += READINESS_WAIT_TIMEOUT;
+    }
+
+    fn begin_canary(&mut self, mut spec: StackSpec) {
+        let canary = Canary { replicas: 1, duration: Some(proto_duration(CANARY_PERIOD)) };
+        declared(&mut spec, "web").update.get_or_insert_default().canary = Some(canary);
+        assert_eq!(self.deploy(&spec), Answer::Done);
     }
 
     /// Changes the named service outside a rollout.

@@ -85,10 +85,17 @@ fn due_backup_goes_before_deploys_but_not_before_repairs() {
     assert_decisions(&[Action::Backup], &[Stage::FailingRollout, Stage::FailingUpdate], &[Proceed]);
 }
 
+#[test]
+fn canary_delays_no_backup_and_no_fix() {
+    assert_decisions(&[Action::Backup, Action::VolumeBackup], &[Stage::Canary], &[Proceed]);
+    let fixes = [Action::Deploy, Action::Sync, Action::Rollback];
+    assert_decisions(&fixes, &[Stage::Canary], &[Supersede]);
+}
+
 /// Returns the actions with which an operation in `stage` asks before its next step.
 fn next_steps(stage: Stage) -> &'static [Action] {
     match stage {
-        Stage::Rollout | Stage::SlowRollout | Stage::FailingRollout => {
+        Stage::Rollout | Stage::SlowRollout | Stage::FailingRollout | Stage::Canary => {
             &[Action::AutomaticRollback, Action::TimeoutRollback]
         }
         Stage::Build => &[Action::Sync],

@@ -42,6 +42,8 @@ pub(super) fn check(
         return Err(invalid(object, rule));
     }
 
+    check_canary(object, spec)?;
+
     let restart = task.restart.unwrap_or_default();
     if restart.condition() == RestartCondition::None && restart.max_attempts > 0 {
         let rule = "restart: max_attempts cannot be used with the condition none";
@@ -76,6 +78,26 @@ pub(super) fn check(
     }
     let checked = Schedule::from_spec(schedule).and_then(|schedule| schedule.check(now));
     checked.map_err(|error| invalid(object, error.to_string()))
+}
+
+/// The size of a canary is not compared with the replica count, which a scale may lower at any time.
+fn check_canary(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
+    if spec.rollback.is_some_and(|config| config.canary.is_some()) {
+        return Err(invalid(object, "rollback: a rollback cannot have a canary"));
+    }
+
+    let Some(canary) = spec.update.and_then(|config| config.canary) else { return Ok(()) };
+    if canary.replicas == 0 {
+        return Err(invalid(object, "update: a canary needs at least 1 replica"));
+    }
+    let duration = canary.duration.as_ref().map(std_duration);
+    if duration.is_some_and(|duration| duration.is_zero() || duration > MAX_UPDATE_WAIT) {
+        return Err(invalid(
+            object,
+            "update: a canary must last more than 0 s, and at most a year",
+        ));
+    }
+    Ok(())
 }
 
 fn check_config(

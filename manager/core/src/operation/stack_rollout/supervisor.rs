@@ -45,6 +45,8 @@ struct Followed {
     tracker: Tracker,
     /// Uptime at which the rollout times out.
     deadline: Option<Duration>,
+    /// Uptime of the latest poll, if the rollout was held then. A hold postpones the deadline.
+    held_at: Option<Duration>,
     /// Set while the automatic rollback waits for another operation.
     wait: Option<Wait>,
 }
@@ -169,7 +171,13 @@ impl Followed {
     /// leader was missing, stalled or paused.
     fn new(rollout: &StackRollout, uptime: Duration) -> Self {
         let deadline = timeout(rollout).map(|limit| uptime + limit);
-        Self { rollout: rollout.clone(), tracker: tracker(rollout), deadline, wait: None }
+        Self {
+            rollout: rollout.clone(),
+            tracker: tracker(rollout),
+            deadline,
+            held_at: None,
+            wait: None,
+        }
     }
 
     fn wake_at(&self) -> Option<Duration> {
@@ -178,7 +186,7 @@ impl Followed {
 
     fn ends_at(&self) -> Option<Duration> {
         // The timeout does not cut the monitor period short.
-        self.tracker.ends_at().or(self.deadline)
+        self.tracker.ends_at().or(self.deadline.filter(|_| self.held_at.is_none()))
     }
 
     /// Returns the rollout's next changes, or `None` while it converges or its rollback waits.
@@ -210,6 +218,10 @@ impl Followed {
 
     fn poll(&mut self, store: &Store, uptime: Duration, context: &Context<'_>) -> RolloutStatus {
         let mut status = self.tracker.poll(store, context.now, uptime);
+        let held_for = self.held_at.map_or(Duration::ZERO, |at| uptime.saturating_sub(at));
+        self.deadline = self.deadline.map(|deadline| deadline + held_for);
+        self.held_at = status.held.then_some(uptime);
+
         if status.state() == RolloutState::InProgress
             && self.ends_at().is_some_and(|at| at <= uptime)
         {

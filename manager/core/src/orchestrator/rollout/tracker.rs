@@ -101,6 +101,7 @@ impl Tracker {
         if self.stable_at.is_some_and(|at| at > uptime) {
             status.set_state(RolloutState::InProgress);
         }
+        super::holds::add(store, &self.targets, now, &mut status);
         status
     }
 

@@ -35,7 +35,7 @@ pub(super) struct SlotSummary {
     /// When the first of the `pacing` slots passes the update delay.
     pub(super) delay_ends_at: Option<SystemTime>,
     /// The errors of the slots in [`Stage::Failed`].
-    failed: Vec<String>,
+    pub(super) failed: Vec<String>,
     /// The errors of the slots in [`Stage::Overdue`].
     pub(super) overdue: Vec<String>,
     pub(super) wake_at: Option<SystemTime>,
@@ -44,6 +44,11 @@ pub(super) struct SlotSummary {
 impl SlotSummary {
     pub(super) fn is_all_good(&self) -> bool {
         self.old + self.busy + self.empty + self.failures() == 0
+    }
+
+    /// Returns the number of slots whose update has begun.
+    pub(super) fn begun(&self) -> usize {
+        self.slots - self.old - self.empty
     }
 
     pub(super) fn failures(&self) -> usize {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    CanaryState, JobStatus, PortSpec, RunState, RunStatus, ServiceSpec, TaskSpec, TaskState,
-    TrafficVerdict, UpdateHold, UpdateState, UpdateStatus,
+    JobStatus, PortSpec, RunState, RunStatus, ServiceSpec, TaskSpec, TaskState, TrafficVerdict,
+    UpdateHold, UpdateState, UpdateStatus,
 };
 use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 
@@ -181,8 +181,7 @@ impl Service {
     /// Returns whether the current spec has yet to pass a canary, of this service or of a dependency.
     #[must_use]
     pub fn is_in_canary(&self) -> bool {
-        let has_own_canary = self.update.canary() == CanaryState::Active;
-        !self.is_updated() && (has_own_canary || !self.update.awaited_canary.is_empty())
+        !self.is_updated() && self.update.is_in_canary()
     }
 
     /// Returns the verdict that has failed the current spec, if there is one.
