@@ -22672,7 +22672,7 @@ pub struct RolloutStatus {
     /// Set if the rollout makes no more progress until a user approves its canary.
     #[prost(message, optional, tag = "431")]
     pub approval: ::core::option::Option<Remedy>,
-    /// Tasks that were killed after their stop grace period since the change. Up to ten per service.
+    /// The latest 20 tasks that were killed after their stop grace period since the change.
     #[prost(message, repeated, tag = "471")]
     pub killed_tasks: ::prost::alloc::vec::Vec<KilledTask>,
     /// The actions for the commands in `reasons`.
