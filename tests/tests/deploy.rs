@@ -1,6 +1,7 @@
 //! Stacks and services: deploys, updates, rollbacks and project files.
 
 mod build_on_deploy;
+mod canary;
 mod catalog;
 mod compose_attributes;
 mod container_names;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod archive;
+mod canary;
 mod corpus;
 mod fuzz;
 mod golden;

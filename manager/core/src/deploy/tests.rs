@@ -353,7 +353,7 @@ fn run_at(spec: &mut StackSpec, cron: &str, time_zone: &str) {
 
 #[test]
 fn rejects_unsatisfiable_settings_and_names_field() {
-    let cases: [(&str, Edit); 27] = [
+    let cases: [(&str, Edit); 29] = [
         ("network \"app_net\": mtu: 100 must be between 576 and 65535", |spec| {
             spec.networks[0].spec.get_or_insert_default().mtu = 100;
         }),
@@ -405,6 +405,15 @@ fn rejects_unsatisfiable_settings_and_names_field() {
         ("update: the progress deadline must be greater than 0", |spec| {
             let progress_deadline = Some(shoal_proto::ProtoDuration::default());
             set_update_config(spec, UpdateConfig { progress_deadline, ..UpdateConfig::default() });
+        }),
+        ("update: a canary needs at least 1 replica", |spec| {
+            let canary = Some(Default::default());
+            set_update_config(spec, UpdateConfig { canary, ..UpdateConfig::default() });
+        }),
+        ("update: a canary must last more than 0 s", |spec| {
+            let duration = Some(shoal_proto::ProtoDuration::default());
+            let canary = Some(shoal_proto::v1::Canary { replicas: 1, duration });
+            set_update_config(spec, UpdateConfig { canary, ..UpdateConfig::default() });
         }),
         ("update: a delay of more than a year is not allowed", |spec| {
             let delay = shoal_proto::ProtoDuration { seconds: i64::MAX, nanos: 0 };

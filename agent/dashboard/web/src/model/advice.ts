@@ -85,6 +85,7 @@ const TARGETS: Record<RemedyKind, Target | undefined> = {
   [RemedyKind.BACKUPS]: [page("Backups")],
   [RemedyKind.CREATE_SECRET]: [page("Secrets"), "Create secret"],
   [RemedyKind.SYNC_SOURCE]: [gitTab, "Sync now"],
+  [RemedyKind.APPROVE_CANARY]: [stack("page"), "Approve"],
 };
 
 /** The markup for code in a message. */

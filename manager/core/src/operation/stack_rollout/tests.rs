@@ -2,6 +2,7 @@
 //! step, and every step checks that both web replicas serve.
 
 mod access_rules;
+mod canary;
 mod image_updates;
 mod interruptions;
 mod moved_routes;

@@ -24,6 +24,7 @@ import { ClosedPorts } from "@/views/services/ClosedPorts";
 import { RunStateButton } from "@/views/services/RunStateButton";
 import { ServiceTable } from "@/views/services/ServiceTable";
 import { UsageCharts } from "@/views/usage/UsageCharts";
+import { ApproveButton } from "./ApproveButton";
 import { DependencyGraph } from "./DependencyGraph";
 import { Drift } from "./Drift";
 import { RemoveStackDialog, RollbackStackDialog } from "./dialogs";
@@ -54,6 +55,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
           Roll back
         </DialogButton>
       )}
+      <ApproveButton stack={stack} />
       {!services.every(isStopped) && (
         <>
           <RunStateButton kind="stack" name={name} state={RunState.STOPPED} />
