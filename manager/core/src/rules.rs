@@ -30,4 +30,5 @@ pub mod revision;
 pub mod settings;
 pub mod space_claim;
 pub mod template_catalog;
+pub mod traffic;
 pub mod version;
