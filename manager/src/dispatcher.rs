@@ -7,6 +7,7 @@ mod leadership;
 mod node_membership;
 mod reports;
 mod session;
+mod traffic;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -55,6 +56,7 @@ use commit_feed::Feed;
 pub(crate) use concurrency_limit::ConcurrencyLimit;
 use leadership::Confirmation;
 use reports::Writer;
+use traffic::TrafficRelay;
 
 /// Interval between agent heartbeats.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,6 +96,7 @@ struct Shared {
     image_locations: Mutex<ImageLocations>,
     /// Shared by the nodes that ask about their built images at one version of the store.
     image_references: Mutex<built_images::References>,
+    traffic: TrafficRelay,
     feed: Arc<Feed>,
     confirmation: Confirmation,
     /// Origin of the dispatcher's monotonic timestamps.
@@ -109,6 +112,7 @@ impl Dispatcher {
             liveness: Mutex::default(),
             image_locations: Mutex::default(),
             image_references: Mutex::default(),
+            traffic: TrafficRelay::default(),
             feed: Feed::start(raft.published()),
             confirmation: Confirmation::new(),
             origin: Instant::now(),
@@ -132,6 +136,11 @@ impl Dispatcher {
     /// Returns the nodes' heartbeats, which are timed with [`Self::now`].
     pub(crate) fn heartbeats(&self) -> &Mutex<Liveness> {
         &self.shared.liveness
+    }
+
+    /// Returns the traffic reports of the nodes, which are timed with [`Self::now`].
+    pub(crate) fn traffic(&self) -> &TrafficRelay {
+        &self.shared.traffic
     }
 
     fn image_locations(&self) -> MutexGuard<'_, ImageLocations> {

@@ -15,6 +15,7 @@ use shoal_core::ingress::certificates::renewal_info::Suggestion;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::ingress::floating_address::WebhookCall;
 use shoal_core::rules::raft_membership;
+use shoal_core::rules::traffic::Reports;
 use shoal_core::rules::version::migration;
 use shoal_core::store::{Change, Notifier, Store};
 use shoal_lock::Mutex;
@@ -261,6 +262,10 @@ impl Environment for ManagerEnvironment {
 
     fn liveness(&self) -> &Mutex<Liveness> {
         self.dispatcher.heartbeats()
+    }
+
+    fn with_traffic(&self, access: &mut dyn FnMut(&mut Reports)) {
+        self.dispatcher.traffic().with_reports(access);
     }
 
     async fn check_image(&self, request: CheckImageTagRequest) -> CheckOutcome {

@@ -33,6 +33,7 @@ use shoal_core::image::locations::ContentKey;
 use shoal_core::ingress::certificates::renewal_info::Suggestion;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::ingress::floating_address::WebhookCall;
+use shoal_core::rules::traffic::Reports;
 use shoal_core::store::{Change, Changes, Notifier, Store};
 use shoal_lock::Mutex;
 use shoal_proto::v1::{
@@ -147,6 +148,9 @@ pub trait Environment: Send + Sync {
 
     /// Returns the heartbeats that the agent sessions record.
     fn liveness(&self) -> &Mutex<Liveness>;
+    /// Calls `access` with the traffic reports of the nodes, and then tells the nodes which services
+    /// are watched. Does nothing if this environment has no ingress.
+    fn with_traffic(&self, _access: &mut dyn FnMut(&mut Reports)) {}
     /// Returns whether it is certain that no ready node has a manifest or index.
     fn is_image_missing(&self, store: &Store, image: ContentKey) -> bool;
     /// Resolves a tag that services follow, and vets its image.

@@ -16,6 +16,7 @@ use crate::backup::BackupScheduler;
 use crate::clock_random::{Context, earliest};
 use crate::mirror::Mirrors;
 use crate::orchestrator::{self, LeaderState};
+use crate::rules::traffic::Reports;
 use crate::rules::{node_shutdown, payload_version, revision};
 use crate::scheduler::Scheduler;
 use crate::store::{Change, Changes, Conflict, Event, Key, Node, Object, Store, Volume};
@@ -328,6 +329,16 @@ impl Control {
         if self.booted_at.is_some() && node_shutdown::have_all_returned(store, has_session) {
             self.booted_at = None;
         }
+    }
+
+    /// Gives the next pass the answers that the nodes have reported.
+    pub fn observe_traffic(&mut self, reports: &Reports, uptime: Duration) {
+        self.leader_state.traffic.collect(reports, uptime);
+    }
+
+    /// Makes `reports` accept the answers of the updates that the last pass has judged, and no others.
+    pub fn watch_traffic(&self, reports: &mut Reports) {
+        reports.watch(self.leader_state.traffic.subjects());
     }
 
     /// Runs one pass of all control loops. `store` must be at the last observed commit, and

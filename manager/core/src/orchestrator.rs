@@ -35,6 +35,7 @@ pub(crate) mod run_state;
 mod slot_storage;
 mod slots;
 mod stop_order;
+mod traffic_watch;
 mod update_budget;
 mod updater;
 mod writer_handover;

@@ -176,12 +176,15 @@ fn handle_message(
         agent_message::Message::Images(report) => {
             dispatcher.record_images(node, images, &report);
         }
+        agent_message::Message::Traffic(report) => {
+            shared.traffic.record(&shared.raft.store(), node, &report, dispatcher.now());
+        }
         agent_message::Message::Hello(_) => {}
     }
 }
 
 /// Sends the welcome and the node's assignments. Then sends their changes, heartbeat
-/// acknowledgments and the `direct` messages until the session ends.
+/// acknowledgments, traffic watches and the `direct` messages until the session ends.
 async fn send(
     dispatcher: &Dispatcher,
     node: NodeId,
@@ -214,6 +217,7 @@ async fn send(
         }
     }
 
+    let mut traffic_watch = dispatcher.shared.traffic.subscribe();
     loop {
         let held_for = session.held_until().map(|until| until.saturating_sub(dispatcher.now()));
         tokio::select! {
@@ -234,6 +238,12 @@ async fn send(
                     let message = Some(Message::HeartbeatAck(HeartbeatAck { number }));
                     permit.send(Ok(ManagerMessage { message }));
                 }
+                continue;
+            }
+            Ok(()) = traffic_watch.changed() => {
+                let Ok(permit) = outbound.reserve().await else { return };
+                let watch = traffic_watch.borrow_and_update().clone();
+                permit.send(Ok(ManagerMessage { message: Some(Message::TrafficWatch(watch)) }));
                 continue;
             }
             () = feed.woken(&session) => {}

@@ -27,6 +27,13 @@ impl ControlLoop {
     }
 }
 
+impl Drop for ControlLoop {
+    /// Ends the watches, which would be outdated if this manager became the leader again.
+    fn drop(&mut self) {
+        self.env.with_traffic(&mut |reports| reports.watch([]));
+    }
+}
+
 impl Loop for ControlLoop {
     fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
         let is_missing = |image| self.env.is_image_missing(store, image);
@@ -34,8 +41,10 @@ impl Loop for ControlLoop {
             missing::check_specs(store, std::iter::once(spec), &is_missing).is_err()
         });
         self.control.observe_sessions(store, |id| self.env.liveness().lock().is_accepted(id));
+        self.env.with_traffic(&mut |reports| self.control.observe_traffic(reports, now.uptime));
 
         let pass = self.control.run(store, now.uptime, &mut now.context);
+        self.env.with_traffic(&mut |reports| self.control.watch_traffic(reports));
         Step { changes: pass.changes, wake_at: pass.wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)) }
     }
 

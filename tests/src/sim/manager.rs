@@ -268,8 +268,9 @@ impl Manager {
             Some(agent_message::Message::Ack(ack)) => {
                 lead.feed.acknowledged(session, ack.sequence);
             }
-            // Simulated agents have no images.
-            Some(agent_message::Message::Images(_)) | None => {}
+            // Simulated agents have no images and no ingress.
+            Some(agent_message::Message::Images(_) | agent_message::Message::Traffic(_)) | None => {
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use shoal_proto::v1::TaskState;
 use shoal_proto::{ServiceId, TaskId};
 
 use super::fencing::{Fences, Lost};
+use super::traffic_watch::TrafficWatches;
 use crate::store::{RevisionId, Slot, Store, Task};
 
 /// In-memory timers and rebalancing state of the leader.
@@ -29,6 +30,8 @@ pub struct LeaderState {
     port_conflict_since: BTreeMap<RevisionId, Duration>,
     /// The rollback targets whose image no node has, as of the start of the pass.
     pub(crate) without_image: BTreeSet<RevisionId>,
+    /// The updates that are judged by their answers.
+    pub(crate) traffic: TrafficWatches,
     /// When a task was last moved to another node.
     pub(super) moved_at: Option<Duration>,
     /// Sorted task counts per topology level before each service's last move.
@@ -46,6 +49,7 @@ impl LeaderState {
     pub fn observe(&mut self, store: &Store, uptime: Duration) {
         self.uptime = uptime;
         self.fences.observe(store, uptime);
+        self.traffic.observe(store);
         self.running_since
             .retain(|id, _| store.task(*id).is_some_and(|task| task.state() == TaskState::Running));
         self.ahead_since.retain(|id, _| store.task(*id).is_some());

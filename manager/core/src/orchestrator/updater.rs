@@ -28,7 +28,7 @@ use super::held_back::HeldBack;
 use super::leader_state::LeaderState;
 use super::slots::{DesiredSlots, Slots};
 use super::update_budget::Budget;
-use crate::clock_random::Context;
+use crate::clock_random::{Context, earliest};
 use crate::rules::revision;
 use crate::store::{Changes, Service, Slot, Store, Task};
 
@@ -121,8 +121,12 @@ pub(super) fn may_overlap(service: &Service) -> bool {
 
 /// Returns whether a paused update may resume without the operator's explicit request. It may not
 /// while a new task has ended and no stable task has taken its place: each attempt would replace
-/// another healthy task.
+/// another healthy task. Nor may it after a verdict, which healthy tasks do not disprove.
 pub(crate) fn is_safe_to_resume(store: &Store, service: &Service, now: SystemTime) -> bool {
+    if service.failed_verdict().is_some() {
+        return false;
+    }
+
     let (new, old): (Vec<&Arc<Task>>, Vec<_>) =
         store.service_tasks(service.id).partition(|task| service.is_current(task));
     let period = UpdateRules::from_config(config(service)).monitor.max(revision::STABLE_PERIOD);
@@ -168,12 +172,20 @@ pub(super) fn plan(
     }
     let mut summary = updater.summarize(slots, wanted, leader_state);
     summary.failed.extend(canary::rejection(store, service));
+
+    let uptime = leader_state.uptime();
+    if let Some(update) = leader_state.traffic.judge(store, service, uptime, context) {
+        // The next pass acts on the stored hold or verdict.
+        updater.record_status(update, context, changes);
+        return Some(updater.held_plan(&summary));
+    }
+
     let plan = match state {
         UpdateState::None | UpdateState::Completed | UpdateState::RolledBack => {
             Some(updater.plan_idle(&summary, context, changes))
         }
         UpdateState::Paused | UpdateState::RollbackPaused => {
-            let is_updated = summary.is_all_good();
+            let is_updated = summary.is_all_good() && service.failed_verdict().is_none();
             if is_updated {
                 updater.finish(is_rollback, &summary, context, changes);
             }
@@ -185,7 +197,8 @@ pub(super) fn plan(
     }?;
     let plan = updater.limit_to_canary(plan, &summary);
     updater.record_next_start(&summary, &plan, context, changes);
-    Some(plan)
+    let wake_at = earliest(plan.wake_at, leader_state.traffic.check_at(service, now));
+    Some(Plan { wake_at, ..plan })
 }
 
 impl Updater<'_> {
@@ -251,20 +264,23 @@ impl Updater<'_> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) -> Option<Plan> {
-        if summary.exceeds_failure_ratio(self.rules.max_failure_ratio) {
+        let has_verdict = self.service.failed_verdict().is_some();
+        if has_verdict || summary.exceeds_failure_ratio(self.rules.max_failure_ratio) {
             match self.rules.action {
-                UpdateFailureAction::Continue => {}
+                UpdateFailureAction::Continue if !has_verdict => {}
                 UpdateFailureAction::Rollback if !is_rollback => {
                     let Err(reason) = self.start_rollback(summary, context, changes) else {
                         return None;
                     };
                     let message =
-                        format!("{}; cannot roll back: {reason}", summary.failure_message());
+                        format!("{}; cannot roll back: {reason}", self.failure_message(summary));
                     return Some(self.pause(is_rollback, summary, message, context, changes));
                 }
                 // A rollback that fails is paused rather than rolled back again.
-                UpdateFailureAction::Pause | UpdateFailureAction::Rollback => {
-                    let message = summary.failure_message();
+                UpdateFailureAction::Pause
+                | UpdateFailureAction::Rollback
+                | UpdateFailureAction::Continue => {
+                    let message = self.failure_message(summary);
                     return Some(self.pause(is_rollback, summary, message, context, changes));
                 }
             }
@@ -277,11 +293,18 @@ impl Updater<'_> {
             return (!begins).then(|| self.paused_plan(summary));
         }
 
-        let is_updated = summary.old + summary.busy + summary.empty == 0;
+        let is_held = self.service.update.hold.is_some();
+        let is_updated = !is_held && summary.old + summary.busy + summary.empty == 0;
         if is_updated {
             self.finish(is_rollback, summary, context, changes);
         }
         Some(Plan { is_updated, ..self.active_plan(summary) })
+    }
+
+    /// Describes why the update has failed.
+    fn failure_message(&self, summary: &SlotSummary) -> String {
+        let verdict = self.service.failed_verdict();
+        verdict.map_or_else(|| summary.failure_message(), |verdict| verdict.to_string())
     }
 
     /// Records that the update or rollback is paused, with `message` as the reason.
@@ -300,6 +323,7 @@ impl Updater<'_> {
         });
         update.ended_at = Some(context.stamp());
         update.message = message;
+        update.end_hold();
         self.record_status(update, context, changes);
         self.paused_plan(summary)
     }

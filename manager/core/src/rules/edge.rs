@@ -74,7 +74,8 @@ pub(crate) fn is_limited(store: &Store) -> bool {
 }
 
 /// Returns whether `node` is an edge node.
-pub(crate) fn includes(store: &Store, node: &Node) -> bool {
+#[must_use]
+pub fn includes(store: &Store, node: &Node) -> bool {
     !is_limited(store) || selects(&PlacementRules::from_constraints(constraints(store)), node)
 }
 

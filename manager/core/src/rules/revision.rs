@@ -11,7 +11,8 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    Health, JobStatus, PortSpec, PublishMode, ServiceSpec, TaskState, UpdateState, UpdateStatus,
+    Health, JobStatus, PortSpec, PublishMode, ServiceSpec, TaskState, TrafficOutcome,
+    TrafficVerdict, UpdateHold, UpdateState, UpdateStatus,
 };
 use shoal_proto::{ServiceId, StackId};
 
@@ -168,12 +169,18 @@ pub(crate) fn new_ports(store: &Store, service: &Service) -> Vec<PortSpec> {
     .collect()
 }
 
-/// Returns whether the latest revision has failed tasks and no working task. A revision whose
-/// update completed cleanly never counts as failed, because later failures may have an external
-/// cause.
+/// Returns whether the latest revision has failed tasks and no working task, or has a verdict
+/// or a suspicion against it. A revision whose update completed cleanly never counts as
+/// failed, because later failures may have an external cause.
 fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
     // A rollback to a version that has not passed its canary would give it every task.
     if store.service(revision.id.service).is_some_and(|service| service.is_in_canary()) {
+        return true;
+    }
+    let traffic = store.service(revision.id.service).and_then(|service| service.update.traffic);
+    if let Some(traffic) = traffic.filter(|traffic| traffic.spec_version == revision.spec_version)
+        && (traffic.is_failure() || traffic.outcome() == TrafficOutcome::Suspected)
+    {
         return true;
     }
 
@@ -308,6 +315,14 @@ pub fn resumed(old: &Service, context: &Context<'_>) -> Service {
         canary: old.update.canary,
         ..UpdateStatus::default()
     };
+
+    // The tasks that a verdict has failed are healthy, so the update would complete before the first
+    // report arrives. They get a new trial instead.
+    if let Some(verdict) = old.failed_verdict() {
+        let outcome = TrafficOutcome::Suspected.into();
+        new.update.traffic = Some(TrafficVerdict { outcome, ..verdict });
+        new.update.hold = Some(UpdateHold::on_suspicion(context.stamp()));
+    }
     new
 }
 

@@ -140,6 +140,7 @@ fn paused(service: &Service, reason: &str, context: &Context<'_>) -> Service {
     });
     new.update.ended_at = Some(context.stamp());
     new.update.after_failure = false;
+    new.update.end_hold();
     reason.clone_into(&mut new.update.message);
     new
 }

@@ -6,6 +6,7 @@ mod full_disk;
 mod health;
 mod ports;
 mod properties;
+mod traffic;
 
 use std::sync::Arc;
 use std::time::Duration;

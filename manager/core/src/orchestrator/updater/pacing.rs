@@ -27,6 +27,10 @@ impl Updater<'_> {
 
     /// Returns the plan for an update in progress.
     pub(super) fn active_plan(&self, summary: &SlotSummary) -> Plan {
+        if self.service.update.hold.is_some() || self.service.failed_verdict().is_some() {
+            return self.held_plan(summary);
+        }
+
         let is_proven = summary.good > 0;
         let trusts_health = is_proven && !self.rules.is_paced_by_user && summary.failures() == 0;
         // A faster pace would let a version that fails after its health check reach every slot first.
@@ -38,6 +42,13 @@ impl Updater<'_> {
         let failed = summary.retrying.clone();
         let budget = Budget { begin: free, take_over, retry: free, failed };
         Plan { budget, is_proven, is_updated: false, wake_at: summary.wake_at }
+    }
+
+    /// Returns a plan that keeps every old task, and replaces one that fails with the old spec. The
+    /// old tasks are the control group of a trial.
+    pub(super) fn held_plan(&self, summary: &SlotSummary) -> Plan {
+        let budget = Budget { begin: 0, take_over: 0, retry: 0, failed: summary.retrying.clone() };
+        Plan { budget, is_proven: false, is_updated: false, wake_at: summary.wake_at }
     }
 
     /// Returns a plan in which no further slot starts updating.

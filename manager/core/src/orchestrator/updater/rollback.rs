@@ -47,10 +47,11 @@ impl Updater<'_> {
         changes: &mut Changes,
     ) -> Result<(), RollbackBlocked> {
         let earlier = self.rollback_target()?;
-        let text = summary.failure_message();
+        let text = self.failure_message(summary);
         let mut revised =
             ingress::access::roll_back(self.store, self.service, earlier, &text, context);
         revised.service.update.after_failure = true;
+        revised.service.update.traffic = self.service.failed_verdict();
         revised.put(self.store, context, changes);
         Ok(())
     }
