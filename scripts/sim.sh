@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Runs the control plane simulation, and the exhaustive check of the mirrors. SEEDS: number of seeds
-# (1000). FIRST_SEED: first seed. AT_MOST: seconds after which no further seed is started.
+# Runs the simulations of the control plane and of traffic verdicts, and the exhaustive check of the
+# mirrors. SEEDS: number of the control plane's seeds (1000). FIRST_SEED: first seed. AT_MOST: seconds
+# after which no further seed is started.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 

@@ -41,6 +41,7 @@ mod sshd;
 mod system;
 mod teardown;
 pub mod traffic_generator;
+pub mod traffic_model;
 mod tunnel;
 mod wait;
 

@@ -27,6 +27,7 @@ mod nginx_parity;
 mod readiness;
 mod repeated_updates;
 mod routing;
+mod simulation;
 mod single_sign_on;
 mod site_options;
 mod source_address;
