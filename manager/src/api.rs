@@ -185,7 +185,8 @@ impl Api {
         }
     }
 
-    /// Checks the user's permissions and the size limits, for a change and for its plan alike.
+    /// Checks the user's permissions, the size limits and the settings of containers, for a change
+    /// and for its plan alike.
     fn check_changes(&self, store: &Store, changes: &mut Changes) -> Result<(), Status> {
         self.authorize_changes(store, changes)?;
 
@@ -196,6 +197,13 @@ impl Api {
         );
         if !is_from_store && !self.intent.is_cancel {
             shoal_core::deploy::check_sizes(store, changes)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        }
+
+        // A user who asks for a revision that cannot start can choose another one.
+        let is_chosen = !is_from_store || self.intent.call.origin == Origin::Rollback;
+        if is_chosen && !self.intent.is_cancel {
+            shoal_core::deploy::check_startable(store, changes)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
         change_size::check(changes)

@@ -18,6 +18,7 @@ pub mod platform;
 pub mod pre_start;
 pub mod route;
 pub mod selinux;
+pub mod settings;
 pub mod signal;
 pub mod size;
 pub mod template;

@@ -77,7 +77,7 @@ pub struct ContainerOptions {
     pub read_only: bool,
     /// Whether to set `no_new_privs`, so that setuid binaries cannot gain privileges.
     pub no_new_privileges: bool,
-    /// Namespaced kernel parameters.
+    /// Kernel parameters. The caller must check that they belong to private namespaces.
     pub sysctls: BTreeMap<String, String>,
     /// Resource limits as `(name, soft, hard)`, with names such as "nofile".
     pub ulimits: Vec<(String, u64, u64)>,
@@ -185,12 +185,6 @@ pub enum SpecError {
          permissions from rwm, as in \"c 1:3 rwm\""
     )]
     DeviceRule(String),
-    /// A sysctl is not namespaced and would affect the host.
-    #[error(
-        "sysctl {0} is not namespaced; only net.*, kernel.shm*, kernel.msg*, kernel.sem and \
-         fs.mqueue.* can be set"
-    )]
-    Sysctl(String),
     /// The `oci-spec` crate rejected the spec.
     #[error(transparent)]
     Oci(#[from] OciSpecError),
@@ -205,12 +199,6 @@ pub enum SpecError {
 ///
 /// Returns a [`SpecError`] if an option is invalid or the paths to mask cannot be listed.
 pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
-    for name in options.sysctls.keys() {
-        if !is_namespaced(name) {
-            return Err(SpecError::Sysctl(name.clone()));
-        }
-    }
-
     let process = process_spec(&options)?;
     let mounts = all_mounts(&options)?;
     let linux = linux_spec(&options)?;
@@ -350,14 +338,6 @@ fn device(device: &Device) -> Result<LinuxDevice, OciSpecError> {
         .uid(device.owner.0)
         .gid(device.owner.1)
         .build()
-}
-
-fn is_namespaced(name: &str) -> bool {
-    name.starts_with("net.")
-        || name.starts_with("kernel.shm")
-        || name.starts_with("kernel.msg")
-        || name == "kernel.sem"
-        || name.starts_with("fs.mqueue.")
 }
 
 fn ulimit((name, soft, hard): &(String, u64, u64)) -> Result<PosixRlimit, SpecError> {

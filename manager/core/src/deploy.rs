@@ -31,6 +31,7 @@ mod sharing;
 mod size;
 mod source_location;
 mod stack;
+mod startable;
 mod traefik;
 mod upgrade_gate;
 mod validate;
@@ -63,6 +64,7 @@ pub use service::{
 pub use size::check_sizes;
 pub(crate) use stack::is_from_same_source;
 pub use stack::{DeploySummary, check_not_removing, deploy_stack, remove_stack};
+pub use startable::check_startable;
 pub use validate::SpecError;
 pub use volume::missing_volume;
 pub(crate) use writers::check_writers_with_remedies;

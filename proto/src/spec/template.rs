@@ -1,8 +1,13 @@
 //! Per-task template expansion in Docker's syntax (docker service create, "Create services using
 //! templates"; docker config create, "--template-driver").
 
+mod settings;
+
 use std::convert::Infallible;
 use std::fmt::Display;
+
+pub(super) use settings::EmptyFields;
+pub use settings::expand_settings;
 
 /// A template that cannot be expanded. `E` is the error of [`TemplateContext::call`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

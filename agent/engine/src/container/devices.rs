@@ -4,17 +4,16 @@
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use rustix::fs::{FileType, Stat, fstat, major, minor};
 use shoal_files::symlink_safe_path::TracedPath;
 use shoal_files::{SafeDir, Walk, kind};
+use shoal_proto::spec::settings::mounts::device_target;
 use shoal_proto::v1::{self, ContainerSpec};
 use shoal_runtime::spec::Device;
 
 use super::cdi::DeviceNode;
 use super::mount_sources::MountSources;
-
-const FULL_ACCESS: &str = "rwm";
 
 /// Returns the requested devices, the CDI devices, and all host devices for a privileged container.
 ///
@@ -56,34 +55,19 @@ fn expand(wanted: &v1::Device, source: &TracedPath) -> anyhow::Result<Vec<Device
     let failed = |error: std::io::Error| anyhow!("device {path}: {error}");
     let opened = source.open().map_err(failed)?;
     let found = fstat(&opened).map_err(|error| failed(error.into()))?;
-    let (target, access) = target_and_access(wanted)?;
+    let (target, access) = device_target(wanted)?;
+    let target = PathBuf::from(target);
     if kind(&found) != FileType::Directory {
-        let device = device(&found, target, &access);
+        let device = device(&found, target, access);
         return Ok(vec![device.ok_or_else(|| anyhow!("{path} is not a device"))?]);
     }
     let all = list_devices(&opened, Path::new(path)).map_err(failed)?.into_iter();
     let devices: Vec<Device> =
-        all.filter_map(|(below, found)| device(&found, target.join(below), &access)).collect();
+        all.filter_map(|(below, found)| device(&found, target.join(below), access)).collect();
     match devices.is_empty() {
         true => Err(anyhow!("{path} has no devices")),
         false => Ok(devices),
     }
-}
-
-/// Returns the validated container path and access mode of a device.
-fn target_and_access(wanted: &v1::Device) -> anyhow::Result<(PathBuf, String)> {
-    let target = match wanted.container_path.as_str() {
-        "" => PathBuf::from(&wanted.host_path),
-        target => PathBuf::from(target),
-    };
-    if !target.is_absolute() {
-        bail!("device path {} is not absolute", target.display());
-    }
-    let access = if wanted.access.is_empty() { FULL_ACCESS } else { &wanted.access };
-    if access.chars().any(|right| !FULL_ACCESS.contains(right)) {
-        bail!("invalid device access {access:?}: expected a combination of r, w and m");
-    }
-    Ok((target, access.to_owned()))
 }
 
 /// Creates a device from a host file's metadata. Returns `None` if the file is not a device node.

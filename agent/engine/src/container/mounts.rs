@@ -1,20 +1,18 @@
 //! Converts a container spec's mounts to OCI mounts and prepares its volumes.
 
-use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail};
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use rustix::fs::FileType;
 use shoal_files::symlink_safe_path::TracedPath;
-use shoal_files::truncate_text::excerpt;
-use shoal_files::{MAX_PATH, remove_tree};
-use shoal_files::{device, kind};
+use shoal_files::{device, kind, remove_tree};
 use shoal_image::Snapshot;
 use shoal_proto::spec::host_path::looks_like_file;
-use shoal_proto::spec::tmpfs;
+pub(crate) use shoal_proto::spec::settings::mounts::clean;
+use shoal_proto::spec::settings::mounts::{by_target, check_options, normalize_target};
 use shoal_proto::spec::volume::Kind;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{PopulateMode, Rootfs, StoppedFiles, VolumeFiles, spec};
@@ -27,19 +25,6 @@ use crate::node::Node;
 use crate::span;
 use crate::volume::Volumes;
 
-/// Removes `.` and `..` lexically, without resolving symlinks.
-pub(crate) fn clean(path: &Path) -> PathBuf {
-    let mut cleaned = PathBuf::from("/");
-    for part in path.components() {
-        match part {
-            Component::Normal(name) => cleaned.push(name),
-            Component::ParentDir => drop(cleaned.pop()),
-            Component::Prefix(_) | Component::RootDir | Component::CurDir => {}
-        }
-    }
-    cleaned
-}
-
 /// Returns the spec's mounts plus an anonymous volume for each image VOLUME that they do not cover.
 /// Targets are normalized, and parents precede nested mounts.
 ///
@@ -50,14 +35,7 @@ pub(crate) fn effective_mounts(
     spec: &ContainerSpec,
     image: &ImageConfiguration,
 ) -> anyhow::Result<Vec<Mount>> {
-    let mut mounts: BTreeMap<PathBuf, Mount> = BTreeMap::new();
-    for mount in &spec.mounts {
-        let target = normalize_target(&mount.target)?;
-        if mounts.contains_key(&target) {
-            bail!("Duplicate mount point: {}", target.display());
-        }
-        mounts.insert(target, mount.clone());
-    }
+    let mut mounts = by_target(spec)?;
 
     let volumes = image.config().as_ref().and_then(|config| config.volumes().clone());
     for text in volumes.unwrap_or_default() {
@@ -81,22 +59,6 @@ pub(crate) fn has_writable_storage(spec: &ContainerSpec, image: &ImageConfigurat
     let Ok(mounts) = effective_mounts(spec, image) else { return true };
     let is_storage = |mount: &Mount| matches!(mount.r#type(), MountType::Volume | MountType::Bind);
     mounts.iter().any(|mount| is_storage(mount) && !mount.read_only)
-}
-
-/// Validates a mount target and removes `.` and `..` from it.
-fn normalize_target(text: &str) -> anyhow::Result<PathBuf> {
-    if !text.starts_with('/') || text.contains('\0') {
-        bail!("mount target {:?} is not an absolute path", excerpt(text));
-    }
-    match clean(Path::new(text)) {
-        target if target == Path::new("/") => {
-            Err(anyhow!("mount target {:?} must not be the root directory", excerpt(text)))
-        }
-        target if target.as_os_str().len() > MAX_PATH => {
-            Err(anyhow!("mount target {:?} is too long", excerpt(text)))
-        }
-        target => Ok(target),
-    }
 }
 
 /// Returns the name of a mount's volume, or `None` for other mount types.
@@ -251,14 +213,8 @@ pub(crate) async fn create_volumes(
 ) -> anyhow::Result<()> {
     for mount in effective_mounts(spec, image)? {
         let is_missing = mount.r#type() == MountType::Bind && !Path::new(&mount.source).exists();
-        if is_missing
-            && node.docker_sockets.role(&mount).is_none()
-            && is_file(snapshot, &mount.target)
-        {
-            let Mount { source, target, .. } = &mount;
-            bail!(
-                "bind mount: {source} does not exist on this node, and {target} is a file in the image"
-            );
+        if is_missing && node.docker_sockets.role(&mount).is_none() {
+            check_target_is_no_file(snapshot, &mount)?;
         }
     }
 
@@ -266,6 +222,18 @@ pub(crate) async fn create_volumes(
     let is_new = true;
     prepare_volumes(node, id, holder, spec, image, rootfs(snapshot.clone()), is_new).await?;
     nested_volumes::create_dirs(node, spec, image, snapshot).await
+}
+
+/// Fails if the image has a file at the target of `mount`, whose source is missing and would be
+/// created as a directory.
+pub(super) fn check_target_is_no_file(snapshot: &Snapshot, mount: &Mount) -> anyhow::Result<()> {
+    let Mount { source, target, .. } = mount;
+    if is_file(snapshot, target) {
+        bail!(
+            "bind mount: {source} does not exist on this node, and {target} is a file in the image"
+        );
+    }
+    Ok(())
 }
 
 /// Returns whether the image has a regular file at `target`.
@@ -368,24 +336,30 @@ pub(super) fn prepare_sources<'a>(
         }
 
         let source = MountSources::resolve(node, container, all, spec)?.find(mount)?;
-        let source =
-            source.filter(|_| mount.create_host_path).ok_or_else(|| {
-                match docker_data_hint(node, mount) {
-                    Some(hint) => anyhow!("{}; {hint}", missing(mount)),
-                    None => missing(mount),
-                }
-            })?;
-        if looks_like_file(&mount.source) || looks_like_file(&mount.target) {
-            bail!(
-                "{}; not creating a directory because the path looks like a file: create it with \
-                 \"touch\" or \"mkdir -p\"",
-                missing(mount)
-            );
-        }
+        check_creatable(node, mount)?;
+        let source = source.ok_or_else(|| missing(mount))?;
         source.create_dirs().map_err(|error| anyhow!("{}: {error}", mount.source))?;
     }
 
     MountSources::resolve(node, container, all, spec)
+}
+
+/// Fails unless the missing source of a bind mount may be created as a directory.
+pub(super) fn check_creatable(node: &Node, mount: &Mount) -> anyhow::Result<()> {
+    if !mount.create_host_path {
+        return Err(match docker_data_hint(node, mount) {
+            Some(hint) => anyhow!("{}; {hint}", missing(mount)),
+            None => missing(mount),
+        });
+    }
+    if looks_like_file(&mount.source) || looks_like_file(&mount.target) {
+        bail!(
+            "{}; not creating a directory because the path looks like a file: create it with \
+             \"touch\" or \"mkdir -p\"",
+            missing(mount)
+        );
+    }
+    Ok(())
 }
 
 /// Creates the source of one of the spec's bind mounts if it is missing and the mount allows that.
@@ -495,16 +469,12 @@ fn bind_mount(
     let traced =
         host_source.filter(|traced| traced.resolved.exists()).ok_or_else(|| missing(mount))?;
 
-    let propagation = match mount.propagation.as_str() {
-        "" => "rprivate",
-        known @ ("private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave") => known,
-        other => bail!("mount propagation {other:?} is unknown"),
-    };
+    check_options(mount)?;
+    let propagation = if mount.propagation.is_empty() { "rprivate" } else { &mount.propagation };
     let mut options = match mount.recursive.as_str() {
-        "" => vec!["rbind", access],
         "disabled" => vec!["bind", access],
         "writable" => vec!["rbind", access, spec::NON_RECURSIVE_READ_ONLY],
-        other => bail!("bind recursive: {other:?} is unknown"),
+        _ => vec!["rbind", access],
     };
     options.push(propagation);
 
@@ -523,11 +493,8 @@ fn oci_bind(
     Ok(spec::mount("bind", source, Path::new(&mount.target), &all)?)
 }
 
-fn tmpfs_mount(mount: &Mount, access: &str) -> anyhow::Result<OciMount> {
-    for option in &mount.tmpfs_options {
-        // Only validates the option. The result is discarded.
-        tmpfs::set(&mut Mount::default(), option)?;
-    }
+pub(super) fn tmpfs_mount(mount: &Mount, access: &str) -> anyhow::Result<OciMount> {
+    check_options(mount)?;
 
     // Apply Docker's default options unless they are explicitly negated.
     let defaults = ["nosuid", "nodev", "noexec"].into_iter();

@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{anyhow, bail};
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::{HookBuilder, Hooks, HooksBuilder, Mount as OciMount, Spec};
-use shoal_files::truncate_text::excerpt;
 use shoal_network::Network;
 use shoal_proto::net::resolver;
 use shoal_proto::spec::http_check::HttpTarget;
-use shoal_proto::spec::signal;
+use shoal_proto::spec::{settings, signal};
 use shoal_proto::v1::{ContainerSpec, ImageLimit, Mount};
 use shoal_runtime::security::capability;
 use shoal_runtime::spec::{self, ContainerOptions};
@@ -112,6 +111,7 @@ pub(crate) fn check(
     spec: &ContainerSpec,
     image: &ImageConfiguration,
 ) -> anyhow::Result<()> {
+    settings::check(spec)?;
     check_dns(spec)?;
     let edits = cdi::edits(&spec.cdi_devices)?;
     let requested = mounts::effective_mounts(spec, image)?;
@@ -119,7 +119,6 @@ pub(crate) fn check(
     let options = options(node, spec, image, "check", &edits, &sources)?;
 
     let namespaces = namespaces(spec, |name| Ok::<_, UnknownMode>(name.to_owned()))?;
-    check_sysctls(options.sysctls.keys(), &namespaces)?;
     if namespaces.uts != Namespace::Private && !spec.hostname.is_empty() {
         bail!(
             "cannot set hostname {:?}: UTS mode {} shares the namespace",
@@ -135,33 +134,12 @@ pub(crate) fn check(
     let security = security::parse(&spec.security)?;
     Labels::of("check", spec)?;
     shoal_runtime::check_seccomp(&security.seccomp)?;
-    capability::set(&spec.cap_add, &spec.cap_drop)?;
     if !spec.stop_signal.is_empty() && signal::parse(&spec.stop_signal).is_none() {
         bail!("invalid signal {:?}", spec.stop_signal);
     }
     HttpTarget::of(spec.healthcheck.as_ref()).map_err(|error| anyhow!("x-shoal-http: {error}"))?;
     log::driver(node, spec)?;
     node.userns.range(spec).map(drop)
-}
-
-/// Rejects sysctls of shared namespaces, which would also affect the host or another container.
-fn check_sysctls<'a>(
-    mut names: impl Iterator<Item = &'a String>,
-    namespaces: &Namespaces,
-) -> anyhow::Result<()> {
-    // All other permitted sysctls (see shoal_runtime::spec) belong to the IPC namespace.
-    let namespace_of = |name: &str| match name.starts_with("net.") {
-        true => (&namespaces.network, "network"),
-        false => (&namespaces.ipc, "IPC namespace"),
-    };
-    let Some(name) = names.find(|name| *namespace_of(name).0 != Namespace::Private) else {
-        return Ok(());
-    };
-    let what = namespace_of(name).1;
-    Err(anyhow!(
-        "sysctl {name} cannot be set: the container shares its {what} with the host or another \
-         container"
-    ))
 }
 
 /// Validates the DNS settings, which are written verbatim to resolv.conf(5).
@@ -182,6 +160,7 @@ pub(crate) fn build(
     rootfs: Rootfs,
 ) -> anyhow::Result<CreateRequest> {
     let CreateParams { id, spec, image, sandbox, console_size, .. } = *wanted;
+    settings::check(spec)?;
     let security = security::parse(&spec.security)?;
     let edits = cdi::edits(&spec.cdi_devices)?;
     let shared_hostname = shared_hostname(node, spec, sandbox);
@@ -265,8 +244,10 @@ fn fit_to_namespaces(
     options: &mut ContainerOptions,
     namespaces: &Namespaces,
 ) -> anyhow::Result<()> {
-    check_sysctls(options.sysctls.keys(), namespaces)?;
-    if namespaces.network == Namespace::Private {
+    let shares_network = namespaces.network != Namespace::Private;
+    let shares_ipc = namespaces.ipc != Namespace::Private;
+    settings::check_sysctls(options.sysctls.keys(), shares_network, shares_ipc)?;
+    if !shares_network {
         for (name, value) in DEFAULT_NET_SYSCTLS {
             options.sysctls.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
@@ -371,9 +352,7 @@ fn options(
         "" => image_config.working_dir().clone().unwrap_or_default(),
         cwd => cwd.to_owned(),
     };
-    if !cwd.is_empty() && !cwd.starts_with('/') {
-        bail!("working directory {:?} is not an absolute path", excerpt(&cwd));
-    }
+    settings::check_working_dir(&cwd)?;
 
     let mut options = ContainerOptions {
         args: command(spec, image_config.entrypoint().as_deref(), image_config.cmd().as_deref()),

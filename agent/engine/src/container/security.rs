@@ -1,12 +1,13 @@
-//! Parses Docker-compatible `--security-opt` values.
+//! Converts a container's security options to the profiles of the runtime.
 
 use std::path::Path;
 
 use anyhow::bail;
+use shoal_proto::spec::settings::security::{Profile, SecurityOptions};
 use shoal_runtime::{AppArmor, Seccomp};
 
 /// Parsed security options.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Security {
     pub(super) seccomp: Seccomp,
     pub(super) no_new_privileges: bool,
@@ -20,38 +21,22 @@ pub(super) struct Security {
 ///
 /// Returns an error if an option is unknown or unsupported on this host.
 pub(super) fn parse(options: &[String]) -> anyhow::Result<Security> {
-    let mut security = Security::default();
-    for option in options {
-        let (name, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
-        match (name, value) {
-            ("no-new-privileges", "" | "true") => security.no_new_privileges = true,
-            ("no-new-privileges", "false") => security.no_new_privileges = false,
-            ("seccomp", "unconfined") => security.seccomp = Seccomp::Unconfined,
-            ("seccomp", profile) if profile.trim_start().starts_with('{') => {
-                security.seccomp = Seccomp::Profile(profile.to_owned());
-            }
-            ("seccomp", _) => {
-                bail!("invalid seccomp option: expected unconfined or a profile");
-            }
-            ("apparmor", "unconfined") => security.apparmor = AppArmor::Unconfined,
-            ("apparmor", profile) if !profile.is_empty() => {
-                if !Path::new("/sys/kernel/security/apparmor").exists() {
-                    bail!("apparmor={profile}: this host has no AppArmor");
-                }
-                security.apparmor = AppArmor::Profile(profile.to_owned());
-            }
-            // The `selinux` module reads these options.
-            ("label", _) | ("disable", "") => {}
-            ("systempaths", "unconfined") => security.unconfined_paths = true,
-            _ => {
-                bail!(
-                    "unknown security option {option:?}; valid options: seccomp, \
-                     no-new-privileges, apparmor, label and systempaths"
-                );
-            }
+    let SecurityOptions { seccomp, apparmor, no_new_privileges, unconfined_paths } =
+        SecurityOptions::parse(options)?;
+    let seccomp = match seccomp {
+        Profile::Default => Seccomp::Default,
+        Profile::Unconfined => Seccomp::Unconfined,
+        Profile::Custom(text) => Seccomp::Profile(text.to_owned()),
+    };
+    let apparmor = match apparmor {
+        Profile::Default => AppArmor::Default,
+        Profile::Unconfined => AppArmor::Unconfined,
+        Profile::Custom(name) if !Path::new("/sys/kernel/security/apparmor").exists() => {
+            bail!("apparmor={name}: this host has no AppArmor");
         }
-    }
-    Ok(security)
+        Profile::Custom(name) => AppArmor::Profile(name.to_owned()),
+    };
+    Ok(Security { seccomp, no_new_privileges, apparmor, unconfined_paths })
 }
 
 #[cfg(test)]
@@ -60,6 +45,20 @@ mod tests {
 
     fn of(options: &[&str]) -> anyhow::Result<Security> {
         parse(&options.iter().map(|&option| option.to_owned()).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn runtime_knows_the_names_that_the_validation_accepts() {
+        use shoal_proto::spec::settings::ULIMITS;
+        use shoal_proto::spec::settings::security::CAPABILITIES;
+        use shoal_runtime::security::capability;
+
+        let all = ["ALL".to_owned()];
+        let names: Vec<String> = CAPABILITIES.split(' ').map(str::to_owned).collect();
+        assert_eq!(capability::set(&names, &all), capability::set(&all, &[]));
+        for name in ULIMITS.split(' ') {
+            assert!(shoal_runtime::spec::ulimit_type(name).is_ok(), "{name}");
+        }
     }
 
     #[test]

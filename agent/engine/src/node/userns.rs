@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{anyhow, bail};
 use shoal_findings::HostCheck;
+use shoal_proto::spec::settings::security::is_remapped;
 use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::IdRange;
 
@@ -73,32 +74,7 @@ impl UsernsPolicy {
     /// Returns the range from which the container's IDs are allocated, or `None` if it uses the
     /// host's user namespace.
     pub(crate) fn range(self, spec: &ContainerSpec) -> anyhow::Result<Option<IdRange>> {
-        let remapped = match spec.userns_mode.as_str() {
-            "host" => false,
-            "remapped" => true,
-            "" => self.by_default,
-            other => {
-                bail!("user namespace mode {other:?} is unknown; valid values: host and remapped");
-            }
-        };
-        if !remapped {
-            return Ok(None);
-        }
-
-        let incompatible = [
-            ("--privileged", spec.privileged),
-            ("--network host", spec.network_mode == "host"),
-            ("--pid host", spec.pid_mode == "host"),
-            ("--ipc host", spec.ipc_mode == "host"),
-            ("--uts host", spec.uts_mode == "host"),
-        ];
-        match incompatible.iter().find(|(_, wanted)| *wanted) {
-            Some((option, _)) => Err(anyhow!(
-                "{option} cannot be used in a user namespace, whose root has no privileges on \
-                 the host; add --userns host"
-            )),
-            None => Ok(Some(self.range)),
-        }
+        Ok(is_remapped(spec, self.by_default)?.then_some(self.range))
     }
 }
 

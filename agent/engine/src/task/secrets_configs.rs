@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::Path;
 
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
 use prost::Message;
@@ -102,9 +102,6 @@ pub(crate) fn inject(
 
         let what = format!("{} {}", used.kind(), used.name);
         let target = target(used);
-        if target == Path::new("/") {
-            bail!("{what}: target {:?} must not be the root directory", used.target);
-        }
 
         // `file_images::create_copies` has written these files.
         if !used.image.is_empty() {

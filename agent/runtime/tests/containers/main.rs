@@ -476,13 +476,6 @@ fn a_failed_create_leaves_nothing(fixture: &Fixture) {
     assert!(fixture.runtime.list().unwrap().is_empty());
     assert_eq!(cgroups_named(&format!("{}/bad", fixture.parent)), before);
     until("no shim is left", || shims_in(fixture.dir.path()).is_empty());
-    assert!(
-        spec::build(ContainerOptions {
-            sysctls: [("kernel.hostname".to_owned(), "x".to_owned())].into(),
-            ..ContainerOptions::default()
-        })
-        .is_err()
-    );
 }
 
 fn idle_shim_sleeps_and_leaks_no_fds(fixture: &Fixture) {
