@@ -25,6 +25,7 @@ mod mount_sources;
 mod mounts;
 mod namespaces;
 mod nested_volumes;
+pub(crate) mod preflight;
 mod remove;
 mod runtime_request;
 pub(crate) mod secret_config_paths;

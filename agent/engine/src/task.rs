@@ -15,6 +15,7 @@ pub(crate) mod names;
 mod orphaned;
 mod pre_start;
 mod prefetch;
+mod preflight;
 mod project_files;
 mod routed_ports;
 pub(crate) mod secrets_configs;

@@ -14,6 +14,7 @@ mod location;
 pub(crate) mod mirrored;
 mod mount_args;
 mod options;
+mod preflight;
 mod project_files;
 mod records;
 mod references;

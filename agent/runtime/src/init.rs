@@ -13,7 +13,7 @@ pub(crate) mod mounts;
 pub(crate) mod nested_mounts;
 mod private_device;
 pub(crate) mod process;
-mod propagation;
+pub(crate) mod propagation;
 pub(crate) mod reaper;
 mod shared_memory;
 mod shared_procfs;

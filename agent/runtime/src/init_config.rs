@@ -87,6 +87,19 @@ pub(crate) struct Plan {
     pub(crate) apparmor: String,
     /// SELinux label, or empty for none.
     pub(crate) label: String,
+    /// Whether the command runs.
+    #[serde(default)]
+    pub(crate) purpose: Purpose,
+}
+
+/// What a container is created for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// Running its command.
+    #[default]
+    Run,
+    /// See [`crate::Runtime::rehearse`].
+    Rehearse,
 }
 
 impl Plan {

@@ -52,6 +52,7 @@ pub use container_types::{
 pub use error::{RuntimeError, SetupError, UserError};
 pub use exec::ExecProcess;
 pub use exit::ExitStatus;
+pub use init::propagation::check_propagation;
 pub use init_config::{ExecMode, ExecRequest, ExecResult, IdRange, Rootfs};
 pub use kernel::{KernelError, check_kernel};
 pub use launch::held_socket::HeldSocket;

@@ -381,6 +381,9 @@ pub(crate) const SUBPATH_PREFIX: &str = "shoal.part=";
 pub const TRUSTED_SYMLINKS: &str = "shoal.trusted-symlinks";
 /// Bind mount option that skips the mount if its mount point cannot be opened or created.
 pub const OPTIONAL: &str = "shoal.optional";
+/// Option for a mount without permissions that stands in for unknown content in a rehearsal. With
+/// [`OPTIONAL`], any failure to mount it is ignored.
+pub const PLACEHOLDER: &str = "shoal.placeholder";
 /// Option for a read-only bind mount of a device such as /dev/null. A running container gets a
 /// writable copy of the device node instead.
 pub const PRIVATE_DEVICE: &str = "shoal.private-device";

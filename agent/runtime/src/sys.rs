@@ -3,6 +3,7 @@
 
 #![allow(unsafe_code)]
 
+mod exec_probe;
 mod heap;
 mod process;
 mod shared_libraries;
@@ -16,6 +17,7 @@ use std::path::Path;
 use nix::mount::MsFlags;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 
+pub(crate) use exec_probe::exec_error;
 pub use heap::{configure_heap, trim_heap};
 pub(crate) use process::{
     Forked, Process, Successor, Termination, clone3, fork, is_in_own_userns, namespace_of,

@@ -110,8 +110,7 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
 
 /// Checks the task's mounts and the symlinks in their sources. Returns the warnings, one per line.
 pub(super) fn check_mounts(node: &Node, task: &Task, image: &Image) -> Result<String, TaskError> {
-    // A spec that cannot be expanded yet is checked when the task starts.
-    let Ok(spec) = effective_spec(node, task) else { return Ok(String::new()) };
+    let spec = effective_spec(node, task)?;
     let mut warnings = container::check_symlinks(node, &spec, &image.config).map_err(rejected)?;
     warnings.extend(super::pre_start::unshared_volumes(task, &spec, image));
     Ok(warnings.join("\n"))
@@ -431,11 +430,16 @@ fn is_unwanted(desired: &TaskState) -> bool {
 fn task_error(error: StartError, image: &Image, desired: &watch::Receiver<TaskState>) -> TaskError {
     match error {
         StartError::Setup(_) if is_unwanted(&desired.borrow()) => TaskError::Shutdown,
-        StartError::Exec { code, message } => match host::platform_mismatch(&image.platform) {
-            Some(mismatch) => TaskError::Failed(format!("{mismatch}: {message}"), code),
-            None => TaskError::Failed(message, code),
-        },
+        StartError::Exec { code, message } => exec_failure(image, code, message),
         StartError::Setup(message) => TaskError::Rejected(message),
+    }
+}
+
+/// Returns the error for a command that cannot be executed, with the platform if that is the cause.
+pub(super) fn exec_failure(image: &Image, code: i32, message: String) -> TaskError {
+    match host::platform_mismatch(&image.platform) {
+        Some(mismatch) => TaskError::Failed(format!("{mismatch}: {message}"), code),
+        None => TaskError::Failed(message, code),
     }
 }
 

@@ -132,29 +132,45 @@ impl Volumes {
             return Ok((new, false));
         }
 
-        let has_files = || fs::read_dir(self.path(name)).is_ok_and(|mut all| all.next().is_some());
-        if recorded.options.is_empty() {
-            let name = name.to_owned();
-            let mount = new.to_string();
-            if self.device(&name).is_some() || has_files() {
-                return Err(VolumeError::HasFiles { name, mount });
-            }
-            // Exempt volumes that had options before: a rollback restores them while newer tasks
-            // are still running.
-            if !recorded.declared && self.dir_holders.get(&name).iter().any(|other| other != holder)
-            {
-                return Err(VolumeError::DirInUse { name, mount });
-            }
-        } else if !recorded.declared {
-            // A mount without options uses a manually created volume as it is.
-            return match options.is_empty() {
-                true => Ok((parse(name, &recorded.options)?, false)),
-                false => Err(VolumeError::OptionsDiffer(name.to_owned())),
-            };
+        self.check_new_options(name, &recorded, options)?;
+        // Exempt volumes that had options before: a rollback restores them while newer tasks are
+        // still running.
+        let is_plain_dir = recorded.options.is_empty() && !recorded.declared;
+        if is_plain_dir && self.dir_holders.get(name).iter().any(|other| other != holder) {
+            return Err(VolumeError::DirInUse { name: name.to_owned(), mount: new.to_string() });
         }
+        // A mount without options uses a manually created volume as it is.
+        if !recorded.options.is_empty() && !recorded.declared {
+            return Ok((parse(name, &recorded.options)?, false));
+        }
+
         let is_declared_by_mount = true;
         self.store_options(name, options, is_declared_by_mount)?;
         Ok((new, true))
+    }
+
+    /// Checks that `options` neither hide the volume's data nor contradict those that it was manually
+    /// created with.
+    pub(super) fn check_new_options(
+        &self,
+        name: &str,
+        recorded: &StoredOptions,
+        options: &BTreeMap<String, String>,
+    ) -> Result<(), VolumeError> {
+        if *options == recorded.options {
+            return Ok(());
+        }
+
+        let has_files = || fs::read_dir(self.path(name)).is_ok_and(|mut all| all.next().is_some());
+        if recorded.options.is_empty() {
+            if self.device(name).is_some() || has_files() {
+                let mount = parse(name, options)?.to_string();
+                return Err(VolumeError::HasFiles { name: name.to_owned(), mount });
+            }
+        } else if !recorded.declared && !options.is_empty() {
+            return Err(VolumeError::OptionsDiffer(name.to_owned()));
+        }
+        Ok(())
     }
 
     /// Writes the volume's options file. See [`StoredOptions`] for `declared`.

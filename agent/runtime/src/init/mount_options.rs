@@ -8,8 +8,8 @@ use rustix::fs::ResolveFlags;
 
 use super::propagation;
 use crate::spec::{
-    NO_SYMLINKS, NON_RECURSIVE_READ_ONLY, OPTIONAL, PLAIN_SOURCE, PRIVATE_DEVICE, RELABEL_PREFIX,
-    SUBPATH_PREFIX, TRUSTED_SYMLINKS,
+    NO_SYMLINKS, NON_RECURSIVE_READ_ONLY, OPTIONAL, PLACEHOLDER, PLAIN_SOURCE, PRIVATE_DEVICE,
+    RELABEL_PREFIX, SUBPATH_PREFIX, TRUSTED_SYMLINKS,
 };
 
 /// Mount flag that disables following symlinks (mount(2)).
@@ -72,7 +72,7 @@ impl Options {
                 "rw" | "defaults" | "suid" | "dev" | "exec" | "async" | "atime" | "diratime"
                 | "norelatime" | "nostrictatime" => MsFlags::empty(),
                 // These apply before the mount is attached.
-                OPTIONAL | PRIVATE_DEVICE | TRUSTED_SYMLINKS => continue,
+                OPTIONAL | PLACEHOLDER | PRIVATE_DEVICE | TRUSTED_SYMLINKS => continue,
                 _ if option.starts_with(RELABEL_PREFIX) => continue,
                 "idmap" => {
                     parsed.map_owners = true;

@@ -33,7 +33,7 @@ use crate::error::{Context, SetupError};
 use crate::init_config::Plan;
 use crate::launch::namespace_fds::SharedNamespaces;
 use crate::rootfs::root_dir::Root;
-use crate::spec::{PRIVATE_DEVICE, has_option};
+use crate::spec::{OPTIONAL, PLACEHOLDER, PRIVATE_DEVICE, has_option};
 
 const NONE: Option<&str> = None;
 
@@ -69,7 +69,9 @@ pub(super) fn set_up(
             Some(tree) => attach(&root, &mut tracker, entry, &tree, userns),
             None => mount_new(&root, &mut tracker, entry, plan, dir),
         };
-        mounted.map_err(|error| mount_error(entry, error))?;
+        if !(has_option(entry, PLACEHOLDER) && has_option(entry, OPTIONAL)) {
+            mounted.map_err(|error| mount_error(entry, error))?;
+        }
     }
     if tracker.has_shared {
         check_deferred_mounts(&root, &tracker, plan)?;

@@ -1,6 +1,8 @@
 //! Sets the user, limits and privileges of a container process and execs its command. Init and exec
 //! share this code, so an exec gets the same restrictions as the container.
 
+mod rehearsal;
+
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::Write;
@@ -18,6 +20,7 @@ use rustix::fs::OFlags;
 use rustix::thread::CapabilitySet;
 use shoal_files::truncate_text::excerpt;
 
+use self::rehearsal::Denials;
 use super::terminal;
 use super::user::{self, Identity};
 use crate::error::{Context, SetupError};
@@ -53,6 +56,8 @@ pub(crate) struct Prepared {
     /// Whether to run the command under a minimal init (`--init`).
     init: bool,
     apparmor: String,
+    /// Set if the command is only checked.
+    rehearsal: Option<Denials>,
 }
 
 /// The final step of entering a running container's PID namespace.
@@ -241,6 +246,7 @@ fn build(
         seccomp: plan.seccomp.clone(),
         init,
         apparmor: plan.apparmor.clone(),
+        rehearsal: Denials::of(plan),
     })
 }
 
@@ -343,7 +349,11 @@ impl Prepared {
     /// `pid_ns_entry` is set. Returns only on failure.
     pub(crate) fn exec(self, pid_ns_entry: Option<&PidNsEntry>) -> ExecFailure {
         let name = excerpt(&self.args[0]);
-        self.become_command(pid_ns_entry).unwrap_or_else(|failure| match failure {
+        let outcome = match self.rehearsal {
+            Some(denials) => self.rehearse(denials),
+            None => self.become_command(pid_ns_entry),
+        };
+        outcome.unwrap_or_else(|failure| match failure {
             Failure::NotFound => ExecFailure {
                 code: NOT_FOUND,
                 message: match name.contains('/') {
@@ -351,6 +361,10 @@ impl Prepared {
                     false => format!("exec: {name:?}: executable file not found in $PATH"),
                 },
             },
+            Failure::Inaccessible => {
+                let message = format!("exec: {name:?}: permission denied");
+                ExecFailure { code: NOT_EXECUTABLE, message }
+            }
             Failure::Denied(reason) => {
                 let message = format!("exec: {name:?}: {reason}");
                 ExecFailure { code: NOT_EXECUTABLE, message }
@@ -538,6 +552,8 @@ impl Prepared {
             match check_executable(&candidate) {
                 Ok(()) => return c_string(&candidate),
                 Err(Failure::NotFound) => {}
+                // An inaccessible directory may have the program.
+                Err(_) if matches!(failure, Failure::Inaccessible) => {}
                 Err(other) => failure = other,
             }
         }
@@ -547,6 +563,8 @@ impl Prepared {
 
 enum Failure {
     NotFound,
+    /// The permissions deny access to the file.
+    Inaccessible,
     Denied(String),
 }
 
@@ -554,10 +572,13 @@ fn check_executable(path: &Path) -> Result<(), Failure> {
     let found = match fs::metadata(path) {
         Ok(found) => found,
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-            return Err(Failure::Denied("permission denied".to_owned()));
+            return Err(Failure::Inaccessible);
         }
         Err(_) => return Err(Failure::NotFound),
     };
+    if found.permissions().mode() & 0o7777 == 0 {
+        return Err(Failure::Inaccessible);
+    }
     if found.is_dir() {
         return Err(Failure::Denied("is a directory".to_owned()));
     }

@@ -26,6 +26,15 @@ pub(super) fn parse(option: &str) -> Option<MsFlags> {
     Some(kind | recursive)
 }
 
+/// Checks that a bind mount of `source` can have the propagation `option`, such as `rslave`.
+///
+/// # Errors
+///
+/// Returns an error if the host's mount does not support it.
+pub fn check_propagation(source: &Path, option: &str) -> io::Result<()> {
+    parse(option).map_or(Ok(()), |requested| check(source, requested))
+}
+
 /// Checks that the host mount containing `source` supports the requested propagation, which would
 /// otherwise silently have no effect.
 pub(super) fn check(source: &Path, requested: MsFlags) -> io::Result<()> {

@@ -14,7 +14,7 @@ use crate::container_types::{
     ContainerState, CreateRequest, Created, Namespace, NamespaceFile, Namespaces, Seccomp,
 };
 use crate::error::RuntimeError;
-use crate::init_config::Plan;
+use crate::init_config::{Plan, Purpose};
 use crate::launch::namespace_fds::SharedNamespaces;
 use crate::launch::settings::{Settings, StreamSettings};
 use crate::rootfs::upperdir_lock;
@@ -49,6 +49,28 @@ impl Runtime {
         request: CreateRequest,
         on_network: impl FnOnce(NamespaceFile),
     ) -> Result<Created, RuntimeError> {
+        self.create_for(Purpose::Run, id, request, on_network)
+    }
+
+    /// Creates a container, and checks that its command can be executed without running it. The
+    /// container must have a private PID namespace, and the caller deletes it. A failure that depends
+    /// on the content of a [`crate::spec::PLACEHOLDER`] is not reported.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of [`Self::create`] or [`Self::start`].
+    pub fn rehearse(&self, id: &str, request: CreateRequest) -> Result<(), RuntimeError> {
+        self.create_for(Purpose::Rehearse, id, request, drop)?;
+        self.start(id).map(drop)
+    }
+
+    fn create_for(
+        &self,
+        purpose: Purpose,
+        id: &str,
+        request: CreateRequest,
+        on_network: impl FnOnce(NamespaceFile),
+    ) -> Result<Created, RuntimeError> {
         if !is_safe_name(id) {
             return Err(RuntimeError::Invalid(format!("invalid container ID {id:?}")));
         }
@@ -62,7 +84,7 @@ impl Runtime {
             other => other.map_err(RuntimeError::io("create", &dir))?,
         }
 
-        let created = self.create_in(&dir, id, request, on_network);
+        let created = self.create_in(&dir, purpose, id, request, on_network);
         if created.is_err()
             && let Err(error) = self.remove_state(id)
         {
@@ -74,6 +96,7 @@ impl Runtime {
     fn create_in(
         &self,
         dir: &Path,
+        purpose: Purpose,
         id: &str,
         request: CreateRequest,
         on_network: impl FnOnce(NamespaceFile),
@@ -92,7 +115,7 @@ impl Runtime {
         let joined = self.open_joined_namespaces(&request)?;
         let settings = Self::settings(dir, &group, &request);
         crate::init::hooks::write_bundle(dir, &request.spec)?;
-        let plan = self.plan(request)?;
+        let plan = self.plan(request, purpose)?;
         let path = Plan::path(dir);
         let text = serde_json::to_vec(&plan).map_err(|error| {
             RuntimeError::Invalid(format!("cannot serialize container configuration: {error}"))
@@ -305,7 +328,7 @@ impl Runtime {
         }
     }
 
-    fn plan(&self, request: CreateRequest) -> Result<Plan, RuntimeError> {
+    fn plan(&self, request: CreateRequest, purpose: Purpose) -> Result<Plan, RuntimeError> {
         let cgroup_v1 = match self.cgroup_mode() {
             CgroupMode::V2 => Vec::new(),
             CgroupMode::V1 | CgroupMode::Hybrid => {
@@ -341,6 +364,7 @@ impl Runtime {
             cgroup_namespace: request.namespaces.cgroup == Namespace::Private,
             apparmor: apparmor::profile(request.apparmor),
             label: request.label,
+            purpose,
         })
     }
 

@@ -31,7 +31,7 @@ impl UntrustedSymlink {
 }
 
 /// Returns a warning for each untrusted symlink in a container's mount sources and devices. Other
-/// problems are left to the start, because a dependency may still create a missing path.
+/// problems are left to the preflight and the start.
 ///
 /// # Errors
 ///

@@ -14,7 +14,7 @@ use super::{StopReason, TaskError, Worker};
 use crate::container::{hook, host_mounts, mirrored_volumes};
 use crate::task::stop::stop;
 use crate::task::{
-    cleanup, container, orphaned, start_marker, storage_reuse, volume_files, writers,
+    cleanup, container, orphaned, preflight, start_marker, storage_reuse, volume_files, writers,
 };
 
 /// How long a job retry waits for the managers to learn that the job completed while this node was
@@ -167,7 +167,7 @@ impl Worker {
         }
     }
 
-    /// Pulls the task's image, and waits for and checks its mounts.
+    /// Pulls the task's image, waits for its mounts, and checks that it can start.
     async fn prepare(&mut self) -> Result<Image, TaskError> {
         let name = self.spec().image;
         let shown = image_name::without_digest(&name);
@@ -188,6 +188,8 @@ impl Worker {
         Box::pin(self.until_mounted()).await?;
         // Check now, because an update stops the old task as soon as this task is ready.
         self.status.mount_warning = container::check_mounts(&self.node, &self.task, &image)?;
+        let desired = *self.desired.borrow();
+        Box::pin(preflight::check(&self.node, &self.task, &image, desired)).await?;
         volume_files::warn(&self.node, &self.task, &mut self.status.mount_warning).await;
         self.status.exclusive_mounts = writers::exclusive_targets(&self.node, &self.task, &image);
         Ok(image)
