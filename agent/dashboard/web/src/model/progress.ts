@@ -15,7 +15,7 @@ interface Progress {
 }
 
 /** Formats a duration as in a compose file, such as "1m30s". */
-function formatDuration(ms: number): string {
+export function formatDuration(ms: number): string {
   const parts = [
     [ms / 3_600_000, "h"],
     [(ms / 60_000) % 60, "m"],

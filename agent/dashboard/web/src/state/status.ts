@@ -170,7 +170,7 @@ function progressStatus(service: LiveService): Status {
   const { running, desired, completed } = service.counts;
   switch (service.update?.state) {
     case UpdateState.UPDATING:
-      return status("busy", "Updating");
+      return status("busy", service.update.hold ? "Update held" : "Updating");
     case UpdateState.ROLLING_BACK:
       return status("busy", "Rolling back");
     case UpdateState.PAUSED:

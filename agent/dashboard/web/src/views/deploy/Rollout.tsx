@@ -17,7 +17,7 @@ import {
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { describeKilledTask, describeProgress } from "@/model/progress";
-import { cluster } from "@/state/cluster";
+import { cluster, servicesOfStack } from "@/state/cluster";
 import { now } from "@/state/page";
 import type { Status } from "@/state/status";
 import { Badge } from "@/ui/Badge";
@@ -25,6 +25,7 @@ import { IconButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { Meter } from "@/ui/Meter";
 import { Loaded, Notice, Notices } from "@/ui/states";
+import { TrafficNotices } from "./TrafficNotices";
 
 /** How long tasks must stay up before a rollout counts as complete. */
 const MONITOR_PERIOD = { seconds: 2n };
@@ -73,7 +74,7 @@ export function Rollout({ stack }: { stack: Stack }) {
   const rollout = stack.rollout;
   const isCanceled = rollout?.state === StackRolloutState.FAILED && rollout.cancellation !== "";
   const failure = isCanceled ? "was canceled" : rollout && FAILURES[rollout.state];
-  if (!rollout || !failure) return null;
+  if (!rollout || !failure) return <TrafficNotices services={servicesOfStack(stack.id)} />;
   const action = rollout.restoredRevision
     ? `rollback to revision ${rollout.restoredRevision}`
     : `deploy of revision ${rollout.revision}`;

@@ -3,6 +3,7 @@
 import { type GitSource, GitSourceState, type GitSync } from "@/generated";
 import { capitalize } from "@/model/format";
 import { summarizeMissing } from "@/model/gitAnswers";
+import { describeServiceVerdict } from "@/model/traffic";
 import { canManage } from "@/state/user";
 import { DialogButton } from "@/ui/Dialog";
 import { Notice } from "@/ui/states";
@@ -11,13 +12,18 @@ import { ApproveDialog, RejectDialog } from "./dialogs";
 import { Commit, gitStatus } from "./summary";
 
 export function SourceNotices({ source }: { source: GitSource }) {
-  const { ineffectiveSettings, forge } = source;
+  const { ineffectiveSettings, forge, state } = source;
+  const verdicts = source.sync?.verdicts ?? [];
   return (
     <>
       <StateNotice source={source} />
       <Warnings
         title="Some settings are unused or overridden"
         messages={ineffectiveSettings.map(({ description }) => capitalize(description))}
+      />
+      <Warnings
+        title="The commit is deployed, but some of its requests fail"
+        messages={state === GitSourceState.SYNCED ? verdicts.map(describeServiceVerdict) : []}
       />
       {forge?.error && (
         <Notice tone="warning" title="Cannot post the result on the commit">

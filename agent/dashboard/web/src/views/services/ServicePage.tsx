@@ -13,6 +13,7 @@ import { Tabs } from "@/ui/Tabs";
 import { Message, Time } from "@/ui/text";
 import { AlertNotices } from "@/views/alerts/AlertList";
 import { JobRuns } from "@/views/alerts/archive";
+import { TrafficNotices } from "@/views/deploy/TrafficNotices";
 import { EventTable } from "@/views/events/EventTable";
 import { ImageUpdates } from "@/views/images/ImageUpdates";
 import { RouteCard } from "@/views/ingress/RouteTable";
@@ -39,6 +40,7 @@ export function ServicePage({ name, tab }: { name: string; tab?: string }) {
     <>
       <AlertNotices id={service.id} />
       <UpdateProgress service={service} />
+      <TrafficNotices services={[service]} />
       <ClosedPorts of={{ service: service.id }} services={[service]} />
       <TaskProblems tasks={tasks.filter(isCurrent)} />
       <ServiceSummaryCard service={service} />
