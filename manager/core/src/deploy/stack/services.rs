@@ -16,6 +16,7 @@ use crate::deploy::rename::{self, Renamed};
 use crate::deploy::{
     DeployError, manual_scale, network_attachments, pre_start, restart_dependents, validate,
 };
+use crate::ingress::former_routes;
 use crate::rules::revision;
 use crate::store::{Service, container_name};
 use crate::{orchestrator, secrets_configs};
@@ -156,7 +157,12 @@ impl StackPass<'_, '_, '_> {
         // dependency or a deadline, and must not inherit the error of the paused update.
         if new.service.spec_version == old.spec_version && !old.is_job() {
             orchestrator::retry_now(self.store, old, self.context, self.changes);
-            if orchestrator::is_safe_to_resume(self.store, old, self.context.now) {
+            // A verdict on the answers from one port says nothing about another port.
+            let moved_ports = former_routes::moved_ports(old.routes(), new.service.routes());
+            if old.failed_verdict().is_some() && !moved_ports.is_empty() {
+                new.service.update.traffic = None;
+            }
+            if orchestrator::is_safe_to_resume(self.store, &new.service, self.context.now) {
                 new.service = revision::resumed(&new.service, self.context);
             }
         }

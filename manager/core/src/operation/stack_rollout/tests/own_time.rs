@@ -1,6 +1,6 @@
 //! A rollout fails neither for Shoal's own waiting, nor for the error of the revision before it.
 
-use shoal_proto::v1::{HttpRoute, UpdateState};
+use shoal_proto::v1::{HttpRoute, TrafficOutcome, TrafficVerdict, UpdateState};
 
 use super::*;
 
@@ -63,15 +63,22 @@ fn corrected_route_does_not_inherit_the_error_of_a_paused_update() {
             vec![HttpRoute { host, path, port, ..Default::default() }];
         spec
     };
-    let mut site = Site::running(&[routed(3000)]);
-    site.edit_service("app_web", |web| {
-        web.update.set_state(UpdateState::Paused);
-        web.update.message = "port 3000 refuses connections".to_owned();
-    });
+    for outcome in [None, Some(TrafficOutcome::NeverWorked)] {
+        let mut site = Site::running(&[routed(3000)]);
+        site.edit_service("app_web", |web| {
+            web.update.set_state(UpdateState::Paused);
+            web.update.message = "port 3000 does not work".to_owned();
+            web.update.traffic = outcome.map(|outcome| TrafficVerdict {
+                outcome: outcome.into(),
+                spec_version: web.spec_version,
+                ..TrafficVerdict::default()
+            });
+        });
 
-    site.options.rollback_on_failure = true;
-    site.submit(&routed(8000)).unwrap();
-    site.supervise(&mut Supervisor::default(), Duration::ZERO);
-    assert_eq!(site.settle(), Succeeded, "{:?}", site.rollout());
-    assert!(site.started.is_empty(), "{:?}", site.started);
+        site.options.rollback_on_failure = true;
+        site.submit(&routed(8000)).unwrap();
+        site.supervise(&mut Supervisor::default(), Duration::ZERO);
+        assert_eq!(site.settle(), Succeeded, "{:?}", site.rollout());
+        assert!(site.started.is_empty(), "{:?}", site.started);
+    }
 }
