@@ -428,6 +428,8 @@ impl Reports {
                 Err(status) if !should_reconnect(&status) => return Err(status),
                 Ok(None) | Err(_) => self.open = None,
             }
+            // An agent that does not return must not keep the timeout from expiring.
+            HOLD_CLOCK.set_held(false);
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

@@ -114,6 +114,7 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
             // Without a leader, the local state may be stale.
             if !is_over && raft.status().leader == 0 {
                 status.reasons = vec![linearizable_read::no_leader(&raft).message().to_owned()];
+                status.held = false;
             }
             if last_sent.as_ref() != Some(&status) {
                 last_sent = Some(status.clone());

@@ -30,6 +30,8 @@ use crate::store::{Changes, Conflict, Object, Stack, StackRevision, Store};
 
 /// Maximum number of reasons that are stored for a failure.
 const MAX_REASONS: usize = 30;
+/// Interval between polls of a held rollout. No commit reports that a grace period has passed.
+const HELD_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The leader's view of the rollouts in progress. It holds only timers, which a new leader restarts.
 #[derive(Debug, Default)]
@@ -181,7 +183,8 @@ impl Followed {
     }
 
     fn wake_at(&self) -> Option<Duration> {
-        self.wait.map(|wait| wait.recheck_at).or(self.ends_at())
+        let poll_at = self.deadline.and(self.held_at).map(|at| at + HELD_POLL_INTERVAL);
+        self.wait.map(|wait| wait.recheck_at).or(self.ends_at()).or(poll_at)
     }
 
     fn ends_at(&self) -> Option<Duration> {

@@ -239,10 +239,16 @@ fn hold_postpones_the_timeout_by_its_length() {
     let mut supervisor = Supervisor::default();
     for uptime in [Duration::ZERO, DAY] {
         assert_eq!(site.supervise(&mut supervisor, uptime), 0);
-        assert_eq!(supervisor.wake_at(), None);
     }
 
+    // The clock runs again once the next task is starting.
     site.approve_canary().unwrap();
+    for _ in 0..3 {
+        let control = site
+            .cluster
+            .with(|store, context| Control::new(store).run(store, Duration::ZERO, context));
+        site.cluster.apply(control.changes);
+    }
     assert_eq!(site.supervise(&mut supervisor, 2 * DAY), 0);
     assert_eq!(supervisor.wake_at(), Some(2 * DAY + TEN_MINUTES));
 }
