@@ -13,6 +13,7 @@ mod port;
 mod stable_address;
 mod subnet;
 mod subnet6;
+pub(crate) mod trial_task;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -198,6 +199,9 @@ impl Allocator {
         let mut networks: Vec<Attachment> = Vec::with_capacity(task.spec.networks.len());
         let ipv6_before = allocated.ipv6.clone();
         for requested in &task.spec.networks {
+            if trial_task::omits(view, task, requested) {
+                continue;
+            }
             let stable = stable_address::attach(view, task, requested);
             match stable.map_or_else(|| self.attach(view, requested, allocated), Ok) {
                 Ok(attachment) => networks.push(attachment),

@@ -22,7 +22,7 @@ use super::{
     remove_task, replicated, slot_storage, stop, supersede_storage, unreachable_reason,
     writer_handover,
 };
-use crate::allocator;
+use crate::allocator::trial_task;
 use crate::clock_random::{Context, earliest};
 use crate::rules::{colocation, full_disk};
 use crate::store::{Attachment, Changes, Predecessor, Service, ServiceMode, Slot, Store, Task};
@@ -250,6 +250,13 @@ impl SlotPass<'_> {
             stop(task, TaskState::Shutdown, unreachable_reason, context, changes);
         }
 
+        if let Some(trial) = self.live().find(|task| trial_task::is_finished(self.pass.store, task))
+        {
+            let reason = || "checked the node for the task with the static address".to_owned();
+            stop(trial, TaskState::Shutdown, reason, context, changes);
+            return Some(self.pass.now);
+        }
+
         let current = self.staying().find(|task| self.is_current(task));
         if let Some(failed) = self.failed_old_task(current) {
             return self.create_task((&failed.spec, failed.spec_version), context, changes);
@@ -446,13 +453,17 @@ impl SlotPass<'_> {
             && other.is_live()
             && !self.pass.store.is_lost(other)
             && !writer_handover::is_undecided(self.pass.store, self.pass.service, candidate)
-            && !candidate.is_some_and(|candidate| self.obstructs(other, candidate))
+            && match candidate {
+                Some(candidate) => !self.obstructs(other, candidate),
+                None => !trial_task::holds_address_of(self.pass.store, other, self.pass.spec),
+            }
     }
 
     /// Returns whether `old` must stop before `new` starts, even with start-first.
     fn obstructs(&self, old: &Task, new: &Task) -> bool {
         let Pass { store, service, .. } = *self.pass;
         slots::obstructs(old, new)
+            || (old.id != new.id && trial_task::holds_address_of(store, old, &new.spec))
             || full_disk::needs_space_of(store, new, old)
             || writer_handover::obstructs(store, service, old, new)
     }
@@ -548,7 +559,13 @@ impl SlotPass<'_> {
             }
             None if self.pass.start_first && is_obstructed => {
                 let frees_space = full_disk::update_frees_space(self.pass.store, task);
-                let held = if frees_space { "disk space" } else { "host port" };
+                let held = if frees_space {
+                    "disk space"
+                } else if trial_task::holds_address_of(store, task, &current.spec) {
+                    "static address"
+                } else {
+                    "host port"
+                };
                 format!("stopped first to free its {held}")
             }
             None if self.is_current(task) => "replaced".to_owned(),
@@ -568,26 +585,14 @@ impl SlotPass<'_> {
         }
     }
 
-    /// Returns whether `current` needs a static address held by an older task in its slot. That
-    /// task must stop first, regardless of the update order and before `current` is ready.
+    /// Returns whether `current` needs a static address held by an older task in its slot, and cannot
+    /// be a trial task. The older task must then stop before `current` is ready.
     fn waits_for_address(&self, current: &Task) -> bool {
+        let store = self.pass.store;
         let mut others = self.live().filter(|other| other.id != current.id);
         current.state() == TaskState::New
-            && others
-                .any(|other| other.networks.iter().any(|held| self.requests_address(current, held)))
-    }
-
-    /// Returns whether `task` requests the address of `held` as a static address.
-    fn requests_address(&self, task: &Task, held: &Attachment) -> bool {
-        task.spec.networks.iter().any(|wanted| {
-            let network = wanted.network_id.parse().ok();
-            let network = network.and_then(|id| self.pass.store.network(id));
-            network.is_some_and(|network| {
-                network.id == held.network
-                    && allocator::static_matches(network, wanted, held.address.addr())
-                        .contains(&true)
-            })
-        })
+            && others.any(|other| trial_task::holds_address_of(store, other, &current.spec))
+            && !current.spec.networks.iter().any(|wanted| trial_task::omits(store, current, wanted))
     }
 
     /// Releases a lost task's static address for `current`, which would otherwise wait for the node
@@ -596,7 +601,8 @@ impl SlotPass<'_> {
         if current.state() != TaskState::New {
             return;
         }
-        let is_requested = |held: &Attachment| self.requests_address(current, held);
+        let is_requested =
+            |held: &Attachment| trial_task::requests_address(self.pass.store, &current.spec, held);
         let lost = self.tasks.iter().filter(|task| self.lost(task) == Lost::Gone);
         for lost in lost.filter(|task| task.networks.iter().any(is_requested)) {
             let mut released = (***lost).clone();
@@ -701,7 +707,8 @@ impl SlotPass<'_> {
         }
         let waiting_for =
             self.waiting_reason_for(Some(task), task.spec_version).unwrap_or_default();
-        let desired = if waiting_for.is_empty() { TaskState::Running } else { TaskState::Ready };
+        let may_start = waiting_for.is_empty() && !trial_task::is_trial(task);
+        let desired = if may_start { TaskState::Running } else { TaskState::Ready };
         let manual_stop = self.manual_stop(task.spec_version);
         if desired != task.desired
             || waiting_for != task.waiting_for

@@ -10,6 +10,7 @@ mod nodes;
 mod rebalance;
 mod removal;
 mod restart;
+mod static_address;
 mod stop_order;
 mod update;
 
