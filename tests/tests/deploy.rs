@@ -8,6 +8,7 @@ mod container_names;
 mod examples;
 mod grace_period;
 mod postgres_rollback;
+mod preflight;
 mod progress;
 mod project_files;
 mod quiet_output;

@@ -593,7 +593,7 @@ fn rollback_returns_to_node_with_data() {
         &[&back[..], &["--constraint", "node.role==manager"]].concat(),
     );
     let moved = ["--constraint-rm", "node.role==manager", "--constraint-add", "node.role==worker"];
-    let failing = ["service", "update", "-q", "--accept=anonymous-volume", "--entrypoint", "/nope"];
+    let failing = ["service", "update", "-q", "--accept=anonymous-volume", "--entrypoint", "false"];
     let update = [&failing[..], &moved, &["db"]];
     assert_ne!(manager.ctl(&update.concat()).code, 0);
     assert_eq!(files_at_start(manager, "db", 2), "start kept own");
