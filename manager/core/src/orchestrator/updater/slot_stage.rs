@@ -99,6 +99,10 @@ impl Updater<'_> {
         };
 
         if self.awaits_health(current) {
+            // The hours for which a canary was healthy do not count toward its deadline.
+            if self.service.hold().is_some() && !leader_state.running_for(current).is_zero() {
+                leader_state.record_wait(current.id);
+            }
             // The monitor period restarts when the task recovers.
             leader_state.stop_tracking(std::iter::once(current.id));
         } else if current.state() == TaskState::Running {

@@ -1,7 +1,7 @@
 //! Updates and restarts under Compose semantics, where unhealthy tasks keep running.
 
 use shoal_proto::v1::{
-    Health, TaskState, TaskStatus, UpdateConfig, UpdateFailureAction, UpdateOrder,
+    Canary, Health, TaskState, TaskStatus, UpdateConfig, UpdateFailureAction, UpdateOrder,
 };
 
 use super::{Script, config};
@@ -56,6 +56,22 @@ fn unhealthy_task_is_not_counted_as_running() {
     let store = &script.cluster.store;
     let counts = crate::orchestrator::counts(store, store.services().next().unwrap());
     assert_eq!((counts.running, counts.desired), (1, 2));
+}
+
+#[test]
+fn deadline_of_a_canary_starts_when_it_turns_unhealthy() {
+    let canary = Some(Canary { replicas: 1, duration: None });
+    let mut script = Script::new(2, UpdateConfig { canary, ..config() });
+    script.deploy("new");
+    script.run_agents();
+    script.wait(5);
+    script.wait(3600);
+
+    report(&mut script, unhealthy);
+    script.wait(599);
+    script.assert_state("1:2 2:1, updating");
+    script.wait(1);
+    script.assert_state("1:2 2:1, paused (web.1: unhealthy: did not become healthy within 600 s)");
 }
 
 #[test]
