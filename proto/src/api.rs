@@ -15,6 +15,8 @@ pub mod grant;
 pub mod id;
 pub mod json;
 pub mod largest_field;
+pub mod log_batch;
+pub mod log_pattern;
 pub mod operation;
 mod progress;
 mod recovery;

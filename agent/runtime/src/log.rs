@@ -1,10 +1,14 @@
 //! Container logs: rotating files of JSON lines in the format of Docker's `json-file` driver.
 
+mod blocks;
 pub(crate) mod cursor;
 pub(crate) mod lines;
+pub(crate) mod query;
 pub(crate) mod reader;
+mod record;
 mod rotated_files;
 pub(crate) mod sink;
+mod tail;
 pub(crate) mod time;
 pub(crate) mod writer;
 
@@ -37,5 +41,7 @@ pub fn is_log_read(path: &Path) -> bool {
     files.any(|file| file.try_lock().is_err())
 }
 
+#[cfg(test)]
+mod property_tests;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,8 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::reader::{LogEntry, parse};
+use super::reader::LogEntry;
+use super::record::parse;
 use super::rotated_files::{self, LogFile, Next};
 
 /// A position in a log that stays valid across rotations. The default is the start of the log.

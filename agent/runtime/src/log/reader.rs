@@ -8,15 +8,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use serde::Deserialize;
-
+use super::blocks;
+use super::query::LogQuery;
 use super::rotated_files::{self, LogFile, Next, Position};
-use super::time;
+use super::tail::TailSearch;
 
 /// The placeholder for lines that were deleted before they were read.
 const MISSED: &[u8] = b"(lines are missing here: the log was rotated before they could be read)";
-/// Number of bytes after which a step ends without an entry.
-const MAX_STEP_BYTES: usize = 256 << 10;
+/// Number of decoded bytes, or the equivalent work, after which the reader pauses.
+const MAX_WORK_BYTES: usize = 256 << 10;
 
 /// One line of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,36 +36,15 @@ pub struct LogEntry {
     pub after: Option<[[u64; 2]; 2]>,
 }
 
-/// Filters for reading a log.
-#[derive(Debug, Clone, Default)]
-pub struct LogQuery {
-    /// The number of lines to return from the end, or `None` for all lines.
-    pub tail: Option<usize>,
-    /// Skip entries before this time.
-    pub since: Option<SystemTime>,
-    /// Skip entries after this time.
-    pub until: Option<SystemTime>,
-    /// Whether to stop where the log ended when it was opened.
-    pub until_now: bool,
-}
-
 /// The result of [`LogReader::step`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogStep {
     /// The next entry that matches the query.
     Entry(LogEntry),
-    /// The reader has passed over lines, and has more to read.
+    /// The reader has paused after a bounded amount of work, and has more to read.
     Skipped,
     /// No more entries are available yet.
     End,
-}
-
-#[derive(Deserialize)]
-struct Line<'a> {
-    log: String,
-    stream: &'a str,
-    time: &'a str,
-    after: Option<[[u64; 2]; 2]>,
 }
 
 /// A cursor in a log. Unread files are protected from deletion unless the reader stalls for ten
@@ -75,8 +54,10 @@ pub struct LogReader {
     query: LogQuery,
     /// Entries that were read but not returned.
     buffered: VecDeque<LogEntry>,
-    /// The most recent entries, while the reader looks for the tail of the log.
-    tail: Option<VecDeque<LogEntry>>,
+    /// The search that must end before any entry is read.
+    tail: Option<TailSearch>,
+    /// The work since the last pause, in decoded bytes.
+    work: usize,
     /// Whether files were deleted unread before the next entry.
     is_after_gap: bool,
     current: Option<LogFile>,
@@ -84,6 +65,8 @@ pub struct LogReader {
     next: Option<Next>,
     /// The position at which to stop.
     end: Option<Position>,
+    /// Whether only an incomplete record is left before `end`.
+    is_exhausted: bool,
 }
 
 impl LogReader {
@@ -96,44 +79,55 @@ impl LogReader {
         let current = LogFile::oldest(path)?;
         let end = rotated_files::end(path)?;
         // The tail consists of the lines that exist now, even if the log is followed afterward.
-        let exists = current.is_some() || end.is_some();
-        let has_tail = query.tail.is_some() && exists;
-        Ok(Self {
+        let tail = match query.tail.zip(end) {
+            Some((lines, end)) => TailSearch::new(path, end, lines)?,
+            None => None,
+        };
+        let mut reader = Self {
             path: path.to_owned(),
             buffered: VecDeque::new(),
-            tail: has_tail.then(VecDeque::new),
+            tail,
+            work: 0,
             is_after_gap: false,
             current,
             next: None,
-            end: end.filter(|_| has_tail || query.until_now),
+            end: end.filter(|_| query.until_now),
+            is_exhausted: false,
             query,
-        })
+        };
+        reader.skip_old_records()?;
+        Ok(reader)
     }
 
-    /// Reads toward the next entry that matches the query. Blocks on the disk, but reads at most
-    /// 256 KiB and the rest of a line.
+    /// Reads toward the next entry that matches the query. Blocks on the disk, but pauses whenever
+    /// it has decoded about 256 KiB or skipped 4 MiB, and the rest of a line.
     ///
     /// # Errors
     ///
     /// Fails if the log cannot be read.
     pub fn step(&mut self) -> io::Result<LogStep> {
-        let mut bytes = 0;
-        while bytes < MAX_STEP_BYTES {
+        loop {
             if let Some(entry) = self.buffered.pop_front() {
                 return Ok(LogStep::Entry(entry));
             }
-            if let Some(line) = self.read_line()? {
-                bytes += line.len();
-                self.select(&line);
-            } else if self.is_after_gap {
-                self.mark_gap(SystemTime::now());
-            } else if self.is_at_end() || !self.advance()? {
-                let Some(tail) = self.tail.take() else { return Ok(LogStep::End) };
-                self.buffered = tail;
-                self.end = self.end.filter(|_| self.query.until_now);
+            if self.work >= MAX_WORK_BYTES {
+                self.work = 0;
+                return Ok(LogStep::Skipped);
             }
+            if self.tail.is_some() {
+                self.search_tail()?;
+                continue;
+            }
+
+            let has_more = self.read_block()? || (!self.is_at_end() && self.advance()?);
+            if has_more {
+                continue;
+            }
+            if !self.is_after_gap {
+                return Ok(LogStep::End);
+            }
+            self.mark_gap(SystemTime::now());
         }
-        Ok(LogStep::Skipped)
     }
 
     /// Returns whether there is certainly nothing to read, at the cost of one stat(2).
@@ -160,19 +154,39 @@ impl LogReader {
 
     fn is_at_end(&self) -> bool {
         let current = self.current.as_ref();
-        current.zip(self.end).is_some_and(|(current, end)| current.is_at(end))
+        self.is_exhausted || current.zip(self.end).is_some_and(|(current, end)| current.is_at(end))
+    }
+
+    fn search_tail(&mut self) -> io::Result<()> {
+        let Some(search) = &mut self.tail else { return Ok(()) };
+        if search.step(&self.path, &self.query, &mut self.work)? {
+            // Until now, the lock on the oldest file has protected the files to be searched.
+            self.current = self.tail.take().map(TailSearch::into_file);
+        }
+        Ok(())
+    }
+
+    /// Moves past the start of a newly opened file, as far as it precedes the query's period.
+    fn skip_old_records(&mut self) -> io::Result<()> {
+        let (Some(file), Some(since)) = (&mut self.current, self.query.since) else {
+            return Ok(());
+        };
+        let offset = blocks::bisect(file.file(), file.length(self.end)?, since)?;
+        file.seek(offset)
     }
 
     /// Advances to the next file. Returns false if there is none.
     fn advance(&mut self) -> io::Result<bool> {
         if let Some(Next { file, missed }) = self.next.take() {
             self.current = Some(file);
-            self.is_after_gap = missed;
+            self.is_after_gap |= missed;
+            self.skip_old_records()?;
             return Ok(true);
         }
 
         let Some(current) = &self.current else {
             self.current = LogFile::oldest(&self.path)?;
+            self.skip_old_records()?;
             return Ok(self.current.is_some());
         };
         // Do not switch yet: the current file may have gained lines just before it was rotated.
@@ -180,52 +194,32 @@ impl LogReader {
         Ok(self.next.is_some())
     }
 
-    fn read_line(&mut self) -> io::Result<Option<Vec<u8>>> {
-        if self.is_at_end() {
-            return Ok(None);
-        }
-        self.current.as_mut().map_or(Ok(None), LogFile::line)
-    }
-
-    /// Queues the entry of `line` if it is in the period of the query.
-    fn select(&mut self, line: &[u8]) {
-        // Skip corrupt lines so that the rest of the log stays readable.
-        let Some(entry) = parse(line) else { return };
-        let in_range = self.query.since.is_none_or(|since| entry.time >= since)
-            && self.query.until.is_none_or(|until| entry.time <= until);
-        if !in_range {
-            return;
+    /// Buffers the selected entries of the current file's next block. Returns false if it has none.
+    fn read_block(&mut self) -> io::Result<bool> {
+        let Some(file) = &mut self.current else { return Ok(false) };
+        let block = file.block(self.end)?;
+        if block.is_empty() {
+            self.is_exhausted = self.end.is_some_and(|end| file.contains(end));
+            return Ok(false);
         }
 
-        if self.is_after_gap {
+        let buffered = &mut self.buffered;
+        self.work += self.query.select(&block, |_, entry| buffered.push_back(entry));
+        if self.is_after_gap
+            && let Some(time) = self.buffered.front().map(|next| next.time)
+        {
             // Date the placeholder just before the next entry, because clients resume after the
             // last timestamp they saw.
-            self.mark_gap(entry.time.checked_sub(Duration::from_nanos(1)).unwrap_or(entry.time));
+            self.mark_gap(time.checked_sub(Duration::from_nanos(1)).unwrap_or(time));
         }
-        self.queue(entry);
+        Ok(true)
     }
 
-    /// Queues the placeholder for missed lines.
+    /// Puts the placeholder for missed lines before the buffered entries. No filter hides it.
     fn mark_gap(&mut self, time: SystemTime) {
         self.is_after_gap = false;
         let line = MISSED.to_vec();
-        self.queue(LogEntry { time, stderr: true, line, unfinished: false, after: None });
+        let placeholder = LogEntry { time, stderr: true, line, unfinished: false, after: None };
+        self.buffered.push_front(placeholder);
     }
-
-    fn queue(&mut self, entry: LogEntry) {
-        let Some(tail) = &mut self.tail else { return self.buffered.push_back(entry) };
-        tail.push_back(entry);
-        if self.query.tail.is_some_and(|lines| tail.len() > lines) {
-            tail.pop_front();
-        }
-    }
-}
-
-pub(super) fn parse(line: &[u8]) -> Option<LogEntry> {
-    let line: Line<'_> = serde_json::from_slice(line).ok()?;
-    let mut text = line.log.into_bytes();
-    let unfinished = text.pop_if(|last| *last == b'\n').is_none();
-    let time = time::parse(line.time)?;
-    let stderr = line.stream == "stderr";
-    Some(LogEntry { time, stderr, line: text, unfinished, after: line.after })
 }

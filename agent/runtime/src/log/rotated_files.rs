@@ -10,6 +10,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use super::blocks::{self, BLOCK_BYTES};
 use super::rotated;
 
 /// Upper bound on rotation numbers, far above any real value.
@@ -109,6 +110,39 @@ impl LogFile {
         })
     }
 
+    /// Opens the file of `position` and moves there. Returns `None` if the file has been deleted.
+    pub(super) fn at(path: &Path, position: Position) -> io::Result<Option<Self>> {
+        let find = |files: &[(u32, u64)]| files.iter().position(|file| file.1 == position.inode);
+        Self::open_chosen(path, find, position.position)
+    }
+
+    /// Opens the next older file and moves to its end. Returns `None` if this is the oldest.
+    pub(super) fn previous(&self, path: &Path) -> io::Result<Option<Self>> {
+        // During a rotation, a file may be listed twice.
+        let find =
+            |files: &[(u32, u64)]| Some(files.iter().rposition(|file| file.1 == self.inode)? + 1);
+        Self::open_chosen(path, find, u64::MAX)
+    }
+
+    /// Opens the file whose index in the list of [`files`] `choose` returns, and moves to `offset`.
+    fn open_chosen(
+        path: &Path,
+        choose: impl Fn(&[(u32, u64)]) -> Option<usize>,
+        offset: u64,
+    ) -> io::Result<Option<Self>> {
+        let mut chosen = retry_until_stable(|| {
+            let files = files(path)?;
+            match choose(&files).and_then(|index| files.get(index)) {
+                Some((age, inode)) => Ok(Self::open(&rotated(path, *age), *inode)?.map(Some)),
+                None => Ok(Some(None)),
+            }
+        })?;
+        if let Some(file) = &mut chosen {
+            file.seek(offset)?;
+        }
+        Ok(chosen)
+    }
+
     /// Opens the next newer file, or returns `None` if this is the newest.
     pub(super) fn next(&self, path: &Path) -> io::Result<Option<Next>> {
         retry_until_stable(|| {
@@ -148,6 +182,31 @@ impl LogFile {
             self.reader.seek(SeekFrom::Start(self.position))?;
         }
         Ok(None)
+    }
+
+    /// Returns the next block of complete lines before `end`, or nothing if there is none. Do not
+    /// call [`Self::line`] afterward without a seek.
+    pub(super) fn block(&mut self, end: Option<Position>) -> io::Result<Vec<u8>> {
+        let block = blocks::first(self.file(), self.position..self.length(end)?, BLOCK_BYTES)?;
+        self.position += block.len() as u64;
+        Ok(block)
+    }
+
+    /// Returns the length of the file in bytes, or the offset of `end` if that is in this file.
+    pub(super) fn length(&self, end: Option<Position>) -> io::Result<u64> {
+        match end {
+            Some(end) if self.contains(end) => Ok(end.position),
+            _ => Ok(self.file().metadata()?.len()),
+        }
+    }
+
+    pub(super) fn file(&self) -> &File {
+        self.reader.get_ref()
+    }
+
+    /// Returns whether `position` is in this file.
+    pub(super) fn contains(&self, position: Position) -> bool {
+        self.inode == position.inode
     }
 
     /// Releases the lock, so that this reader never delays rotation.

@@ -2,7 +2,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use super::is_log_read;
 use super::lines::MAX_LINE;
-use super::reader::{LogEntry, LogQuery, LogReader, LogStep};
+use super::query::LogQuery;
+use super::reader::{LogEntry, LogReader, LogStep};
 use super::sink::Sink;
 use super::time;
 use super::writer::Stream;
@@ -21,7 +22,7 @@ fn times_read_back_as_written() {
     assert_eq!(time::parse("yesterday"), None);
 }
 
-fn entries(reader: &mut LogReader) -> Vec<LogEntry> {
+pub(super) fn entries(reader: &mut LogReader) -> Vec<LogEntry> {
     let mut entries = Vec::new();
     loop {
         match reader.step().unwrap() {

@@ -3,6 +3,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+/// Length of a formatted time in bytes.
+pub(super) const LEN: usize = 30;
+
 /// Formats a time like `2026-01-31T23:59:59.123456789Z`.
 pub(crate) fn format(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -15,16 +18,26 @@ pub(crate) fn format(time: SystemTime) -> String {
 
 /// Parses a timestamp produced by [`format`]. Returns `None` if it is malformed.
 pub(crate) fn parse(text: &str) -> Option<SystemTime> {
-    let number = |from: usize, to: usize| text.get(from..to)?.parse::<u64>().ok();
+    let number = |from: usize, to: usize| decimal(text.as_bytes().get(from..to)?);
     let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
     let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
     let fraction = text.get(19..)?.strip_suffix('Z')?;
     let nanos = match fraction.strip_prefix('.') {
         None => 0,
-        Some(digits) => format!("{digits:0<9}").get(..9)?.parse::<u64>().ok()?,
+        Some(digits) => {
+            let count = digits.len().min(9);
+            number(20, 20 + count)? * 10_u64.pow(9 - count as u32)
+        }
     };
     let seconds = days(year, month, day)? * 86_400 + hour * 3600 + minute * 60 + second;
     Some(UNIX_EPOCH + Duration::from_secs(seconds) + Duration::from_nanos(nanos))
+}
+
+/// Parses at most nine decimal digits.
+fn decimal(digits: &[u8]) -> Option<u64> {
+    digits.iter().try_fold(0, |number, digit| {
+        digit.is_ascii_digit().then(|| number * 10 + u64::from(digit - b'0'))
+    })
 }
 
 /// Converts days since 1970-01-01 to a date. Internally, years start in March so that the leap day

@@ -8,13 +8,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::lines::shrink;
-use super::{loss_mark, rotated};
+use super::{blocks, loss_mark, rotated, time};
 
 /// Maximum bytes kept beyond the configured log size for slow readers. At least one extra file is
 /// allowed.
 const MAX_BACKLOG_BYTES: u64 = 64 << 20;
 /// Maximum number of extra files kept for slow readers. Every rotation renames all of them.
 const MAX_BACKLOG_FILES: u64 = 64;
+/// Number of bytes at the end of an existing file in which to look for its latest time.
+const PEAK_SEARCH_BYTES: u64 = 4 << 10;
 /// How long a stalled reader may block rotation.
 const READER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,6 +55,8 @@ pub(crate) struct Writer {
     /// Whether the next entry must record its stream position because earlier entries may be
     /// missing or belong to a previous run.
     is_after_break: bool,
+    /// The latest time in the active file, formatted. Such times sort as text.
+    peak: String,
 }
 
 impl Writer {
@@ -73,8 +77,9 @@ impl Writer {
             has_prior_loss: loss_mark(path).exists(),
             written: Default::default(),
             is_after_break: size > 0,
+            peak: stored_peak(path, size).unwrap_or_default(),
         };
-        writer.report_losses(&super::time::format(SystemTime::now()));
+        writer.report_losses(&time::format(SystemTime::now()));
         Ok(writer)
     }
 
@@ -150,6 +155,7 @@ impl Writer {
         if self.size > 0 && self.size + self.entry.len() as u64 > self.max_size {
             self.rotate();
         }
+        self.record_peak(now);
         // Add the position as a last field. This must follow the rotation, which causes a break.
         if std::mem::take(&mut self.is_after_break) {
             let [[out, out_bytes], [err, err_bytes]] = self.written;
@@ -177,6 +183,16 @@ impl Writer {
         }
     }
 
+    /// Adds the file's latest time to the entry if the clock has stepped back from it. Readers
+    /// need a time that never decreases to bisect the file.
+    fn record_peak(&mut self, now: &str) {
+        if now >= self.peak.as_str() {
+            return now.clone_into(&mut self.peak);
+        }
+        self.entry.truncate(self.entry.len() - b"}\n".len());
+        self.entry.extend_from_slice(format!(",\"peak\":\"{}\"}}\n", self.peak).as_bytes());
+    }
+
     /// Starts a new file and deletes the excess old files. A file that is being read is kept, along
     /// with all newer files. If the backlog is full, the current file keeps growing instead.
     fn rotate(&mut self) {
@@ -201,6 +217,7 @@ impl Writer {
         self.file = open_for_append(&self.path).ok();
         self.files += 1;
         self.size = 0;
+        self.peak.clear();
         self.is_after_break = true;
     }
 }
@@ -216,6 +233,16 @@ fn delete(path: &Path, force: bool) -> bool {
     // If deletion fails, the next rename overwrites the file.
     let _ = fs::remove_file(path);
     true
+}
+
+/// Returns the latest time in the file of an earlier run, which has `size` bytes.
+fn stored_peak(path: &Path, size: u64) -> Option<String> {
+    let end = blocks::read(&File::open(path).ok()?, size.saturating_sub(PEAK_SEARCH_BYTES)..size);
+    let end = String::from_utf8_lossy(&end.ok()?).into_owned();
+    // The last record may be long or torn, so it is not parsed. Quotes in its text are escaped.
+    let keys = end.match_indices("\"time\":\"").chain(end.match_indices("\"peak\":\""));
+    let times = keys.filter_map(|(at, key)| end.get(at + key.len()..at + key.len() + time::LEN));
+    times.filter(|text| time::parse(text).is_some()).max().map(str::to_owned)
 }
 
 fn open_for_append(path: &Path) -> io::Result<File> {
