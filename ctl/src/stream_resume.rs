@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_proto::Timestamp;
-use shoal_proto::v1::LogEntry;
+use shoal_proto::v1::LogReadStatus;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -47,6 +47,9 @@ pub(crate) struct LogCursor {
     /// Entries before this time are skipped for tasks that have shown nothing. The tail left them
     /// out, but a resumed stream has no tail.
     omitted_before: Option<Timestamp>,
+    /// The time from which tasks that have shown nothing may have new entries, once the server has
+    /// reported it. In a search, most tasks show nothing.
+    unseen_since: Option<Timestamp>,
 }
 
 impl LogCursor {
@@ -55,18 +58,30 @@ impl LogCursor {
         Self { tail_at, ..Self::default() }
     }
 
-    /// Classifies a received entry and records it as shown.
-    pub(crate) fn observe(&mut self, entry: &LogEntry) -> EntryPosition {
-        let Some(time) = entry.time else { return EntryPosition::Next };
+    /// Records that the stored lines have been received. Only the first status counts.
+    pub(crate) fn mark_caught_up(&mut self, status: &LogReadStatus) {
+        if self.unseen_since.is_some() {
+            return;
+        }
+        let started_at = status.started_at.unwrap_or_default();
+        self.tail_at = self.tail_at.map(|_| started_at);
+        // All stored lines of a missing node are still to come, unless only a tail was requested.
+        let lacks_stored_lines = self.tail_at.is_none() && !status.missing_nodes.is_empty();
+        self.unseen_since =
+            Some(if lacks_stored_lines { Timestamp::default() } else { started_at });
+    }
+
+    /// Classifies a received entry of `task` and records it as shown.
+    pub(crate) fn observe(&mut self, task: &str, time: Timestamp) -> EntryPosition {
         let order = |time: &Timestamp| (time.seconds, time.nanos);
         if self.omitted_before.is_some_and(|start| order(&time) < order(&start))
-            && !self.shown.contains_key(&entry.task_id)
+            && !self.shown.contains_key(task)
         {
             return EntryPosition::Shown;
         }
 
         let mut position = EntryPosition::Next;
-        if let Some((last, count)) = self.replayed.get_mut(&entry.task_id) {
+        if let Some((last, count)) = self.replayed.get_mut(task) {
             match order(&time).cmp(&order(last)) {
                 Ordering::Less => return EntryPosition::Shown,
                 Ordering::Equal if *count > 0 => {
@@ -75,27 +90,28 @@ impl LogCursor {
                 }
                 Ordering::Equal => {}
                 Ordering::Greater => {
-                    let replayed = self.replayed.remove(&entry.task_id);
+                    let replayed = self.replayed.remove(task);
                     // An unchanged count means that the last entry shown was not replayed.
-                    if replayed.as_ref() == self.shown.get(&entry.task_id) {
+                    if replayed.as_ref() == self.shown.get(task) {
                         position = EntryPosition::AfterGap;
                     }
                 }
             }
         }
 
-        let (last, count) = self.shown.entry(entry.task_id.clone()).or_insert((time, 0));
-        if time == *last {
-            *count += 1;
-        } else {
-            (*last, *count) = (time, 1);
+        match self.shown.get_mut(task) {
+            Some((last, count)) if *last == time => *count += 1,
+            Some(shown) => *shown = (time, 1),
+            None => {
+                self.shown.insert(task.to_owned(), (time, 1));
+            }
         }
         position
     }
 
-    /// Prepares for a new connection. Returns the timestamp to resume from, or `None` if nothing
-    /// has been shown.
-    pub(crate) fn reconnect(&mut self) -> Option<Timestamp> {
+    /// Prepares for a new connection. Returns the timestamp to resume from, which is not before
+    /// `since`, or `None` if the request is to be repeated.
+    pub(crate) fn reconnect(&mut self, since: Option<Timestamp>) -> Option<Timestamp> {
         self.replayed = self.shown.clone();
         let times = self.shown.values().map(|(time, _)| *time);
         let order = |time: &Timestamp| (time.seconds, time.nanos);
@@ -103,7 +119,8 @@ impl LogCursor {
         let bounds = self.tail_at.zip(times.clone().max_by_key(order));
         self.omitted_before =
             bounds.map(|(start, newest)| std::cmp::min_by_key(start, newest, order));
-        times.min_by_key(order)
+        let oldest = times.chain(self.unseen_since).min_by_key(order)?;
+        Some(std::cmp::max_by_key(oldest, since.unwrap_or_default(), order))
     }
 }
 
@@ -153,34 +170,53 @@ pub(crate) async fn with_retry<T>(
 mod tests {
     use super::*;
 
-    fn entry(task: &str, seconds: i64, line: &str) -> LogEntry {
-        LogEntry {
-            task_id: task.to_owned(),
-            time: Some(Timestamp { seconds, nanos: 0 }),
-            line: line.as_bytes().to_vec(),
-            ..LogEntry::default()
+    fn at(seconds: i64) -> Timestamp {
+        Timestamp { seconds, nanos: 0 }
+    }
+
+    #[test]
+    fn search_resumes_early_enough_for_tasks_without_a_match() {
+        for (tail_at, is_node_missing, shown, since, expected) in [
+            (None, false, None, None, 10),
+            (Some(at(99)), false, None, None, 10),
+            (None, false, Some(20), None, 10),
+            (None, false, Some(5), None, 5),
+            (None, false, None, Some(at(15)), 15),
+            (None, true, Some(20), None, 0),
+            (None, true, Some(20), Some(at(3)), 3),
+            (Some(at(99)), true, Some(20), None, 10),
+        ] {
+            let mut cursor = LogCursor::new(tail_at);
+            let missing_nodes = vec![Default::default(); usize::from(is_node_missing)];
+            cursor.mark_caught_up(&LogReadStatus { started_at: Some(at(10)), missing_nodes });
+            if let Some(seconds) = shown {
+                cursor.observe("loud", at(seconds));
+            }
+
+            assert_eq!(cursor.reconnect(since), Some(at(expected)), "{cursor:?}");
+            assert_eq!(cursor.observe("quiet", at(16)), EntryPosition::Next, "{cursor:?}");
         }
     }
 
     #[test]
     fn reconnect_does_not_add_the_tasks_that_the_tail_left_out() {
         let mut cursor = LogCursor::new(Some(Timestamp { seconds: 10, nanos: 0 }));
-        cursor.observe(&entry("quiet", 1, "a"));
-        cursor.observe(&entry("last run", 9, "b"));
-        cursor.reconnect();
-        assert_eq!(cursor.observe(&entry("old run", 5, "c")), EntryPosition::Shown);
-        assert_eq!(cursor.observe(&entry("new run", 11, "d")), EntryPosition::Next);
+        cursor.observe("quiet", at(1));
+        cursor.observe("last run", at(9));
+        cursor.reconnect(None);
+        assert_eq!(cursor.observe("old run", at(5)), EntryPosition::Shown);
+        assert_eq!(cursor.observe("new run", at(11)), EntryPosition::Next);
     }
 
     #[test]
     fn reconnect_skips_entries_already_shown() {
         let mut resume = LogCursor::default();
-        assert_eq!(resume.reconnect(), None);
+        assert_eq!(resume.reconnect(None), None);
         let first = [("a", 1, "x"), ("b", 5, "y"), ("a", 2, "z"), ("a", 2, "z")];
-        for (task, at, line) in first {
-            assert_eq!(resume.observe(&entry(task, at, line)), EntryPosition::Next);
+        for (task, seconds, _line) in first {
+            assert_eq!(resume.observe(task, at(seconds)), EntryPosition::Next);
         }
-        assert_eq!(resume.reconnect().unwrap().seconds, 2);
+        assert_eq!(resume.reconnect(None).unwrap().seconds, 2);
         let second = [
             ("a", 2, "z"),
             ("b", 4, "old"),
@@ -189,17 +225,17 @@ mod tests {
             ("b", 5, "y"),
             ("b", 6, "n"),
         ];
-        let positions = second.map(|(task, at, line)| resume.observe(&entry(task, at, line)));
+        let positions = second.map(|(task, seconds, _line)| resume.observe(task, at(seconds)));
         use EntryPosition::{AfterGap, Next, Shown};
         assert_eq!(positions, [Shown, Shown, Shown, Next, Shown, Next]);
         // Reconnect a second time.
-        assert_eq!(resume.reconnect().unwrap().seconds, 2);
-        assert_eq!(resume.observe(&entry("a", 2, "z")), Shown);
-        assert_eq!(resume.observe(&entry("b", 6, "n")), Shown);
+        assert_eq!(resume.reconnect(None).unwrap().seconds, 2);
+        assert_eq!(resume.observe("a", at(2)), Shown);
+        assert_eq!(resume.observe("b", at(6)), Shown);
         // Log `a` resumes normally, while log `b` has rotated past its last shown entry.
-        assert_eq!(resume.reconnect().unwrap().seconds, 2);
+        assert_eq!(resume.reconnect(None).unwrap().seconds, 2);
         let third = [("a", 2, "z"), ("a", 9, "x"), ("b", 8, "x"), ("b", 9, "x")];
-        let positions = third.map(|(task, at, line)| resume.observe(&entry(task, at, line)));
+        let positions = third.map(|(task, seconds, _line)| resume.observe(task, at(seconds)));
         assert_eq!(positions, [Shown, Next, AfterGap, Next]);
     }
 }

@@ -2,7 +2,9 @@
 //! come back on separate streams.
 
 mod cursor;
+mod lines;
 mod merge;
+mod origin;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -13,56 +15,27 @@ use shoal_core::node::has_log_owner;
 use shoal_core::store::Store;
 use shoal_lock::{Mutex, MutexGuard};
 use shoal_proto::v1::manager_message::Message;
-use shoal_proto::v1::{DiscardLogs, LogEntry, LogSubscription, ManagerMessage, PublishLogsRequest};
+use shoal_proto::v1::{
+    DiscardLogs, LogEntry, LogSource, LogSubscription, ManagerMessage, PublishLogsRequest,
+};
 use shoal_proto::{NodeId, ServiceId};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 pub(crate) use cursor::{LinePosition, LogCursor};
+pub(crate) use lines::Lines;
+use lines::Received;
 use merge::Merge;
+use origin::{services_of, verify_origin};
 
-/// Maximum number of entries queued for one client. Node streams block when the queue is full.
+/// Maximum number of batches queued for one client. Node streams block when the queue is full.
 const BACKLOG: usize = 256;
-/// Maximum bytes queued per node request. A larger entry is queued alone.
+/// Maximum bytes queued per node request. A larger batch is queued alone.
 const BACKLOG_BYTES: u32 = 64 << 10;
+/// Maximum number of lines in one event.
+const MAX_EVENT_LINES: usize = 1024;
 /// How long an unresponsive node may hold up the lines of other nodes.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Overwrites an entry's origin fields with the cluster's own data, so that nodes cannot spoof
-/// them. Returns `None` if the task belongs to another node. Entries of deleted tasks are accepted
-/// if the node is known to have run that service, now or `earlier`.
-fn verify_origin(
-    store: &Store,
-    node: NodeId,
-    earlier: &BTreeSet<String>,
-    mut entry: LogEntry,
-) -> Option<LogEntry> {
-    entry.node_id = node.to_string();
-    // An entry has one cursor per stream. More would take memory that the backlog does not count.
-    entry.after.truncate(2);
-    entry.after.shrink_to_fit();
-
-    match store.task(entry.task_id.parse().ok()?) {
-        Some(task) if task.node == Some(node) => {
-            entry.service_name = task.service_name.to_string();
-            entry.slot = task.slot.0;
-            Some(entry)
-        }
-        Some(_) => None,
-        None => {
-            let has_run = earlier.contains(&entry.service_name)
-                || services_of(store, node).any(|name| name == entry.service_name);
-            has_run.then_some(entry)
-        }
-    }
-}
-
-/// Returns the names of the services that have tasks or logs on `node`.
-fn services_of(store: &Store, node: NodeId) -> impl Iterator<Item = &str> {
-    let logged = store.node(node).into_iter().flat_map(|node| &node.status.logged_services);
-    let logged = logged.map(|service| &*service.name);
-    logged.chain(store.node_tasks(node).map(|task| &*task.service_name))
-}
 
 /// Routes log requests to node sessions and log lines to their subscribers.
 pub(crate) struct LogBroker {
@@ -86,15 +59,17 @@ struct State {
     last_request_id: u64,
 }
 
-/// A log entry with its permit from the byte budget.
-type Queued = (LogEntry, OwnedSemaphorePermit);
-/// A request ID with an entry, or with `None` after the last stored line.
-type Line = (String, Option<Queued>);
+/// What a node sends for a request.
+enum Published {
+    Lines(Lines),
+    /// The request with this ID has sent its last stored line.
+    CaughtUp(String),
+}
 
 /// The sink for the lines that a node sends for one request.
 #[derive(Clone)]
 pub(crate) struct LogSink {
-    lines: mpsc::Sender<Line>,
+    lines: mpsc::Sender<Published>,
     budget: Arc<Semaphore>,
     /// Whether the request is for removed tasks. The node may include a task that has just started.
     only_removed: bool,
@@ -112,32 +87,54 @@ impl LogSink {
     ) -> Option<()> {
         let services =
             self.services.get_or_init(|| services_of(store, node).map(String::from).collect());
-        for entry in part.entries {
-            if self.only_removed && entry.task_id.parse().is_ok_and(|id| store.task(id).is_some()) {
-                continue;
-            }
-            if let Some(entry) = verify_origin(store, node, services, entry) {
-                self.send(part.subscription_id.clone(), entry).await?;
+        let verify = |source: &mut LogSource| {
+            let task = verify_origin(store, node, services, source)?;
+            let is_unwanted = self.only_removed && store.task(task).is_some();
+            (!is_unwanted).then_some(task)
+        };
+        let request_id = part.subscription_id;
+
+        for mut entry in part.entries {
+            let error = std::mem::take(&mut entry.error);
+            // An error stands for a single line, so that it is reported once.
+            entry.batch = entry.batch.filter(|_| error.is_empty());
+            let mut batch = entry.into_batch();
+            let tasks = Vec::from_iter(batch.sources.iter_mut().map(&verify));
+            if tasks.iter().any(Option::is_some) {
+                let request_id = request_id.clone();
+                self.send(Received { request_id, batch, tasks, error, permit: None }).await?;
             }
         }
+
+        if !part.error.is_empty() {
+            let batch = LogEntry { node_id: node.to_string(), ..LogEntry::default() }.into_batch();
+            let (request_id, error) = (request_id.clone(), part.error);
+            self.send(Received { request_id, batch, tasks: vec![None], error, permit: None })
+                .await?;
+        }
         if part.caught_up {
-            self.lines.send((part.subscription_id, None)).await.ok()?;
+            self.lines.send(Published::CaughtUp(request_id)).await.ok()?;
         }
         Some(())
     }
 
-    /// Sends an entry, waiting for capacity. Returns `None` if the client has disconnected.
-    async fn send(&self, request_id: String, entry: LogEntry) -> Option<()> {
-        let bytes = u32::try_from(entry.encoded_len()).unwrap_or(u32::MAX).min(BACKLOG_BYTES);
+    /// Sends a batch, waiting for capacity. Returns `None` if the client has disconnected.
+    async fn send(&self, mut received: Received) -> Option<()> {
+        let batch = &received.batch;
+        let bytes = batch.encoded_len() + size_of_val(&*batch.sources) + received.error.len();
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(BACKLOG_BYTES);
         let permit = Arc::clone(&self.budget).acquire_many_owned(bytes).await.ok()?;
-        self.lines.send((request_id, Some((entry, permit)))).await.ok()
+        received.permit.replace(permit);
+        self.lines.send(Published::Lines(Lines::new(received))).await.ok()
     }
 }
 
 /// An event delivered to a log subscriber.
 pub(crate) enum LogEvent {
-    /// A log entry and the ID of its request.
-    Line(String, LogEntry),
+    /// Lines in the order in which to deliver them.
+    Lines(Vec<Lines>),
+    /// The stored lines of the request with this ID have all been delivered.
+    CaughtUp(String),
     /// The request ended prematurely because its node disconnected.
     Lost(String, NodeId),
 }
@@ -187,18 +184,20 @@ impl Drop for RequestGuard<'_> {
 }
 
 /// Senders for log lines and for notices of interrupted requests.
-type Senders = (mpsc::Sender<Line>, mpsc::UnboundedSender<(String, NodeId)>);
+type Senders = (mpsc::Sender<Published>, mpsc::UnboundedSender<(String, NodeId)>);
 
 /// A client's log subscription. Dropping it cancels its requests on the nodes.
 pub(crate) struct Subscription<'a> {
     broker: &'a LogBroker,
-    lines: mpsc::Receiver<Line>,
+    lines: mpsc::Receiver<Published>,
     lost: mpsc::UnboundedReceiver<(String, NodeId)>,
     /// Cloned for each request. `None` once [`Self::close`] has been called.
     senders: Option<Senders>,
     /// Outstanding request IDs and their nodes.
     open: BTreeMap<String, NodeId>,
-    merge: Merge<Queued>,
+    merge: Merge,
+    /// The requests that have caught up, while the merge may still hold their lines.
+    caught_up: Vec<String>,
     /// Since when the merge has been holding lines back.
     blocked_since: Option<Instant>,
 }
@@ -277,6 +276,7 @@ impl LogBroker {
             senders,
             open: BTreeMap::new(),
             merge: Merge::new(),
+            caught_up: Vec::new(),
             blocked_since: None,
         }
     }
@@ -288,13 +288,16 @@ impl Subscription<'_> {
     pub(crate) fn request(
         &mut self,
         node: NodeId,
-        request: LogSubscription,
+        mut request: LogSubscription,
         is_merged: bool,
     ) -> Option<String> {
         let mut state = self.broker.state();
         state.last_request_id += 1;
         let id = state.last_request_id.to_string();
-        let options = request.options.unwrap_or_default();
+        // An older node ignores this, and sends single lines.
+        let options = request.options.get_or_insert_default();
+        options.batched = true;
+        let follows = options.follow;
         let only_removed = !request.service_ids.is_empty();
         let message = Message::LogSubscription(LogSubscription { id: id.clone(), ..request });
 
@@ -304,7 +307,7 @@ impl Subscription<'_> {
 
         let budget = Arc::new(Semaphore::new(BACKLOG_BYTES as usize));
         let lines = LogSink { lines, budget, only_removed, services: Arc::default() };
-        let reader = Reader { node, session, follows: options.follow, lines, lost };
+        let reader = Reader { node, session, follows, lines, lost };
         state.readers.insert(id.clone(), reader);
         self.open.insert(id.clone(), node);
         if is_merged {
@@ -321,9 +324,15 @@ impl Subscription<'_> {
     /// Returns the next event, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<LogEvent> {
         loop {
-            if let Some((request_id, (entry, _permit))) = self.merge.pop() {
+            let ready = self.merge.pop_ready(MAX_EVENT_LINES);
+            if !ready.is_empty() {
                 self.blocked_since = None;
-                return Some(LogEvent::Line(request_id, entry));
+                return Some(LogEvent::Lines(ready));
+            }
+            if self.merge.is_empty()
+                && let Some(request_id) = self.caught_up.pop()
+            {
+                return Some(LogEvent::CaughtUp(request_id));
             }
 
             let deadline = (!self.merge.is_empty())
@@ -333,9 +342,14 @@ impl Subscription<'_> {
                 Some(())
             };
             tokio::select! {
-                Some((request_id, line)) = self.lines.recv() => match line {
-                    Some(line) => self.merge.push(request_id, line.0.time, line),
-                    None => self.merge.release(&request_id),
+                Some(published) = self.lines.recv() => match published {
+                    Published::Lines(lines) => self.merge.push(lines),
+                    Published::CaughtUp(request_id) => {
+                        self.merge.release(&request_id);
+                        if !self.caught_up.contains(&request_id) {
+                            self.caught_up.push(request_id);
+                        }
+                    }
                 },
                 Some((request_id, node)) = self.lost.recv() => {
                     self.open.remove(&request_id);
@@ -397,8 +411,9 @@ mod tests {
         let mut subscription = broker.subscribe();
         let request_id = request(&mut subscription, true);
         let inlet = broker.reader(&request_id, NODE).unwrap();
-        let long = || LogEntry { task_id: "x".repeat(3 << 20), ..LogEntry::default() };
-        let send = || inlet.send(request_id.clone(), long()).now_or_never();
+        let long =
+            || Received { error: "x".repeat(3 << 20), ..Received::with_times(&request_id, &[0]) };
+        let send = || inlet.send(long()).now_or_never();
         assert_eq!((send(), send()), (Some(Some(())), None));
         subscription.next().await;
         assert_eq!(send(), Some(Some(())));

@@ -6,13 +6,19 @@ use axum::response::Response;
 use axum::routing::get;
 use futures_util::{Stream, StreamExt as _};
 use shoal_proto::Timestamp;
-use shoal_proto::v1::{ContainerLogsRequest, ContainerSpec, LogEntry, LogStream};
+use shoal_proto::api::log_batch::call_batched;
+use shoal_proto::v1::{
+    ContainerLogsRequest, ContainerSpec, LogBatch, LogEntry, LogSource, LogStream,
+};
 use tonic::Status;
 
 use crate::Api;
 use crate::error::{ApiError, Result};
 use crate::request::Query;
 use crate::response::{Channel, Framing, byte_stream};
+
+/// Bytes that a frame adds to a line: a header and a newline.
+const FRAME_OVERHEAD: usize = 9;
 
 pub(crate) fn routes() -> Router<Api> {
     Router::new().route("/containers/{id}/logs", get(container_logs))
@@ -52,43 +58,57 @@ impl LogOptions {
         })
     }
 
-    /// Streams log entries. `details` returns an entry's attributes as `KEY=VALUE,...`.
+    /// Streams log entries, with one chunk per batch. `details` returns the attributes of a line's
+    /// source as `KEY=VALUE,...`.
     pub(crate) fn respond(
         self,
         framing: Framing,
         entries: impl Stream<Item = Result<LogEntry, Status>> + Send + 'static,
-        details: impl Fn(&LogEntry) -> String + Send + 'static,
+        details: impl Fn(&LogSource) -> String + Send + 'static,
     ) -> Response {
-        let frames = entries.filter_map(move |entry| {
-            let line = self.line(entry, &details);
-            std::future::ready(line.map(|(channel, line)| Ok(framing.encode(channel, &line))))
+        let chunks = entries.filter_map(move |entry| {
+            let failure =
+                |text: &str| framing.encode(Channel::Error, format!("{text}\n").as_bytes());
+            let chunk = match entry {
+                Ok(entry) if entry.error.is_empty() => {
+                    self.frames(framing, &entry.into_batch(), &details)
+                }
+                Ok(entry) => failure(&entry.error),
+                Err(status) => failure(status.message()),
+            };
+            std::future::ready((!chunk.is_empty()).then_some(Ok(chunk)))
         });
-        byte_stream(framing.content_type(), frames)
+        byte_stream(framing.content_type(), chunks)
     }
 
-    fn line(
+    /// Encodes a frame for each wanted line. Clients take each frame for one message.
+    fn frames(
         &self,
-        entry: Result<LogEntry, Status>,
-        details: &impl Fn(&LogEntry) -> String,
-    ) -> Option<(Channel, Vec<u8>)> {
-        let entry = match entry {
-            Ok(entry) if entry.error.is_empty() => entry,
-            Ok(entry) => return Some((Channel::Error, format!("{}\n", entry.error).into_bytes())),
-            Err(status) => {
-                return Some((Channel::Error, format!("{}\n", status.message()).into_bytes()));
+        framing: Framing,
+        batch: &LogBatch,
+        details: &impl Fn(&LogSource) -> String,
+    ) -> Vec<u8> {
+        let mut frames = Vec::with_capacity(batch.text.len() + FRAME_OVERHEAD * batch.ends.len());
+        for line in batch.lines() {
+            let channel = match line.source.stream() {
+                LogStream::Stdout if self.stdout => Channel::Stdout,
+                LogStream::Stderr if self.stderr => Channel::Stderr,
+                _ => continue,
+            };
+
+            let mut prefix = String::new();
+            if self.timestamps {
+                let Timestamp { seconds, nanos } = line.timestamp();
+                prefix =
+                    format!("{:.9} ", jiff::Timestamp::new(seconds, nanos).unwrap_or_default());
             }
-        };
-        let mut prefix = String::new();
-        if self.timestamps {
-            let Timestamp { seconds, nanos } = entry.time.unwrap_or_default();
-            prefix = format!("{:.9} ", jiff::Timestamp::new(seconds, nanos).unwrap_or_default());
+            if self.details {
+                prefix = format!("{prefix}{} ", details(line.source));
+            }
+            let newline: &[u8] = if line.source.partial { b"" } else { b"\n" };
+            framing.append(channel, &[prefix.as_bytes(), line.text, newline], &mut frames);
         }
-        if self.details {
-            prefix = format!("{prefix}{} ", details(&entry));
-        }
-        let (channel, line) = output(entry);
-        let is_wanted = if channel == Channel::Stdout { self.stdout } else { self.stderr };
-        is_wanted.then(|| (channel, [prefix.into_bytes(), line].concat()))
+        frames
     }
 }
 
@@ -117,8 +137,16 @@ async fn container_logs(
             "use another driver",
         ));
     }
-    let request = ContainerLogsRequest { container: container.id, follow, tail, since, until };
-    let entries = api.client.containers.container_logs(request).await?.into_inner();
+    let container = container.id;
+    let request =
+        ContainerLogsRequest { container, follow, tail, since, until, ..Default::default() };
+    let client = api.client.containers.clone();
+    let entries = call_batched(move |batched| {
+        let mut client = client.clone();
+        let request = ContainerLogsRequest { batched, ..request.clone() };
+        async move { client.container_logs(request).await }
+    });
+    let entries = entries.await?.into_inner();
     let details = details(&spec);
     Ok(options.respond(Framing::for_tty(spec.tty), entries, move |_| details.clone()))
 }

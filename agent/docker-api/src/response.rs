@@ -90,12 +90,20 @@ impl Framing {
     }
 
     pub(crate) fn encode(self, channel: Channel, data: &[u8]) -> Vec<u8> {
-        match self {
-            Self::Raw => data.to_vec(),
-            Self::Multiplexed => {
-                let length = (data.len() as u32).to_be_bytes();
-                [&[channel as u8, 0, 0, 0][..], &length[..], data].concat()
-            }
+        let mut frame = Vec::new();
+        self.append(channel, &[data], &mut frame);
+        frame
+    }
+
+    /// Appends one frame with the concatenated `parts` to `output`.
+    pub(crate) fn append(self, channel: Channel, parts: &[&[u8]], output: &mut Vec<u8>) {
+        if self == Self::Multiplexed {
+            let length: usize = parts.iter().map(|part| part.len()).sum();
+            output.extend_from_slice(&[channel as u8, 0, 0, 0]);
+            output.extend_from_slice(&(length as u32).to_be_bytes());
+        }
+        for part in parts {
+            output.extend_from_slice(part);
         }
     }
 }

@@ -43,7 +43,7 @@ pub use grpc::images::ImagesApi;
 pub use grpc::stats::StatsApi;
 pub use grpc::volumes::VolumesApi;
 pub use log_driver::effective as effective_log_driver;
-pub use log_reads::AsyncLogReader;
+pub use log_reads::{AsyncLogReader, log_query, pack_log_entry};
 pub use mirrors::Mirrors;
 pub use node::{DockerSockets, FloatingAddresses, LeaderClient, Node, NodeConfig, Payloads};
 pub use ops::usage;

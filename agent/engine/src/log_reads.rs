@@ -8,15 +8,19 @@ use std::collections::VecDeque;
 use std::io;
 use std::num::NonZero;
 use std::path::PathBuf;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
+use shoal_proto::api::log_batch::{LogLine, LogPacker, unix_nanos};
+use shoal_proto::api::log_pattern::{LogPattern, PatternError};
+use shoal_proto::api::time::system_time;
 use shoal_proto::panic_scope::catch_future;
-use shoal_runtime::{LogEntry, LogQuery, LogReader, LogStep};
+use shoal_proto::v1::{LogOptions, LogSource, LogStream};
+use shoal_runtime::{LineFilter, LogEntry, LogQuery, LogReader, LogStep};
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Approximate memory in bytes for the entries that a reader fetches in one turn.
-const MAX_BATCH_BYTES: usize = 64 << 10;
+const MAX_BATCH_BYTES: usize = 128 << 10;
 /// Minimum number of concurrent turns, so that one slow read does not stop all others.
 const MIN_TURNS: usize = 2;
 
@@ -47,6 +51,45 @@ pub(crate) async fn in_turn<T: Send + 'static>(
         Ok(output.await?)
     }));
     AbortOnDropHandle::new(task).await?.unwrap_or_else(|_| panic!("a log read has panicked"))
+}
+
+#[derive(Debug)]
+struct Grep(LogPattern);
+
+impl LineFilter for Grep {
+    fn matches(&self, line: &[u8]) -> bool {
+        self.0.is_match(line)
+    }
+
+    fn find_candidate(&self, records: &[u8]) -> Option<usize> {
+        self.0.find_in_json(records)
+    }
+}
+
+/// Returns the query for the lines that a request selects.
+///
+/// # Errors
+///
+/// Fails if the search pattern is malformed or too large.
+pub fn log_query(options: &LogOptions) -> Result<LogQuery, PatternError> {
+    let filter: Option<Arc<dyn LineFilter>> = match options.grep.as_str() {
+        "" => None,
+        pattern => Some(Arc::new(Grep(LogPattern::new(pattern)?))),
+    };
+    Ok(LogQuery {
+        tail: options.tail.and_then(|lines| usize::try_from(lines).ok()),
+        since: options.since.as_ref().map(system_time),
+        until: options.until.as_ref().map(system_time),
+        filter,
+        until_now: !options.follow,
+    })
+}
+
+/// Appends `entry` to `packer`. `source` names its log, and takes on its stream and its ending.
+pub fn pack_log_entry(packer: &mut LogPacker, source: &mut LogSource, entry: &LogEntry) {
+    source.set_stream(if entry.stderr { LogStream::Stderr } else { LogStream::Stdout });
+    source.partial = entry.unfinished;
+    packer.push(LogLine { source, time: unix_nanos(entry.time), text: &entry.line });
 }
 
 /// A [`LogReader`] for async code.
@@ -102,6 +145,11 @@ impl AsyncLogReader {
             self.batch = batch;
             self.reader = Some(reader);
         }
+    }
+
+    /// Returns the next entry if it has already been read from the disk.
+    pub fn next_buffered(&mut self) -> Option<LogEntry> {
+        self.batch.entries.pop_front()
     }
 
     /// Returns whether the log was removed before this reader reached its end.
@@ -160,10 +208,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = large_log(&dir);
         let second = Some(SystemTime::UNIX_EPOCH + Duration::from_secs(1));
+        // This pattern has no literal text, so every line is decoded.
+        let search = LogOptions { grep: "^.{4}$".to_owned(), ..LogOptions::default() };
         for (query, expected_lines) in [
-            (LogQuery { since: second, ..LogQuery::default() }, 1),
+            (log_query(&search).unwrap(), 1),
             (LogQuery { until: second, ..LogQuery::default() }, 1024),
-            (LogQuery { tail: Some(3), ..LogQuery::default() }, 3),
+            (LogQuery { tail: Some(1000), ..LogQuery::default() }, 1000),
             (LogQuery::default(), 1025),
         ] {
             let mut reader = AsyncLogReader::open(path.clone(), query.clone()).await.unwrap();
@@ -182,7 +232,7 @@ mod tests {
                 read.as_mut().poll(context)
             });
             assert_eq!(lines.await, expected_lines, "{query:?}");
-            assert!(polls >= 16, "{query:?} read 4 MiB in {polls} polls");
+            assert!(polls >= 12, "{query:?} read 4 MiB in {polls} polls");
         }
     }
 

@@ -5,8 +5,8 @@ mod merged;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use shoal_engine::Node;
-use shoal_proto::api::time::system_time;
+use shoal_engine::{Node, log_query};
+use shoal_proto::api::log_batch::{LogPacker, MAX_BATCH_BYTES};
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{LogEntry, LogSubscription, PublishLogsRequest};
 use shoal_rpc::dial::{Channel, Endpoint};
@@ -19,9 +19,6 @@ use self::merged::{MergedLogs, Source, share_tail};
 
 /// Maximum number of entries per message.
 const MAX_BATCH_ENTRIES: usize = 200;
-/// Maximum bytes of log lines in a multi-entry message. The manager reserves memory for the largest
-/// message of every open stream.
-const BATCH_BYTES: usize = 32 << 10;
 /// Number of queued outbound messages.
 const BACKLOG: usize = 4;
 /// Polling interval when following a log.
@@ -87,15 +84,28 @@ async fn read(
     sender: mpsc::Sender<PublishLogsRequest>,
 ) -> Option<()> {
     let subscribed_at = SystemTime::now();
-    let follows = subscription.options.is_some_and(|options| options.follow);
+    let options = subscription.options.clone().unwrap_or_default();
+    let follows = options.follow;
     let template =
         PublishLogsRequest { subscription_id: subscription.id.clone(), ..Default::default() };
     let task_logs = &node.task_logs;
 
-    let sources = sources(&node, &subscription).await;
+    let query = match log_query(&options) {
+        Ok(query) => query,
+        Err(error) => {
+            // The leader has checked the pattern, but another release may have other limits.
+            let error = error.to_string();
+            sender.send(PublishLogsRequest { error, caught_up: true, ..template }).await.ok()?;
+            if follows {
+                sender.closed().await;
+            }
+            return Some(());
+        }
+    };
+    let sources = sources(&node, &subscription, &query).await;
     let hold = task_logs.hold(sources.iter().map(|source| source.task.clone()).collect());
 
-    let mut logs = MergedLogs::new(sources);
+    let mut logs = MergedLogs::new(sources, LogPacker::new(options.batched));
     let mut is_caught_up = false;
     while !(is_caught_up && logs.is_finished()) {
         if is_caught_up && logs.backlog().is_none() {
@@ -126,22 +136,18 @@ async fn read(
 /// Returns how many entries fit in the next message.
 fn batch_len(entries: &[LogEntry]) -> usize {
     let max = entries.len().min(MAX_BATCH_ENTRIES);
-    (1..max).find(|count| bytes(&entries[..=*count]) > BATCH_BYTES).unwrap_or(max)
+    (1..max).find(|count| bytes(&entries[..=*count]) > MAX_BATCH_BYTES).unwrap_or(max)
 }
 
 fn bytes(entries: &[LogEntry]) -> usize {
-    entries.iter().map(|entry| entry.line.len()).sum()
+    // A batch fills a message.
+    let size =
+        |entry: &LogEntry| entry.batch.as_ref().map_or(entry.line.len(), |_| MAX_BATCH_BYTES);
+    entries.iter().map(size).sum()
 }
 
 /// Returns the logs that a subscription selects.
-async fn sources(node: &Node, subscription: &LogSubscription) -> Vec<Source> {
-    let options = subscription.options.unwrap_or_default();
-    let query = LogQuery {
-        tail: options.tail.and_then(|lines| usize::try_from(lines).ok()),
-        since: options.since.as_ref().map(system_time),
-        until: options.until.as_ref().map(system_time),
-        until_now: !options.follow,
-    };
+async fn sources(node: &Node, subscription: &LogSubscription, query: &LogQuery) -> Vec<Source> {
     let now = SystemTime::now();
     let source = |task: &str, service: String, slot: u64| Source {
         task: task.to_owned(),
@@ -187,7 +193,7 @@ mod tests {
     #[test]
     fn sends_oversized_line_alone() {
         let line = |length| LogEntry { line: vec![0; length], ..LogEntry::default() };
-        let entries = [1, BATCH_BYTES - 2, 3 * BATCH_BYTES, 1].map(line);
+        let entries = [1, MAX_BATCH_BYTES - 2, 3 * MAX_BATCH_BYTES, 1].map(line);
         assert_eq!([batch_len(&entries), batch_len(&entries[2..])], [2, 1]);
     }
 }

@@ -1,21 +1,41 @@
 //! Implements `ctl stack logs` and `ctl service logs`.
 
+pub(super) mod printer;
+
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 use std::time::SystemTime;
 
 use clap::Args;
 use shoal_proto::Timestamp;
+use shoal_proto::api::log_batch::call_batched;
+use shoal_proto::api::log_pattern::{LogPattern, PatternError};
 use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{
-    ListServicesRequest, LogEntry, LogOptions, LogStream, LogsRequest, ServiceSpec,
-};
+use shoal_proto::v1::{ListServicesRequest, LogEntry, LogOptions, LogsRequest, ServiceSpec};
 use tokio_stream::StreamExt;
+use tonic::{Status, Streaming};
 
+use self::printer::{Layout, Printer, TaskLabel};
+use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::stream_resume::{EntryPosition, GAP_NOTICE, LogCursor, is_connection_error, with_retry};
 use crate::ui::{output, time};
+
+/// The options that the logs of containers, services and stacks share.
+#[derive(Debug, Args)]
+pub(super) struct SearchArgs {
+    /// Show only lines that match a regular expression (e.g. "(?i)error|timeout"); --tail counts
+    /// those lines
+    #[arg(long, value_name = "PATTERN", value_parser = pattern, allow_hyphen_values = true)]
+    pub(super) grep: Option<String>,
+    #[command(flatten)]
+    pub(super) format: ReportFormat,
+}
+
+fn pattern(text: &str) -> Result<String, PatternError> {
+    LogPattern::new(text).map(|_| text.to_owned())
+}
 
 /// Options for selecting and formatting task logs.
 #[derive(Debug, Args)]
@@ -36,6 +56,8 @@ pub(crate) struct LogArgs {
     /// Show logs before a timestamp or relative time
     #[arg(long, value_parser = time::parse)]
     until: Option<Timestamp>,
+    #[command(flatten)]
+    search: SearchArgs,
     /// Do not prefix lines with the task name
     #[arg(long, visible_alias = "raw", alias = "no-log-prefix")]
     no_task: bool,
@@ -54,6 +76,20 @@ pub(crate) struct LogArgs {
     /// Ignored; output is never truncated
     #[arg(long, hide = true)]
     no_trunc: bool,
+}
+
+impl LogArgs {
+    fn task_label(&self) -> TaskLabel {
+        match (self.no_task, self.no_resolve) {
+            (true, _) => TaskLabel::Hidden,
+            (false, true) => TaskLabel::Id,
+            (false, false) => TaskLabel::Name,
+        }
+    }
+
+    fn has_color(&self) -> bool {
+        io::stdout().is_terminal() && !self.no_color && std::env::var_os("NO_COLOR").is_none()
+    }
 }
 
 /// The `--details` prefix of each service, keyed by service name.
@@ -99,27 +135,33 @@ pub(super) fn tail(text: &str) -> Result<i64, String> {
 
 pub(super) async fn show(
     client: &mut Client,
-    mut request: LogsRequest,
+    request: LogsRequest,
     args: &LogArgs,
 ) -> anyhow::Result<ExitCode> {
     let follow = args.follow && time::is_pending(args.until.as_ref());
-    request.options = Some(LogOptions {
+    let mut options = LogOptions {
         follow,
         tail: u64::try_from(args.tail).ok(),
         since: args.since,
         until: args.until,
-    });
+        grep: args.search.grep.clone().unwrap_or_default(),
+        ..LogOptions::default()
+    };
     let details = if args.details { details(client, &request).await? } else { Details::default() };
+    let is_json = args.search.format.is_json();
+    let mut printer = Printer::new(Layout { is_json, has_timestamps: args.timestamps, details });
+    let (label, has_color) = (args.task_label(), args.has_color());
 
-    let mut entries = client.control.logs(request.clone()).await?.into_inner();
+    let mut entries = open(client, &request, &options).await?;
     let mut cursor = LogCursor::new((args.tail >= 0).then(|| timestamp(SystemTime::now())));
     let mut code = ExitCode::SUCCESS;
+    let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
 
     loop {
         let entry = tokio::select! {
             entry = entries.next() => entry.transpose(),
             () = time::wait_until(args.until.as_ref()), if follow => return Ok(code),
-            _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
+            _ = &mut interrupted => return Ok(ExitCode::from(130)),
         };
 
         match entry {
@@ -127,80 +169,53 @@ pub(super) async fn show(
                 output::note(format!("error: {}", entry.error));
                 code = ExitCode::FAILURE;
             }
+            Ok(Some(LogEntry { status: Some(status), .. })) => cursor.mark_caught_up(&status),
             Ok(Some(entry)) => {
-                let position = cursor.observe(&entry);
-                if position == EntryPosition::AfterGap {
-                    output::note(format!("{}.{}: {GAP_NOTICE}", entry.service_name, entry.slot));
+                for line in entry.into_batch().lines() {
+                    let source = line.source;
+                    let position = cursor.observe(&source.task_id, line.timestamp());
+                    if position == EntryPosition::AfterGap {
+                        printer.note(&format!(
+                            "{}.{}: {GAP_NOTICE}",
+                            source.service_name, source.slot
+                        ))?;
+                    }
+                    if position != EntryPosition::Shown {
+                        printer.task_line(line, label, has_color)?;
+                    }
                 }
-                if position != EntryPosition::Shown {
-                    print(&entry, args, &details)?;
-                }
+                printer.flush()?;
             }
             Ok(None) if !follow => return Ok(code),
             Err(status) if !follow || !is_connection_error(&status) => return Err(status.into()),
             // A followed stream closes only when the agent stops, so reconnect.
             Ok(None) | Err(_) => {
-                if let Some(since) = cursor.reconnect()
-                    && let Some(options) = &mut request.options
-                {
+                if let Some(since) = cursor.reconnect(args.since) {
                     options.since = Some(since);
                     options.tail = None;
                 }
-                let reopen = with_retry(async || client.control.logs(request.clone()).await);
+                let reopen = with_retry(async || open(client, &request, &options).await);
                 entries = tokio::select! {
-                    response = reopen => response?.into_inner(),
-                    _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
+                    response = reopen => response?,
+                    _ = &mut interrupted => return Ok(ExitCode::from(130)),
                 };
             }
         }
     }
 }
 
-fn print(entry: &LogEntry, args: &LogArgs, details: &Details) -> io::Result<()> {
-    let mut line = Vec::new();
-    if !args.no_task {
-        let name = match args.no_resolve {
-            true => entry.task_id.clone(),
-            false => output::sanitize(format_args!("{}.{}", entry.service_name, entry.slot)),
-        };
-        if io::stdout().is_terminal() && !args.no_color && std::env::var_os("NO_COLOR").is_none() {
-            // Pick one of six colors by slot.
-            let colour = 31 + entry.slot % 6;
-            line.extend(format!("\x1b[{colour}m{name} |\x1b[0m ").bytes());
-        } else {
-            line.extend(format!("{name} | ").bytes());
-        }
-    }
-
-    let head = line_prefix(entry, line, args.timestamps, details.get(&entry.service_name));
-    // Prefix every line, so that a node cannot forge another task's output with embedded newlines.
-    let mut lines = entry.line.split(|byte| *byte == b'\n');
-    lines.try_for_each(|line| write(entry.stream(), &[&head, line, b"\n"].concat()))
-}
-
-/// Builds a line prefix by appending the optional timestamp and details to `head`.
-pub(super) fn line_prefix(
-    entry: &LogEntry,
-    head: Vec<u8>,
-    timestamps: bool,
-    details: Option<&String>,
-) -> Vec<u8> {
-    let mut line = head;
-    if timestamps && let Some(time) = &entry.time {
-        line.extend(format!("{} ", time::rfc3339_fixed(time)).bytes());
-    }
-    if let Some(details) = details {
-        line.extend(format!("{details} ").bytes());
-    }
-    line
-}
-
-/// Writes to stdout or stderr, matching the container's stream.
-pub(super) fn write(stream: LogStream, bytes: &[u8]) -> io::Result<()> {
-    match stream {
-        LogStream::Stdout => io::stdout().write_all(bytes),
-        LogStream::Stderr => io::stderr().write_all(bytes),
-    }
+async fn open(
+    client: &Client,
+    request: &LogsRequest,
+    options: &LogOptions,
+) -> Result<Streaming<LogEntry>, Status> {
+    let response = call_batched(|batched| {
+        let mut control = client.control.clone();
+        let options = Some(LogOptions { batched, ..options.clone() });
+        let request = LogsRequest { options, ..request.clone() };
+        async move { control.logs(request).await }
+    });
+    Ok(response.await?.into_inner())
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ impl LogCursor {
 
     /// Returns the options for the next request, or `None` if a request is active.
     pub(crate) fn next_request(&self) -> Option<LogOptions> {
-        self.request_id.is_none().then_some(self.rest)
+        self.request_id.is_none().then(|| self.rest.clone())
     }
 
     /// Records that a request for the remaining lines was sent at `now`.
@@ -46,6 +46,14 @@ impl LogCursor {
         }
         self.request_id = Some(request_id);
         self.to_skip = self.seen;
+    }
+
+    /// Records that a request has delivered its stored lines. If it had none, as is common for a
+    /// search, a resumed request must still return every line written from now on.
+    pub(crate) fn mark_caught_up(&mut self, request_id: &str) {
+        if self.request_id.as_deref() == Some(request_id) {
+            self.rest.tail = None;
+        }
     }
 
     /// Records that a request was interrupted.
@@ -91,8 +99,8 @@ mod tests {
     #[test]
     fn resumes_after_last_delivered_line() {
         let options = LogOptions { follow: true, tail: Some(10), ..LogOptions::default() };
-        let mut progress = LogCursor::new(options);
-        assert_eq!(progress.next_request(), Some(options));
+        let mut progress = LogCursor::new(options.clone());
+        assert_eq!(progress.next_request(), Some(options.clone()));
         progress.mark_requested("1".to_owned(), Timestamp::default());
         assert_eq!(progress.next_request(), None);
         assert_eq!([1, 2, 2].map(|time| progress.advance("1", at(time))), [LinePosition::Next; 3]);
@@ -118,9 +126,20 @@ mod tests {
     }
 
     #[test]
+    fn search_without_a_match_resumes_without_its_tail() {
+        let grep = "rare".to_owned();
+        let options = LogOptions { follow: true, tail: Some(1), grep, ..LogOptions::default() };
+        let mut progress = LogCursor::new(options.clone());
+        progress.mark_requested("1".to_owned(), Timestamp::default());
+        progress.mark_caught_up("1");
+        progress.mark_lost("1");
+        assert_eq!(progress.next_request(), Some(LogOptions { tail: None, ..options }));
+    }
+
+    #[test]
     fn tail_zero_includes_lines_written_during_disconnect() {
         let options = LogOptions { follow: true, tail: Some(0), ..LogOptions::default() };
-        let mut progress = LogCursor::new(options);
+        let mut progress = LogCursor::new(options.clone());
         progress.mark_requested("1".to_owned(), Timestamp { seconds: 5, nanos: 0 });
         progress.mark_lost("1");
         assert_eq!(

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use shoal_lock::Mutex;
-use shoal_proto::v1::{LogEntry, Task, TaskState, TaskStatus};
+use shoal_proto::v1::{LogSource, Task, TaskState, TaskStatus};
 
 /// Number of tasks per generation, which exceeds the lines that a socket can buffer.
 const MAX_TASKS: usize = 8192;
@@ -20,16 +20,20 @@ struct Origin {
 /// The current and the previous generation, by task ID. Every socket's role may list all tasks.
 static TASKS: Mutex<[BTreeMap<String, Origin>; 2]> = Mutex::new([BTreeMap::new(), BTreeMap::new()]);
 
-pub(super) fn remember(service_id: &str, entry: &LogEntry) {
+pub(super) fn remember(service_id: &str, source: &LogSource) {
     let [current, previous] = &mut *TASKS.lock();
+    if current.contains_key(&source.task_id) {
+        return;
+    }
     if current.len() >= MAX_TASKS {
         *previous = std::mem::take(current);
     }
-    current.entry(entry.task_id.clone()).or_insert_with(|| Origin {
+    let origin = Origin {
         service_id: service_id.to_owned(),
-        node_id: entry.node_id.clone(),
-        slot: entry.slot,
-    });
+        node_id: source.node_id.clone(),
+        slot: source.slot,
+    };
+    current.insert(source.task_id.clone(), origin);
 }
 
 /// Returns what is known about a task that the cluster has removed.

@@ -7,9 +7,10 @@ use futures_util::Stream;
 use serde_json::Value;
 use shoal_docker::filter::{Filter, passes_filters};
 use shoal_docker::{api_json, status};
+use shoal_proto::api::log_batch::call_batched;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    self, ListTasksRequest, LogEntry, LogsRequest, Service, Task, TaskSpec, TaskState,
+    self, ListTasksRequest, LogEntry, LogSource, LogsRequest, Service, Task, TaskSpec, TaskState,
 };
 use tonic::{Status, Streaming};
 
@@ -135,23 +136,30 @@ pub(super) async fn service_logs(
 }
 
 async fn stream_logs(
-    mut api: Api,
+    api: Api,
     query: &Query,
-    mut request: LogsRequest,
+    request: LogsRequest,
     service_id: String,
     spec: Option<TaskSpec>,
 ) -> Result<Response> {
     let options = LogOptions::parse(query)?;
     let LogOptions { follow, tail, since, until, .. } = options;
-    request.options = Some(v1::LogOptions { follow, tail, since, until });
+    let client = api.client.control.clone();
+    let entries = call_batched(move |batched| {
+        let mut client = client.clone();
+        let options = v1::LogOptions { follow, tail, since, until, batched, ..Default::default() };
+        let request = LogsRequest { options: Some(options), ..request.clone() };
+        async move { client.logs(request).await }
+    });
+    let entries = errors_last(entries.await?.into_inner());
+
     let tty = spec.and_then(|spec| spec.container).is_some_and(|container| container.tty);
-    let entries = errors_last(api.client.control.logs(request).await?.into_inner());
-    Ok(options.respond(Framing::for_tty(tty), entries, move |entry: &LogEntry| {
-        logged_tasks::remember(&service_id, entry);
+    Ok(options.respond(Framing::for_tty(tty), entries, move |source: &LogSource| {
+        logged_tasks::remember(&service_id, source);
         format!(
             "com.docker.swarm.node.id={},com.docker.swarm.service.id={service_id},\
              com.docker.swarm.task.id={}",
-            entry.node_id, entry.task_id
+            source.node_id, source.task_id
         )
     }))
 }

@@ -7,6 +7,7 @@ mod exec_instances;
 mod execs;
 mod files;
 mod inspect;
+mod logs;
 mod networks;
 mod port_forward;
 mod prune;
@@ -377,7 +378,7 @@ impl ContainerOps {
         request: v1::ContainerLogsRequest,
     ) -> Result<OpStream<v1::LogEntry>, OpError> {
         let target = self.target(&request.container)?;
-        streams::logs(&self.standalone, target, request).await
+        logs::stream(&self.standalone, target, request).await
     }
 
     pub(crate) async fn attach_container(

@@ -7,13 +7,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use shoal_engine::AsyncLogReader;
-use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{LogEntry, LogStream};
+use shoal_engine::{AsyncLogReader, pack_log_entry};
+use shoal_proto::api::log_batch::{LogLine, LogPacker, unix_nanos};
+use shoal_proto::v1::{LogEntry, LogSource};
 use shoal_runtime::LogQuery;
 
 /// Approximate memory in bytes for the entries of one round.
-const ROUND_BYTES: usize = 512 << 10;
+const ROUND_BYTES: usize = 256 << 10;
 
 /// The part of one task's log that is to be read.
 pub(super) struct Source {
@@ -33,13 +33,12 @@ impl Source {
         AsyncLogReader::open(self.path.clone(), self.query.clone()).await
     }
 
-    fn entry(&self, time: SystemTime) -> LogEntry {
-        LogEntry {
+    fn origin(&self) -> LogSource {
+        LogSource {
             task_id: self.task.clone(),
             service_name: self.service.clone(),
             slot: self.slot,
-            time: Some(timestamp(time)),
-            ..LogEntry::default()
+            ..LogSource::default()
         }
     }
 }
@@ -76,13 +75,25 @@ pub(super) async fn share_tail(sources: &mut Vec<Source>, lines: usize) {
     sources.retain(|source| source.query.tail != Some(0));
 }
 
+/// What comes next in a log.
+enum Head {
+    /// The log is to be opened.
+    Unread,
+    Line(shoal_runtime::LogEntry),
+    /// The error that ends the log.
+    Error(String),
+}
+
 /// A k-way merge of logs.
 pub(super) struct MergedLogs {
     sources: Vec<Source>,
+    /// The fields that the lines of each source share.
+    origins: Vec<LogSource>,
+    packer: LogPacker,
     /// The open logs by index in `sources`.
     readers: BTreeMap<usize, AsyncLogReader>,
-    /// Each log's next entry by time and index, or `None` if the log is to be read at that time.
-    heads: BTreeMap<(SystemTime, usize), Option<LogEntry>>,
+    /// Each log's head by time and index.
+    heads: BTreeMap<(SystemTime, usize), Head>,
     /// Followed logs that have no unread lines.
     idle: Vec<usize>,
     /// Whether a round has been read. A log that is missing before that is not part of the result.
@@ -90,10 +101,17 @@ pub(super) struct MergedLogs {
 }
 
 impl MergedLogs {
-    pub(super) fn new(sources: Vec<Source>) -> Self {
-        let heads = sources.iter().enumerate().map(|(index, source)| ((source.start, index), None));
-        let heads = heads.collect();
-        Self { heads, sources, readers: BTreeMap::new(), idle: Vec::new(), has_begun: false }
+    pub(super) fn new(sources: Vec<Source>, packer: LogPacker) -> Self {
+        let starts = sources.iter().map(|source| source.start).zip(0..);
+        Self {
+            heads: starts.map(|start| (start, Head::Unread)).collect(),
+            origins: sources.iter().map(Source::origin).collect(),
+            sources,
+            packer,
+            readers: BTreeMap::new(),
+            idle: Vec::new(),
+            has_begun: false,
+        }
     }
 
     /// Returns the time from which lines were left unread by the last round, if any were.
@@ -118,20 +136,30 @@ impl MergedLogs {
             self.advance(index, is_behind).await;
         }
 
-        let mut entries = Vec::new();
         let mut bytes = 0;
         while bytes < ROUND_BYTES
-            && let Some(((_, index), entry)) = self.heads.pop_first()
+            && let Some(((time, index), head)) = self.heads.pop_first()
         {
-            // An error is the last entry of its log.
-            if entry.as_ref().is_none_or(|entry| entry.error.is_empty()) {
-                self.advance(index, entry.is_some()).await;
+            bytes += self.packer.line_overhead();
+            match head {
+                Head::Unread => self.advance(index, false).await,
+                Head::Line(line) => {
+                    bytes += line.line.len();
+                    pack_log_entry(&mut self.packer, &mut self.origins[index], &line);
+                    match self.readers.get_mut(&index).and_then(AsyncLogReader::next_buffered) {
+                        Some(next) => drop(self.heads.insert((next.time, index), Head::Line(next))),
+                        None => self.advance(index, true).await,
+                    }
+                }
+                Head::Error(error) => {
+                    let source = &self.origins[index];
+                    let entry = LogLine { source, time: unix_nanos(time), text: &[] }.to_entry();
+                    self.packer.push_entry(LogEntry { error, ..entry });
+                }
             }
-            bytes += size_of::<LogEntry>() + entry.as_ref().map_or(0, |entry| entry.line.len());
-            entries.extend(entry);
         }
         self.has_begun = true;
-        entries
+        self.packer.take()
     }
 
     /// Queues the next entry of a log. An error becomes its last entry. `is_behind` is set unless
@@ -141,14 +169,7 @@ impl MergedLogs {
         let source = &self.sources[index];
         match read {
             Ok((Some(line), reader)) => {
-                let stream = if line.stderr { LogStream::Stderr } else { LogStream::Stdout };
-                let entry = LogEntry {
-                    stream: stream.into(),
-                    line: line.line,
-                    partial: line.unfinished,
-                    ..source.entry(line.time)
-                };
-                self.heads.insert((line.time, index), Some(entry));
+                self.heads.insert((line.time, index), Head::Line(line));
                 self.readers.insert(index, reader);
             }
             // The log is not followed, so dropping the reader closes it.
@@ -163,7 +184,7 @@ impl MergedLogs {
                 let slot = source.slot;
                 let now = SystemTime::now();
                 let error = format!("{service}.{slot}: its log cannot be read: {error}");
-                self.heads.insert((now, index), Some(LogEntry { error, ..source.entry(now) }));
+                self.heads.insert((now, index), Head::Error(error));
             }
         }
     }
@@ -214,7 +235,7 @@ mod tests {
     }
 
     async fn read(sources: Vec<Source>) -> Vec<i64> {
-        let entries = MergedLogs::new(sources).read_round(|_| false).await;
+        let entries = MergedLogs::new(sources, LogPacker::default()).read_round(|_| false).await;
         entries.iter().map(|entry| entry.time.unwrap().seconds).collect()
     }
 
@@ -233,12 +254,12 @@ mod tests {
         for is_behind in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             let source = Source { query: LogQuery::default(), ..source(dir.path(), &[1, 2]) };
-            let mut logs = MergedLogs::new(vec![source]);
+            let mut logs = MergedLogs::new(vec![source], LogPacker::default());
             match is_behind {
                 true => logs.advance(0, false).await,
                 false => assert_eq!(logs.read_round(|_| false).await.len(), 2),
             }
-            logs.heads.retain(|_, entry| entry.is_some());
+            logs.heads.retain(|_, head| !matches!(head, Head::Unread));
             drop(dir);
             let entries = logs.read_round(|_| false).await;
             assert_eq!(entries.iter().any(|entry| entry.error.contains("deleted")), is_behind);
@@ -249,7 +270,7 @@ mod tests {
     #[tokio::test]
     async fn reports_log_that_is_deleted_before_its_turn() {
         let dir = tempfile::tempdir().unwrap();
-        let mut logs = MergedLogs::new(vec![source(dir.path(), &[1])]);
+        let mut logs = MergedLogs::new(vec![source(dir.path(), &[1])], LogPacker::default());
         logs.has_begun = true;
         drop(dir);
         assert!(logs.read_round(|_| false).await[0].error.contains("deleted"));
@@ -260,7 +281,7 @@ mod tests {
         // A directory can be opened but not read.
         let dir = tempfile::tempdir().unwrap();
         let source = Source { path: dir.path().to_owned(), ..source(dir.path(), &[1]) };
-        let mut logs = MergedLogs::new(vec![source]);
+        let mut logs = MergedLogs::new(vec![source], LogPacker::default());
         let entries = logs.read_round(|_| false).await;
         assert!(
             entries.len() == 1 && entries[0].error.starts_with("web.2: its log"),

@@ -1,22 +1,21 @@
 //! Implements `ctl logs`, which prints and follows a container's log.
 
-use std::io;
 use std::process::ExitCode;
 
 use clap::Args;
 use shoal_proto::Timestamp;
+use shoal_proto::api::log_batch::call_batched;
 use shoal_proto::v1::containers_client::ContainersClient;
-use shoal_proto::v1::{
-    ContainerLogsRequest, ContainerStatus, InspectContainerResponse, LogEntry, LogStream,
-};
+use shoal_proto::v1::{ContainerLogsRequest, ContainerStatus, InspectContainerResponse, LogEntry};
 use shoal_rpc::client::Transport;
-use tonic::Code;
+use tonic::{Code, Status, Streaming};
 
 use super::inspect_container;
 use crate::client::Client;
-use crate::command::logs::{attributes, line_prefix, tail, write};
+use crate::command::logs::printer::{Layout, Printer};
+use crate::command::logs::{SearchArgs, attributes, tail};
 use crate::stream_resume::{EntryPosition, GAP_NOTICE, LogCursor, is_connection_error, with_retry};
-use crate::ui::{output, time};
+use crate::ui::time;
 
 /// Fetch the logs of a container.
 #[derive(Debug, Args)]
@@ -38,6 +37,8 @@ pub(crate) struct Logs {
     /// Show logs before a timestamp or relative time
     #[arg(long, value_parser = time::parse)]
     until: Option<Timestamp>,
+    #[command(flatten)]
+    search: SearchArgs,
     /// Show the labels and environment variables selected with --log-opt labels=…,env=…
     #[arg(long)]
     details: bool,
@@ -63,32 +64,43 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
         tail: u64::try_from(args.tail).ok(),
         since: args.since,
         until: args.until,
+        grep: args.search.grep.clone().unwrap_or_default(),
+        ..ContainerLogsRequest::default()
     };
-    let details = match args.details {
-        true => Some(details(inspect_container(&mut client.containers, &args.container).await?)),
-        false => None,
-    };
+    let is_json = args.search.format.is_json();
+    let mut layout = Layout { is_json, has_timestamps: args.timestamps, ..Layout::default() };
+    if args.details {
+        let found = inspect_container(&mut client.containers, &args.container).await?;
+        layout.details.insert(String::new(), details(found));
+    }
+    let mut printer = Printer::new(layout);
+    // A search may leave out parts of a long line.
+    let can_join = request.grep.is_empty();
 
-    let mut entries = client.containers.container_logs(request.clone()).await?.into_inner();
+    let mut entries = open(client, &request).await?;
     let mut resume = LogCursor::default();
-    let mut printer = LinePrinter::default();
+    let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
 
     loop {
         let entry = tokio::select! {
             entry = entries.message() => entry,
             () = time::wait_until(args.until.as_ref()), if args.follow => return Ok(ExitCode::SUCCESS),
-            _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
+            _ = &mut interrupted => return Ok(ExitCode::from(130)),
         };
 
         match entry {
+            Ok(Some(LogEntry { status: Some(status), .. })) => resume.mark_caught_up(&status),
             Ok(Some(entry)) => {
-                let position = resume.observe(&entry);
-                if position == EntryPosition::AfterGap {
-                    output::note(GAP_NOTICE);
+                for line in entry.into_batch().lines() {
+                    let position = resume.observe(&line.source.task_id, line.timestamp());
+                    if position == EntryPosition::AfterGap {
+                        printer.note(GAP_NOTICE)?;
+                    }
+                    if position != EntryPosition::Shown {
+                        printer.container_line(line, can_join)?;
+                    }
                 }
-                if position != EntryPosition::Shown {
-                    printer.print(&entry, args.timestamps, details.as_ref())?;
-                }
+                printer.flush()?;
             }
             Ok(None)
                 if !args.follow || has_exited(&mut client.containers, &args.container).await? =>
@@ -100,59 +112,30 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
             }
             // The agent stopped but the container is still running, so reconnect.
             Ok(None) | Err(_) => {
-                if let Some(since) = resume.reconnect() {
+                if let Some(since) = resume.reconnect(args.since) {
                     request.since = Some(since);
                     request.tail = None;
                 }
-                let call = async || client.containers.container_logs(request.clone()).await;
+                let call = async || open(client, &request).await;
                 entries = tokio::select! {
-                    response = with_retry(call) => response?.into_inner(),
-                    _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
+                    response = with_retry(call) => response?,
+                    _ = &mut interrupted => return Ok(ExitCode::from(130)),
                 };
             }
         }
     }
 }
 
-/// Minimum length of a log entry that continues in the next entry. Lines are split at 1 MiB, or up
-/// to 3 bytes earlier at a UTF-8 boundary.
-const SPLIT_LINE_LEN: usize = (1 << 20) - 3;
-
-/// Prints log entries and rejoins lines that span several entries.
-#[derive(Debug, Default)]
-struct LinePrinter {
-    /// The stream whose last printed line has no newline yet.
-    open: Option<LogStream>,
-    /// Whether the next entry continues that line.
-    continues: bool,
-}
-
-impl LinePrinter {
-    /// Prints an entry. An unterminated line gets a newline only if unrelated output follows it.
-    fn print(
-        &mut self,
-        entry: &LogEntry,
-        timestamps: bool,
-        details: Option<&String>,
-    ) -> io::Result<()> {
-        let is_continuation = self.continues && self.open == Some(entry.stream());
-        if let Some(stream) = self.open.take()
-            && !is_continuation
-        {
-            write(stream, b"\n")?;
-        }
-        let mut line = match is_continuation {
-            true => Vec::new(),
-            false => line_prefix(entry, Vec::new(), timestamps, details),
-        };
-        line.extend_from_slice(&entry.line);
-        match entry.partial {
-            true => self.open = Some(entry.stream()),
-            false => line.push(b'\n'),
-        }
-        self.continues = entry.line.len() >= SPLIT_LINE_LEN;
-        write(entry.stream(), &line)
-    }
+async fn open(
+    client: &Client,
+    request: &ContainerLogsRequest,
+) -> Result<Streaming<LogEntry>, Status> {
+    let response = call_batched(|batched| {
+        let mut containers = client.containers.clone();
+        let request = ContainerLogsRequest { batched, ..request.clone() };
+        async move { containers.container_logs(request).await }
+    });
+    Ok(response.await?.into_inner())
 }
 
 /// Returns whether the container has stopped. Returns `false` if the agent is unreachable.

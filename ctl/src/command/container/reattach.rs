@@ -180,6 +180,7 @@ impl<'a> OutputTracker<'a> {
             tail: None,
             since: Some(self.since),
             until,
+            ..ContainerLogsRequest::default()
         };
         let opened = with_retry(async || client.container_logs(request.clone()).await).await;
         let mut entries = match opened {

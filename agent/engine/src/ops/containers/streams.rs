@@ -1,19 +1,17 @@
-//! Logs, attach and exec.
+//! Attach and exec.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::attach_request::Part as AttachPart;
 use shoal_proto::v1::attach_response::Part;
 use shoal_proto::v1::exec_stream_request::Part as ExecPart;
 use shoal_proto::v1::{
-    AttachHeader, AttachRequest, AttachResponse, ContainerLogsRequest, ExecHeader,
-    ExecStreamRequest, LogEntry, LogStream, StartFailure, TerminalSize,
+    AttachHeader, AttachRequest, AttachResponse, ExecHeader, ExecStreamRequest, StartFailure,
+    TerminalSize,
 };
 use shoal_runtime::{
     ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecProcess, ExecRequest,
-    LogQuery, PauseHolder, RuntimeError,
+    PauseHolder, RuntimeError,
 };
 use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt};
@@ -21,13 +19,9 @@ use tokio_stream::{Stream, StreamExt};
 use super::{ContainerOps, Target};
 use crate::Caller;
 use crate::container::dns_clients;
-use crate::log_reads::AsyncLogReader;
 use crate::node::Node;
 use crate::ops::{OpError, OpStream};
 use crate::standalone::{StandaloneContainer, StandaloneContainers};
-
-/// Polling interval when following a log.
-const LOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Exit code of a command that was not found.
 const NOT_FOUND: i32 = 127;
@@ -45,95 +39,6 @@ fn response(part: Part) -> Result<AttachResponse, OpError> {
 fn start_failure(exit_code: i32, message: String) -> OpStream<AttachResponse> {
     let failure = Part::StartFailure(StartFailure { exit_code, message });
     Box::pin(tokio_stream::iter([response(failure)]))
-}
-
-pub(super) async fn logs(
-    standalone: &StandaloneContainers,
-    target: Target,
-    request: ContainerLogsRequest,
-) -> Result<OpStream<LogEntry>, OpError> {
-    require_log(standalone, &target)?;
-
-    let node = standalone.node().clone();
-    let until = request.until.as_ref().map(system_time);
-    let query = LogQuery {
-        tail: request.tail.and_then(|lines| usize::try_from(lines).ok()),
-        since: request.since.as_ref().map(system_time),
-        until,
-        until_now: !request.follow,
-    };
-
-    let id = target.id().to_owned();
-    let reader = AsyncLogReader::open(node.log_path(&id), query).await;
-    let mut reader = reader.map_err(|error| OpError::LogRead { error })?;
-
-    let may_run = {
-        let node = node.clone();
-        let id = id.clone();
-        move || match &target {
-            Target::Standalone(container) => container.may_run(),
-            Target::Task(_) => node.runtime.exists(&id),
-        }
-    };
-
-    Ok(Box::pin(async_stream::stream! {
-        loop {
-            // Check before reading, so that output written just before the exit is not missed.
-            let is_past = until.is_some_and(|until| until < SystemTime::now());
-            let finished = !request.follow || is_past || !may_run();
-            loop {
-                match reader.next_ready().await {
-                    Ok(Some(entry)) => yield Ok(log_entry(&node, &id, entry)),
-                    Ok(None) => break,
-                    Err(error) => {
-                        yield Err(OpError::LogRead { error });
-                        return;
-                    }
-                }
-            }
-
-            if finished {
-                if reader.was_removed_early() {
-                    yield Err(OpError::Conflict(
-                        "the log was removed with its container before it was read: lines may be missing".to_owned(),
-                    ));
-                } else if reader.has_dropped_tail() {
-                    yield Err(OpError::LogTruncated);
-                }
-                return;
-            }
-            tokio::time::sleep(LOG_POLL_INTERVAL).await;
-        }
-    }))
-}
-
-/// Rejects a request for the log of a container that keeps none.
-fn require_log(standalone: &StandaloneContainers, target: &Target) -> Result<(), OpError> {
-    if let Target::Standalone(container) = target {
-        let spec = container.record().config.and_then(|config| config.spec).unwrap_or_default();
-        let driver = spec.log.as_ref().filter(|driver| !driver.name.is_empty());
-        if driver.unwrap_or(&standalone.node().log_driver).name == "none" {
-            return Err(OpError::Conflict(
-                "the container keeps no log (--log-driver none)".to_owned(),
-            ));
-        }
-    }
-    Ok(())
-}
-
-fn log_entry(node: &Node, id: &str, entry: shoal_runtime::LogEntry) -> LogEntry {
-    let cursor = |[lines, bytes]: [u64; 2]| shoal_proto::v1::StreamCursor { lines, bytes };
-    let stream = if entry.stderr { LogStream::Stderr } else { LogStream::Stdout };
-    LogEntry {
-        task_id: id.to_owned(),
-        time: Some(timestamp(entry.time)),
-        stream: stream.into(),
-        line: entry.line,
-        partial: entry.unfinished,
-        after: entry.after.into_iter().flatten().map(cursor).collect(),
-        node_id: node.id.to_string(),
-        ..LogEntry::default()
-    }
 }
 
 /// Relays console I/O until either side closes. `first` is sent as the initial response. `on_exit`
