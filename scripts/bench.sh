@@ -42,6 +42,7 @@ cluster/mirror Mirrored volumes
 cluster/migrate Migration from Docker
 cluster/backup Volume backups
 host/syslog Logs and metrics
+host/logs Logs and metrics
 host/metrics Logs and metrics
 cluster/dashboard Dashboard
 cluster/agents Many real agents
@@ -83,7 +84,7 @@ peers=()
 ! is_selected 'host/images|host/builds' || peers+=(podman podman)
 ! is_selected cluster/ingress || peers+=(nginx nginx caddy caddy)
 [ -d /run/systemd/system ] || (need "${peers[@]}") || say "some peers are not available"
-! is_selected 'config|host/docker-api|host/docker-build|cluster/ingress|cluster/migrate' || (need_docker_clients) ||
+! is_selected 'config|host/logs|host/docker-api|host/docker-build|cluster/ingress|cluster/migrate' || (need_docker_clients) ||
     say "the current Docker clients and Traefik are not available"
 # dockerd needs iptables.
 (need iptables iptables && scripts/bench-docker.sh) || say "Docker is not available"

@@ -39,6 +39,24 @@ TARGETS = [
     Target("network/names", "DNS for cluster names: throughput", 0.95, "dnsmasq"),
     Target("cluster/agents", "remove all containers", 0.5, is_relative=True),
     Target("cluster/agents", "mean idle worker CPU", 0.5, is_relative=True),
+    *(
+        Target("host/logs", f"CPU time of {work} for {megabytes} MB", limit, peer)
+        for work, limit, peer in [
+            ("logs --tail 10", 1.0, "Docker"),
+            ("logs --since 1s", 1.0, "Docker"),
+            ("ctl logs", 0.1, "Docker"),
+            ("the Docker API's logs", 0.1, "Docker"),
+            ("service logs", 0.1, "Docker"),
+            ("service logs --grep", 3.0, "plain grep"),
+        ]
+        for megabytes in (50, 500)
+    ),
+    # These are the same for both sizes, with a fifth for noise.
+    *(
+        Target("host/logs", f"CPU time of {work} for 500 MB", 1.2, base=(f"CPU time of {work} for 50 MB", "50 MB"))
+        for work in ("logs --tail 10", "logs --since 1s")
+    ),
+    Target("host/logs", "agent growth while reading 500 MB", 16),
     # These must stay as they are, with a tenth for noise. Timeouts determine the first two, 1.3 s and
     # 4.4 s, so they hold on any machine.
     Target("cluster/leader", "leader partitioned -> next write", 1.43),

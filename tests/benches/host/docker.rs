@@ -54,6 +54,10 @@ impl Docker {
         self.daemon.socket()
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.daemon.pid()
+    }
+
     pub(crate) fn host(&self) -> &Host {
         &self.host
     }

@@ -1,5 +1,5 @@
 //! Single-host benchmarks, compared with Docker if it is installed: `containers`, `images` (see
-//! that module for subsets), `syslog`, `metrics`, `health`, `readiness`, `docker-api`,
+//! that module for subsets), `syslog`, `logs`, `metrics`, `health`, `readiness`, `docker-api`,
 //! `docker-build`, `builds` and `written-data`.
 //!
 //! Runs are interleaved, and medians and ratios are reported. A missed target does not fail the
@@ -14,6 +14,7 @@ mod docker_build;
 mod health;
 mod image;
 mod images;
+mod logs;
 mod metrics;
 mod podman;
 mod readiness;
@@ -70,6 +71,9 @@ fn main() {
     }
     if is_selected("syslog") {
         syslog::measure(&mut report, &shoal, docker.as_ref());
+    }
+    if is_selected("logs") {
+        logs::measure(&mut report, &shoal, docker.as_ref());
     }
     if is_selected("docker-api") {
         docker_api::measure(&mut report, docker.as_ref());
