@@ -4,6 +4,7 @@ mod alerts;
 mod host_problems;
 mod journald;
 mod log_retention;
+mod log_search;
 mod log_shipping;
 mod metrics;
 mod node_check;
