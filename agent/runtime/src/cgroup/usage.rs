@@ -40,6 +40,8 @@ pub struct Usage {
     pub file: u64,
     /// The memory limit in bytes, or 0 if unlimited.
     pub memory_limit: u64,
+    /// The number of processes that an OOM killer has killed since the container started.
+    pub oom_kills: u64,
     /// The number of processes and threads.
     pub pids: u64,
     /// The process limit, or 0 if unlimited.
@@ -100,6 +102,7 @@ fn v1(controller: &str, path: &Path, usage: &mut Usage) {
                 fields(path, "memory.stat", ["total_inactive_file", "total_rss", "total_cache"]);
             usage.memory = number(path, "memory.usage_in_bytes").saturating_sub(usage.cache);
             usage.memory_limit = number(path, "memory.limit_in_bytes");
+            [usage.oom_kills] = fields(path, "memory.oom_control", ["oom_kill"]);
         }
         "pids" => {
             usage.pids = number(path, "pids.current");
@@ -151,6 +154,7 @@ fn v2(path: &Path, usage: &mut Usage) {
         fields(path, "memory.stat", ["inactive_file", "anon", "file"]);
     usage.memory = number(path, "memory.current").saturating_sub(usage.cache);
     usage.memory_limit = number(path, "memory.max");
+    [usage.oom_kills] = fields(path, "memory.events", ["oom_kill"]);
     usage.pids = number(path, "pids.current");
     usage.pids_limit = number(path, "pids.max");
 
