@@ -325,6 +325,7 @@ fn revoke_certificate(store: &Store, node: &Node, context: &Context<'_>, changes
         id: node.id.to_string(),
         until,
         spec: Some(node.spec.clone()),
+        removed_at: Some(timestamp(context.now)),
     });
     changes.update(context, new);
 }

@@ -103,7 +103,7 @@ fn history(
 ) -> Result<Vec<UsagePoint>, Code> {
     let [node, stack, service] = names.map(str::to_owned);
     let range = Some(proto_duration(Duration::from_secs(hours * 3600)));
-    let request = GetUsageHistoryRequest { node, stack, service, range };
+    let request = GetUsageHistoryRequest { node, stack, service, range, ..Default::default() };
     let response = agent
         .with_api_client(token, async |mut client| client.stats.get_usage_history(request).await);
     Ok(response.map_err(|status| status.code())?.into_inner().points)

@@ -53,11 +53,12 @@ impl Window {
         let point = |(seconds, usage)| UsagePoint {
             time: Some(Timestamp { seconds, nanos: 0 }),
             usage: Some(usage),
+            ..UsagePoint::default()
         };
         GetUsageHistoryResponse {
             step: Some(proto_duration(Duration::from_secs(self.resolution.step.unsigned_abs()))),
             points: self.sums.into_iter().map(point).collect(),
-            node_errors: Vec::new(),
+            ..GetUsageHistoryResponse::default()
         }
     }
 }
