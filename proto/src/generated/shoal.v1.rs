@@ -11322,7 +11322,7 @@ impl ::prost::Name for NodeUsage {
     }
 }
 /// Selects a time series. Without a stack or service, the series is the usage of whole hosts.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetUsageHistoryRequest {
     /// Node name or ID. Defaults to all nodes.
     #[prost(string, tag = "1")]
@@ -11333,9 +11333,13 @@ pub struct GetUsageHistoryRequest {
     /// Report the service with this full name.
     #[prost(string, tag = "3")]
     pub service: ::prost::alloc::string::String,
-    /// Length of the period that ends now. Defaults to one hour; the maximum is 24 hours.
+    /// Length of the period that ends now. Defaults to one hour; the maximum is 30 days.
     #[prost(message, optional, tag = "4")]
     pub range: ::core::option::Option<::prost_types::Duration>,
+    /// The services that `stack` and `service` select. The manager sets this field for the nodes, and
+    /// ignores a client's value.
+    #[prost(message, repeated, tag = "5")]
+    pub resolved_services: ::prost::alloc::vec::Vec<ServiceIdentity>,
 }
 impl ::prost::Name for GetUsageHistoryRequest {
     const NAME: &'static str = "GetUsageHistoryRequest";
@@ -11347,10 +11351,34 @@ impl ::prost::Name for GetUsageHistoryRequest {
         "/shoal.v1.GetUsageHistoryRequest".into()
     }
 }
+/// Tells a service from an earlier service with the same name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServiceIdentity {
+    /// ID of the service.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Full service name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// When the service was created.
+    #[prost(message, optional, tag = "3")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for ServiceIdentity {
+    const NAME: &'static str = "ServiceIdentity";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ServiceIdentity".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ServiceIdentity".into()
+    }
+}
 /// A time series of resource usage, summed over the nodes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetUsageHistoryResponse {
-    /// Length of each point's interval: 15 seconds for a range of up to an hour, otherwise 5 minutes.
+    /// Length of each point's interval: 15 seconds for a range of up to an hour, 5 minutes for up to 24
+    /// hours, and otherwise one hour. Intervals start at multiples of the step since the Unix epoch.
     #[prost(message, optional, tag = "1")]
     pub step: ::core::option::Option<::prost_types::Duration>,
     /// Points, oldest first. Intervals in which nothing was measured have no point.
@@ -11359,6 +11387,15 @@ pub struct GetUsageHistoryResponse {
     /// The nodes that did not respond.
     #[prost(message, repeated, tag = "3")]
     pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
+    /// End of the measurements, a few seconds ago. The last interval may reach beyond it.
+    #[prost(message, optional, tag = "4")]
+    pub end: ::core::option::Option<::prost_types::Timestamp>,
+    /// Upper bounds of the entries of `RequestCounts.latency_buckets`. The last entry has no bound.
+    #[prost(double, repeated, tag = "5")]
+    pub latency_bounds_seconds: ::prost::alloc::vec::Vec<f64>,
+    /// Names of the nodes that were removed from the cluster during the period. Their shares are lost.
+    #[prost(string, repeated, tag = "6")]
+    pub removed_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for GetUsageHistoryResponse {
     const NAME: &'static str = "GetUsageHistoryResponse";
@@ -11370,8 +11407,8 @@ impl ::prost::Name for GetUsageHistoryResponse {
         "/shoal.v1.GetUsageHistoryResponse".into()
     }
 }
-/// Average usage during one interval.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+/// The measurements of one interval. Hosts have only `time` and `usage`.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UsagePoint {
     /// Start of the interval.
     #[prost(message, optional, tag = "1")]
@@ -11379,6 +11416,18 @@ pub struct UsagePoint {
     /// Average usage.
     #[prost(message, optional, tag = "2")]
     pub usage: ::core::option::Option<ResourceUsage>,
+    /// Responses of the ingress on all nodes. Unset if there were none.
+    #[prost(message, optional, tag = "3")]
+    pub requests: ::core::option::Option<RequestCounts>,
+    /// Largest working set of a single task, among samples 15 seconds apart. 0 if unknown.
+    #[prost(uint64, tag = "4")]
+    pub peak_memory_bytes: u64,
+    /// Memory limit of the task that had the peak, or 0 if it had none.
+    #[prost(uint64, tag = "5")]
+    pub memory_limit_bytes: u64,
+    /// Number of processes that the kernel killed for lack of memory.
+    #[prost(uint32, tag = "6")]
+    pub oom_kills: u32,
 }
 impl ::prost::Name for UsagePoint {
     const NAME: &'static str = "UsagePoint";
@@ -11388,6 +11437,33 @@ impl ::prost::Name for UsagePoint {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.UsagePoint".into()
+    }
+}
+/// Numbers of the responses that the ingress sent for a service, including its own error pages.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestCounts {
+    /// All responses.
+    #[prost(uint64, tag = "1")]
+    pub total: u64,
+    /// Responses with a 4xx status.
+    #[prost(uint64, tag = "2")]
+    pub client_errors: u64,
+    /// Responses with a 5xx status.
+    #[prost(uint64, tag = "3")]
+    pub server_errors: u64,
+    /// Responses by the time until their headers, not cumulative. Trailing zeros may be omitted. Only
+    /// the bucket of a percentile is known, so show it as a range.
+    #[prost(uint64, repeated, tag = "4")]
+    pub latency_buckets: ::prost::alloc::vec::Vec<u64>,
+}
+impl ::prost::Name for RequestCounts {
+    const NAME: &'static str = "RequestCounts";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RequestCounts".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RequestCounts".into()
     }
 }
 /// Selects the route traffic to report.
@@ -11448,13 +11524,14 @@ pub struct RouteTraffic {
     /// Rate of responses with a 5xx status.
     #[prost(double, tag = "6")]
     pub server_errors_per_second: f64,
-    /// Median latency, estimated from `latency_buckets`. 0 if there were no requests.
+    /// Median latency, interpolated within its entry of `latency_buckets`. The true value can be
+    /// anywhere in that bucket, so show users the bucket's range. 0 if there were no requests.
     #[prost(double, tag = "7")]
     pub latency_p50_seconds: f64,
-    /// Estimated 95th percentile of latency.
+    /// 95th percentile of latency, interpolated like the median.
     #[prost(double, tag = "8")]
     pub latency_p95_seconds: f64,
-    /// Estimated 99th percentile of latency.
+    /// 99th percentile of latency, interpolated like the median.
     #[prost(double, tag = "9")]
     pub latency_p99_seconds: f64,
     /// Number of responses by latency, not cumulative. The upper bounds are 5, 10, 25, 50, 100, 250
@@ -11759,7 +11836,7 @@ pub mod stats_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
-        /// Returns resource usage over a period of up to 24 hours.
+        /// Returns resource usage, requests and OOM kills over a period of up to 30 days.
         pub fn get_usage_history(
             &mut self,
             request: impl tonic::IntoRequest<super::GetUsageHistoryRequest>,
@@ -11842,7 +11919,7 @@ pub mod stats_server {
             tonic::Response<super::GetUsageResponse>,
             tonic::Status,
         >;
-        /// Returns resource usage over a period of up to 24 hours.
+        /// Returns resource usage, requests and OOM kills over a period of up to 30 days.
         async fn get_usage_history(
             &self,
             request: tonic::Request<super::GetUsageHistoryRequest>,
@@ -22773,7 +22850,7 @@ impl ::prost::Name for WatchHistoryRequest {
         "/shoal.v1.WatchHistoryRequest".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogOptions {
     #[prost(bool, tag = "1")]
     pub follow: bool,
@@ -22785,6 +22862,15 @@ pub struct LogOptions {
     pub since: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(message, optional, tag = "4")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
+    /// Selects the lines that contain a match of this regular expression, before `tail` applies. It
+    /// has the syntax of RE2 with ASCII classes, and at most 1024 bytes. Fails with
+    /// FAILED_PRECONDITION until all nodes support it.
+    #[prost(string, tag = "5")]
+    pub grep: ::prost::alloc::string::String,
+    /// Whether the client understands `LogEntry.batch` and `LogEntry.status`. It must still accept
+    /// single lines.
+    #[prost(bool, tag = "6")]
+    pub batched: bool,
 }
 impl ::prost::Name for LogOptions {
     const NAME: &'static str = "LogOptions";
@@ -22846,6 +22932,12 @@ pub struct LogEntry {
     /// set if preceding lines may have been lost to log rotation or a full disk.
     #[prost(message, repeated, tag = "10")]
     pub after: ::prost::alloc::vec::Vec<StreamCursor>,
+    /// Consecutive lines. If set, no other field is. Only sent if the request is `batched`.
+    #[prost(message, optional, tag = "11")]
+    pub batch: ::core::option::Option<LogBatch>,
+    /// The state of the read. If set, no other field is. Only sent if the request is `batched`.
+    #[prost(message, optional, tag = "12")]
+    pub status: ::core::option::Option<LogReadStatus>,
 }
 impl ::prost::Name for LogEntry {
     const NAME: &'static str = "LogEntry";
@@ -22855,6 +22947,102 @@ impl ::prost::Name for LogEntry {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.LogEntry".into()
+    }
+}
+/// Log lines in columns. `source_indexes`, `times` and `ends` have one element per line.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LogBatch {
+    #[prost(message, repeated, tag = "1")]
+    pub sources: ::prost::alloc::vec::Vec<LogSource>,
+    /// The position of each line's source in `sources`.
+    #[prost(uint32, repeated, tag = "2")]
+    pub source_indexes: ::prost::alloc::vec::Vec<u32>,
+    /// Nanoseconds since the Unix epoch.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub times: ::prost::alloc::vec::Vec<u64>,
+    /// The offset in `text` at which each line ends and the next starts.
+    #[prost(fixed32, repeated, tag = "4")]
+    pub ends: ::prost::alloc::vec::Vec<u32>,
+    /// All lines, without their newlines.
+    #[prost(bytes = "vec", tag = "5")]
+    pub text: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for LogBatch {
+    const NAME: &'static str = "LogBatch";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.LogBatch".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.LogBatch".into()
+    }
+}
+/// The fields of LogEntry that many lines share.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LogSource {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub service_name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub slot: u64,
+    #[prost(string, tag = "4")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(enumeration = "LogStream", tag = "5")]
+    pub stream: i32,
+    #[prost(bool, tag = "6")]
+    pub partial: bool,
+    #[prost(message, repeated, tag = "7")]
+    pub after: ::prost::alloc::vec::Vec<StreamCursor>,
+}
+impl ::prost::Name for LogSource {
+    const NAME: &'static str = "LogSource";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.LogSource".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.LogSource".into()
+    }
+}
+/// Says that the stored lines have been sent, except for those of `missing_nodes`. Without `follow`,
+/// it is the last entry. With `follow`, it is repeated whenever `missing_nodes` changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LogReadStatus {
+    /// When the read began, by the server's clock. A client that resumes must not ask for a later
+    /// `since`, because a log without a line so far may have gained one.
+    #[prost(message, optional, tag = "1")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The nodes that have selected logs, but are unreachable or have disconnected during the read.
+    #[prost(message, repeated, tag = "2")]
+    pub missing_nodes: ::prost::alloc::vec::Vec<MissingLogNode>,
+}
+impl ::prost::Name for LogReadStatus {
+    const NAME: &'static str = "LogReadStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.LogReadStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.LogReadStatus".into()
+    }
+}
+/// A node whose logs could not be read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissingLogNode {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for MissingLogNode {
+    const NAME: &'static str = "MissingLogNode";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MissingLogNode".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MissingLogNode".into()
     }
 }
 /// A position in an output stream.
@@ -28094,6 +28282,12 @@ pub struct ContainerLogsRequest {
     pub since: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(message, optional, tag = "5")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
+    /// See LogOptions.grep.
+    #[prost(string, tag = "6")]
+    pub grep: ::prost::alloc::string::String,
+    /// See LogOptions.batched.
+    #[prost(bool, tag = "7")]
+    pub batched: bool,
 }
 impl ::prost::Name for ContainerLogsRequest {
     const NAME: &'static str = "ContainerLogsRequest";
@@ -41309,6 +41503,9 @@ pub struct RemovedNode {
     /// Name and labels of the node, for a host that rejoins.
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<NodeSpec>,
+    /// Unset in formats before 12.
+    #[prost(message, optional, tag = "4")]
+    pub removed_at: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for RemovedNode {
     const NAME: &'static str = "RemovedNode";
