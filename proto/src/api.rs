@@ -30,4 +30,5 @@ pub mod time;
 mod traffic;
 pub mod unknown_fields;
 mod update_hold;
+pub mod usage;
 mod volume_operation;

@@ -8,6 +8,7 @@ mod events;
 mod floating_addresses;
 mod health_results;
 mod ingress_drain;
+mod kill_tally;
 mod leader_client;
 mod lease;
 mod manual_restarts;
@@ -62,6 +63,7 @@ pub(crate) use events::{EventLog, is_ownership_label};
 pub use floating_addresses::FloatingAddresses;
 pub(crate) use health_results::HealthResults;
 pub(crate) use ingress_drain::IngressDrain;
+use kill_tally::KillTally;
 pub use leader_client::LeaderClient;
 pub(crate) use leader_client::LeaderError;
 pub(crate) use lease::Lease;
@@ -169,6 +171,7 @@ pub struct Shared {
     pub unschedulable_reason: watch::Sender<Option<UnschedulableReason>>,
     pub(crate) restarts: Restarts,
     pub(crate) timeout_kills: TimeoutKills,
+    pub(crate) kill_tally: KillTally,
     pub(crate) task_commands: TaskCommands,
     /// Whether a manager has sent the assignments since the agent started.
     pub(crate) is_synced: watch::Sender<bool>,

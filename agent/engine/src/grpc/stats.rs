@@ -28,7 +28,7 @@ impl Stats for StatsApi {
         &self,
         request: Request<v1::GetUsageHistoryRequest>,
     ) -> Reply<v1::GetUsageHistoryResponse> {
-        reply(self.usage.history(request.get_ref()))
+        reply(self.usage.history(request.into_inner()).await)
     }
 
     async fn check_network(

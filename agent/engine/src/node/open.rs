@@ -171,6 +171,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         unschedulable_reason: watch::Sender::default(),
         restarts: Restarts::default(),
         timeout_kills: super::TimeoutKills::default(),
+        kill_tally: super::KillTally::default(),
         task_commands: Default::default(),
         leaving: Mutex::default(),
     };

@@ -2,10 +2,15 @@
 //!
 //! Everything here is local to the node, and nothing is written to Raft.
 
+mod archive;
 mod history;
 mod procfs;
 mod rates;
+mod reading;
+mod resolution;
+mod route_totals;
 mod sample;
+mod series;
 pub mod traffic;
 mod volume_sizes;
 mod window;
@@ -19,10 +24,13 @@ use shoal_ingress::proxy::RouteStats;
 use shoal_lock::Mutex;
 use shoal_proto::v1;
 
-use self::history::{FINE, History};
+use self::archive::Archive;
+use self::history::{History, Points, SeriesKey};
 pub use self::procfs::HostSample;
 pub(super) use self::procfs::{process_interfaces, process_traffic};
 pub use self::rates::{add_service_usage, add_usage};
+use self::reading::Reading;
+use self::resolution::{FINE, HOURLY};
 pub use self::sample::{ContainerSample, Sample};
 use self::traffic::RecentCounters;
 use self::volume_sizes::VolumeSize;
@@ -45,6 +53,7 @@ struct Shared {
     standalone: StandaloneContainers,
     history_file: PathBuf,
     history: Mutex<History>,
+    archive: Archive,
     /// The last sample, and the usage during the interval that it ended.
     latest: shoal_spawn::sync::Mutex<Option<(Arc<Sample>, v1::GetUsageResponse)>>,
     volumes: Mutex<Arc<Vec<VolumeSize>>>,
@@ -55,11 +64,13 @@ impl UsageMonitor {
     /// Loads the saved history. An unreadable history counts as empty.
     pub fn open(standalone: StandaloneContainers) -> Self {
         let history_file = standalone.node().data_dir.join("usage-history");
+        let archive = Archive { dir: standalone.node().data_dir.join("usage-hours") };
         let saved = std::fs::read(&history_file).unwrap_or_default();
         Self(Arc::new(Shared {
             standalone,
             history_file,
             history: Mutex::new(History::decode(saved.as_slice()).unwrap_or_default()),
+            archive,
             latest: shoal_spawn::sync::Mutex::default(),
             volumes: Mutex::default(),
             routes: Mutex::default(),
@@ -83,28 +94,62 @@ impl UsageMonitor {
     async fn record(&self) {
         let mut previous: Option<Arc<Sample>> = None;
         let mut saved_at = Instant::now();
+        let mut archived_hour = None;
         loop {
+            // Archive first: after a long stop, recording deletes hours that are not archived yet.
+            let time = sampled_time();
+            let hour = Some(HOURLY.start_of(time));
+            if archived_hour != hour {
+                archived_hour = hour;
+                let hours = self.0.history.lock().completed_hours(time);
+                shoal_spawn::task(self.clone().archive(hours));
+            }
+
+            let mut reading = Reading::default();
             if let Ok((sample, _)) = self.refresh().await
                 && let Some(previous) = previous.replace(Arc::clone(&sample))
             {
-                let usage = rates::between(&previous, &sample);
-                // The sample ends the interval that it describes, even if the timer is late.
-                let time = unix_seconds(SystemTime::now() + MIN_RATE_INTERVAL) - FINE.step;
-                self.0.history.lock().record(time, &usage);
+                reading = Reading::between(&previous, &sample);
             }
-            if let Some(routes) = self.route_counters().await {
-                self.0.routes.lock().push(Instant::now(), routes);
-            }
+            self.record_reading(time, reading).await;
+
             if saved_at.elapsed() >= SAVE_INTERVAL {
                 saved_at = Instant::now();
-                self.save().await;
+                self.write_history().await;
             }
             tokio::time::sleep(until_next_interval()).await;
         }
     }
 
-    /// Writes the history to disk, so that it survives a restart of the agent.
+    /// Adds `reading` to the history, with the requests and kills since the last call.
+    async fn record_reading(&self, time: i64, mut reading: Reading) {
+        let routes = self.route_counters().await;
+        reading.set_kills(self.0.standalone.node().kill_tally.take());
+
+        let mut history = self.0.history.lock();
+        if let Some(routes) = routes {
+            reading.set_requests(history.routes.advance(time, &routes));
+            self.0.routes.lock().push(Instant::now(), routes);
+        }
+        history.record(time, reading);
+    }
+
+    async fn archive(self, hours: Vec<(SeriesKey, Points)>) {
+        let written =
+            shoal_spawn::blocking(move || self.0.archive.update(hours, SystemTime::now()));
+        if let Ok(Err(error)) = written.await {
+            tracing::warn!(%error, "cannot archive the usage history; retrying in an hour");
+        }
+    }
+
+    /// Records the latest requests and kills and writes the history to disk, so that it survives a
+    /// restart of the agent.
     pub async fn save(&self) {
+        self.record_reading(sampled_time(), Reading::default()).await;
+        self.write_history().await;
+    }
+
+    async fn write_history(&self) {
         let shared = Arc::clone(&self.0);
         let saved = shoal_spawn::blocking(move || {
             let bytes = shared.history.lock().encode_to_vec();
@@ -142,13 +187,17 @@ impl UsageMonitor {
     }
 
     /// Returns this node's share of a time series.
-    pub(crate) fn history(
+    pub(crate) async fn history(
         &self,
-        request: &v1::GetUsageHistoryRequest,
+        request: v1::GetUsageHistoryRequest,
     ) -> Result<v1::GetUsageHistoryResponse, OpError> {
-        let mut window = Window::new(request, SystemTime::now())?;
-        self.0.history.lock().read(&request.stack, &request.service, &mut window);
-        Ok(window.into_response())
+        let mut window = Window::new(&request, SystemTime::now())?;
+        let shared = Arc::clone(&self.0);
+        let read = move || {
+            let added = window.add_local(&request, &shared.history, &shared.archive);
+            added.map(|()| window.into_response())
+        };
+        shoal_spawn::blocking(read).await?
     }
 
     /// Returns the counters of the ingress routes, or `None` if the proxy does not respond.
@@ -170,6 +219,12 @@ fn until_next_interval() -> Duration {
     let step = FINE.step.unsigned_abs();
     let next = ((now + MIN_RATE_INTERVAL).as_secs() / step + 1) * step;
     Duration::from_secs(next).saturating_sub(now)
+}
+
+/// Returns a Unix time in the interval that a sample taken now describes. The sample ends that
+/// interval, even if the timer is a little early.
+fn sampled_time() -> i64 {
+    unix_seconds(SystemTime::now() + MIN_RATE_INTERVAL) - FINE.step
 }
 
 fn unix_seconds(time: SystemTime) -> i64 {

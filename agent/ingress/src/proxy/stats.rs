@@ -22,6 +22,9 @@ pub struct RouteStats {
     pub path: String,
     /// The route's service.
     pub service: String,
+    /// The ID of the service. Only the proxy's process knows it, and sets it for the agent.
+    #[serde(default)]
+    pub service_id: String,
     /// Responses per status class, from 1xx to 5xx.
     pub responses: [u64; 5],
     /// Responses per entry of [`LATENCY_BUCKETS`], not cumulative, and then all slower responses.
@@ -137,6 +140,7 @@ impl Counters {
             host: host.to_owned(),
             path: route.path.clone(),
             service: route.service.clone(),
+            service_id: String::new(),
             responses: self.responses.each_ref().map(|count| count.load(Relaxed)),
             latency_buckets: self.latency_buckets.each_ref().map(|count| count.load(Relaxed)),
             latency_sum: Duration::from_micros(self.latency_micros.load(Relaxed)),

@@ -10,6 +10,7 @@ mod network_check;
 mod node_check;
 mod selection;
 mod usage;
+mod usage_history;
 
 use std::sync::Arc;
 use std::time::Duration;

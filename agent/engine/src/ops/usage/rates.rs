@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::v1::{GetUsageResponse, NodeUsage, ResourceUsage, ServiceUsage};
+use shoal_proto::v1::{GetUsageResponse, NodeUsage, ResourceUsage, ServiceUsage, UsagePoint};
 
 use super::procfs::total_traffic;
 use super::{ContainerSample, HostSample, Sample};
@@ -24,6 +24,25 @@ pub fn add_usage(total: &mut ResourceUsage, share: ResourceUsage) {
     total.read_bytes_per_second += plausible(share.read_bytes_per_second);
     total.written_bytes_per_second += plausible(share.written_bytes_per_second);
     total.disk_bytes += plausible(share.disk_bytes);
+}
+
+/// Adds the measurements of `share` to `total`.
+pub(super) fn add_point(total: &mut UsagePoint, share: &UsagePoint) {
+    add_usage(total.usage.get_or_insert_default(), share.usage.unwrap_or_default());
+    total.add_activity(share);
+}
+
+/// Returns the average of `count` usages whose sum is `sum`.
+pub(super) fn divide_usage(sum: ResourceUsage, count: f64) -> ResourceUsage {
+    ResourceUsage {
+        cpu_cores: sum.cpu_cores / count,
+        memory_bytes: sum.memory_bytes / count,
+        received_bytes_per_second: sum.received_bytes_per_second / count,
+        sent_bytes_per_second: sum.sent_bytes_per_second / count,
+        read_bytes_per_second: sum.read_bytes_per_second / count,
+        written_bytes_per_second: sum.written_bytes_per_second / count,
+        disk_bytes: sum.disk_bytes / count,
+    }
 }
 
 /// Adds the usage of some of a service's tasks to `total`.

@@ -29,8 +29,7 @@ pub struct Sample {
     pub volumes: Arc<Vec<VolumeSize>>,
 }
 
-/// The counters of a running container. `stack`, `service` and `slot` are empty for a standalone
-/// container.
+/// The counters of a running container. A standalone container has no stack, service or slot.
 #[derive(Debug, Default)]
 pub struct ContainerSample {
     /// The container or task ID.
@@ -43,6 +42,8 @@ pub struct ContainerSample {
     pub stack: String,
     /// The full service name.
     pub service: String,
+    /// The service ID.
+    pub service_id: String,
     /// The slot number.
     pub slot: String,
     /// The start time of the current run.
@@ -78,6 +79,7 @@ fn read_task(node: &Node, task: &Task) -> Option<ContainerSample> {
         name: task::name(task),
         stack: spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
         service: task.service_name.clone(),
+        service_id: task.service_id.clone(),
         slot: task.slot.to_string(),
         started_at: status.since.unwrap_or_default(),
         ..read_container(node, &task.id, spec, status.pid)

@@ -1,14 +1,13 @@
 //! Adds up the nodes' resource usage and route traffic.
 //!
-//! The manager decides which services, intervals and routes a response has. A node only contributes
+//! The manager decides which services and routes a response has. A node only contributes
 //! numbers to them, so it cannot make the response grow.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::SystemTime;
 
 use shoal_core::rules::lookup;
 use shoal_core::store::{Service, Store};
-use shoal_engine::usage::{Window, add_service_usage, add_usage, traffic};
+use shoal_engine::usage::{add_service_usage, add_usage, traffic};
 use shoal_manager::not_found;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{self, ResourceUsage, RouteTraffic, ServiceUsage};
@@ -59,25 +58,6 @@ impl Call {
             add_usage(&mut total, service.usage.unwrap_or_default());
         }
         Ok(v1::GetUsageResponse { services, nodes, total: Some(total), node_errors })
-    }
-
-    pub(super) async fn usage_history(
-        &self,
-        mut request: v1::GetUsageHistoryRequest,
-    ) -> Result<v1::GetUsageHistoryResponse, Status> {
-        let store = self.store().await?;
-        resolve_names(&store, &request.stack, &mut request.service)?;
-        let mut window = Window::new(&request, SystemTime::now())?;
-        let selection = self.select_in(&store, &request.node)?;
-        let merge = |_: &Target, share: v1::GetUsageHistoryResponse| {
-            for point in share.points {
-                window.add(point.time.unwrap_or_default().seconds, point.usage.unwrap_or_default());
-            }
-            Ok(())
-        };
-        let node_errors =
-            self.gather(selection, QUERY_TIMEOUT, |_: &Target| request.clone(), merge).await?;
-        Ok(v1::GetUsageHistoryResponse { node_errors, ..window.into_response() })
     }
 
     pub(super) async fn route_traffic(
