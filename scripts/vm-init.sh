@@ -105,7 +105,7 @@ if [ $# = 0 ]; then
     # Run only the tests that depend on cgroup v2 or AppArmor. The others have run on the host.
     runtime container_is_isolated expired_lease default_privileges apparmor:: limits_hold exec_runs_inside \
         a_new_agent killing_shim a_failed_create pause_freezes cgroups:: hung_shim exec_does_not_hold \
-        mknod_is_limited cannot_open_devices protective_mounts_outlive host_information_is_masked
+        mknod_is_limited cannot_open_devices protective_mounts_outlive host_information_is_masked oom_kills::
     # Verify the eBPF programs on this older kernel, and ipvlan, which the host may lack.
     network --exact spoofed_frames::drops_forged_checksum_offload lan::ipvlan_attaches_containers_to_vlan
     say "runtime: $(cut -d' ' -f1 /proc/uptime) s"

@@ -4,6 +4,7 @@
 mod device;
 mod freezer;
 mod limits;
+mod oom;
 mod reservation;
 mod service;
 pub(crate) mod support;
@@ -22,6 +23,7 @@ use shoal_files::{MountEntry, MountTable};
 
 pub use freezer::PauseHolder;
 pub(crate) use freezer::{Freezer, USER_MARKER};
+pub use oom::{OomCounter, OomEvents};
 pub(crate) use tree::kill;
 
 use crate::error::RuntimeError;

@@ -10,7 +10,7 @@ pub struct ExitStatus {
     pub code: i32,
     /// The signal that killed the process, if any.
     pub signal: Option<i32>,
-    /// Whether the OOM killer killed a process in the container.
+    /// Whether the OOM killer killed any process in the container, which need not have caused the exit.
     pub oom_killed: bool,
     /// The time of the exit.
     pub finished_at: SystemTime,

@@ -41,7 +41,8 @@ pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, PathStat,
 pub use binfmt::protect_emulators;
 pub use cgroup::support::missing_controllers;
 pub use cgroup::{
-    CgroupMode, DeviceUsage, PauseHolder, Usage, detach_from_service, service_cgroup,
+    CgroupMode, DeviceUsage, OomCounter, OomEvents, PauseHolder, Usage, detach_from_service,
+    service_cgroup,
 };
 pub use clock::uptime;
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};

@@ -2,6 +2,7 @@
 
 mod create;
 mod graceful_stop;
+mod oom;
 pub(crate) mod pause;
 mod shim_client;
 pub(crate) mod timed_pause;
@@ -167,6 +168,9 @@ impl Runtime {
     pub fn signal(&self, id: &str, signal: i32) -> Result<(), RuntimeError> {
         let number = u8::try_from(signal)
             .map_err(|_| RuntimeError::Invalid(format!("invalid signal: {signal}")))?;
+        if signal == libc::SIGKILL {
+            self.record_sigkill(id);
+        }
         match self.request(id, Request::Signal, &[number])? {
             (shim_protocol::OK, _) => Ok(()),
             (_, message) => Err(RuntimeError::Setup(message)),
@@ -330,6 +334,7 @@ impl Runtime {
     /// Returns an error if the container does not exist or a process cannot be killed.
     pub fn kill_all(&self, id: &str) -> Result<(), RuntimeError> {
         self.check_exists(id)?;
+        self.record_sigkill(id);
         self.kill_processes(id)
     }
 

@@ -16,6 +16,8 @@ use std::path::Path;
 
 use nix::mount::MsFlags;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 pub(crate) use exec_probe::exec_error;
 pub use heap::{configure_heap, trim_heap};
@@ -32,6 +34,12 @@ fn check(result: libc::c_long) -> io::Result<libc::c_long> {
 fn c_path(path: &Path) -> io::Result<CString> {
     use std::os::unix::ffi::OsStrExt as _;
     Ok(CString::new(path.as_os_str().as_bytes())?)
+}
+
+/// Registers a descriptor with the current tokio runtime.
+pub(crate) fn register_async(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
+    // SAFETY: The `AsyncFd` owns the descriptor, which therefore stays open and keeps its number.
+    unsafe { AsyncFd::register_with_interest(fd, interest) }.map_err(io::Error::from)
 }
 
 /// A classic BPF instruction.

@@ -51,7 +51,7 @@ pub struct Usage {
 }
 
 /// Values of at least this size mean "unlimited", which v1 reports as a huge page-aligned number.
-const NO_LIMIT: u64 = 1 << 62;
+pub(super) const NO_LIMIT: u64 = 1 << 62;
 
 pub(super) fn read(paths: &[(Hierarchy, PathBuf)]) -> Usage {
     let mut usage = Usage::default();
@@ -72,14 +72,14 @@ pub(super) fn read(paths: &[(Hierarchy, PathBuf)]) -> Usage {
     usage
 }
 
-fn number(path: &Path, file: &str) -> u64 {
+pub(super) fn number(path: &Path, file: &str) -> u64 {
     let text = read_lossy(path.join(file));
     // "max" fails to parse and becomes 0, meaning unlimited.
     text.trim().parse().unwrap_or(0)
 }
 
 /// Reads values from a file of `name value` lines.
-fn fields<const N: usize>(path: &Path, file: &str, names: [&str; N]) -> [u64; N] {
+pub(super) fn fields<const N: usize>(path: &Path, file: &str, names: [&str; N]) -> [u64; N] {
     let text = read_lossy(path.join(file));
     names.map(|name| {
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));

@@ -10,6 +10,7 @@ mod execs;
 mod fixture;
 mod keyrings;
 mod mirror_fence;
+mod oom_kills;
 mod path_escapes;
 mod seccomp;
 mod setup_failures;
@@ -106,6 +107,7 @@ const TESTS: &[(&str, Test)] = named![
     host_information_is_masked,
     apparmor::default_profile_is_enforced,
     limits_hold,
+    oom_kills::kills_of_workers_are_notified_and_counted,
     exec_runs_inside,
     a_new_agent_finds_its_containers,
     killing_shim_kills_container,
