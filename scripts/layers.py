@@ -24,7 +24,7 @@ LAYERS = {
     " < alert control_loops < image secrets_configs network node standalone_container deploy stack view watch"
     " < access consequence dispatch < git_source < restore < operation",
     "manager/core/src/rules": "budget name lookup origin settings version cron_schedule cloud_metadata encryption"
-    " host_features full_disk raft_membership lockout node_shutdown template_catalog space_claim job_retries traffic"
+    " host_features full_disk oom_kills raft_membership lockout node_shutdown template_catalog space_claim job_retries traffic"
     " < image_policy revision payload_version file_updates network_change cutover placement colocation"
     " < edge host_firewall network_path",
     "manager/core/src/ingress": "backends proxy_protocol floating_address < access former_routes"

@@ -17,6 +17,7 @@ pub mod json;
 pub mod largest_field;
 pub mod log_batch;
 pub mod log_pattern;
+mod oom_kills;
 pub mod operation;
 mod progress;
 mod recovery;

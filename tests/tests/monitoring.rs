@@ -10,6 +10,7 @@ mod metrics;
 mod node_check;
 mod notifications;
 mod ntfy;
+mod oom_kills;
 mod outage_alerts;
 mod path_alert;
 mod quorum_alert;

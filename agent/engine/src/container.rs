@@ -25,6 +25,7 @@ mod mount_sources;
 mod mounts;
 mod namespaces;
 mod nested_volumes;
+pub(crate) mod oom;
 pub(crate) mod preflight;
 mod remove;
 mod runtime_request;

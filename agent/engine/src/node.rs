@@ -172,6 +172,8 @@ pub struct Shared {
     pub(crate) restarts: Restarts,
     pub(crate) timeout_kills: TimeoutKills,
     pub(crate) kill_tally: KillTally,
+    /// The OOM kills in the latest usage sample, by the ID of each container that had any.
+    pub(crate) sampled_oom_kills: watch::Sender<BTreeMap<String, u64>>,
     pub(crate) task_commands: TaskCommands,
     /// Whether a manager has sent the assignments since the agent started.
     pub(crate) is_synced: watch::Sender<bool>,

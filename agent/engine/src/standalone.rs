@@ -15,6 +15,7 @@ mod manager_sync;
 mod name;
 mod network;
 mod network_attachment;
+mod oom;
 mod persist;
 mod remove;
 mod secrets_configs;

@@ -59,6 +59,7 @@ fn services(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> fmt::Res
     let mut desired = Vec::new();
     let mut running = Vec::new();
     let mut restarts = Vec::new();
+    let mut oom_kills = Vec::new();
     for service in store.services() {
         let labels =
             [("stack", stack_name(store, service)), ("service", service.spec.name.as_str())];
@@ -66,9 +67,15 @@ fn services(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> fmt::Res
         desired.push((labels, counts.desired as f64));
         running.push((labels, counts.running as f64));
         restarts.push((labels, events.restarts(service.id) as f64));
+        oom_kills.push((labels, events.oom_kills(service.id) as f64));
     }
     page.series("shoal_service_replicas_desired", "Tasks that should be running.", desired)?;
     page.series("shoal_service_replicas_running", "Tasks that are running.", running)?;
+    page.series(
+        "shoal_service_oom_kills_total",
+        "Processes killed for lack of memory.",
+        oom_kills,
+    )?;
     page.series("shoal_service_restarts_total", "Tasks replaced by the restart policy.", restarts)
 }
 

@@ -39,6 +39,9 @@ const PER_CONTAINER: &[Definition] = &[
     ("container_spec_memory_limit_bytes", "Memory limit, or 0 if unlimited.", |container| {
         container.cgroup.memory_limit as f64
     }),
+    ("container_oom_events_total", "Processes killed for lack of memory.", |container| {
+        container.cgroup.oom_kills as f64
+    }),
     ("container_threads", "Processes and threads.", |container| container.cgroup.pids as f64),
     ("container_start_time_seconds", "Unix time at which the container started.", |container| {
         container.started_at.seconds as f64

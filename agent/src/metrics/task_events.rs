@@ -1,4 +1,4 @@
-//! Counts restarts and scheduling delays, which the store does not keep, from the stream of commits.
+//! Counts restarts, OOM kills and scheduling delays from the stream of commits. The store keeps no totals.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,19 +16,24 @@ use crate::cluster::role::RoleHandle;
 /// The events that this node has seen as leader.
 pub(super) struct TaskEvents {
     restarts: Mutex<BTreeMap<ServiceId, u64>>,
+    oom_kills: Mutex<BTreeMap<ServiceId, u64>>,
     pub(super) scheduling: Histogram,
 }
 
 impl Default for TaskEvents {
     fn default() -> Self {
         let scheduling = Histogram::new(exponential_buckets(0.001, 4.0, 10));
-        Self { restarts: Mutex::default(), scheduling }
+        Self { restarts: Mutex::default(), oom_kills: Mutex::default(), scheduling }
     }
 }
 
 impl TaskEvents {
     pub(super) fn restarts(&self, service: ServiceId) -> u64 {
         self.restarts.lock().get(&service).copied().unwrap_or(0)
+    }
+
+    pub(super) fn oom_kills(&self, service: ServiceId) -> u64 {
+        self.oom_kills.lock().get(&service).copied().unwrap_or(0)
     }
 
     /// Follows the commits whenever this node is a manager.
@@ -54,7 +59,10 @@ impl TaskEvents {
                     commit.events.iter().for_each(|event| self.observe(event));
                 }
                 // Only the leader exports the counts, so a follower discards them.
-                Ok(_) => self.restarts.lock().clear(),
+                Ok(_) => {
+                    self.restarts.lock().clear();
+                    self.oom_kills.lock().clear();
+                }
                 Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => return,
             }
@@ -64,10 +72,15 @@ impl TaskEvents {
     fn observe(&self, event: &Event) {
         if let Event::Deleted(Object::Service(service)) = event {
             self.restarts.lock().remove(&service.id);
+            self.oom_kills.lock().remove(&service.id);
         }
         let Some((old, Some(new))) = event.task() else { return };
         if old.is_none() && new.failures > 0 {
             *self.restarts.lock().entry(new.service).or_default() += 1;
+        }
+        if let Some((old, kills)) = old.zip(new.status.oom_kills) {
+            let added = kills.added_since(old.status.oom_kills);
+            *self.oom_kills.lock().entry(new.service).or_default() += u64::from(added);
         }
         if new.node.is_some() && old.is_none_or(|old| old.node.is_none()) {
             // Restart backoff is not the scheduler's delay.

@@ -11,8 +11,8 @@ use shoal_docker::object;
 use shoal_docker::status::{desired, health, name_of, state};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    Health, ListNodesRequest, ListTasksRequest, ManualState, Node, NodeState, Task, TaskActivity,
-    TaskState,
+    Health, ListNodesRequest, ListTasksRequest, ManualState, Node, NodeState, OomKills, Task,
+    TaskActivity, TaskState,
 };
 
 use super::ListArgs;
@@ -234,11 +234,9 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
         [status.error.as_str(), &task.stop_reason, host_reason, lost_reason, check_output];
     let reason = reasons.into_iter().find(|reason| !reason.is_empty()).unwrap_or_default();
     let reason = if no_trunc { reason.to_owned() } else { output::summarize(reason, ERROR_WIDTH) };
-    let error = match status.describe_kill() {
-        Some(kill) if reason.is_empty() => kill,
-        Some(kill) => format!("{reason}; {kill}"),
-        None => reason,
-    };
+    let reason = Some(reason).filter(|reason| !reason.is_empty());
+    let oom_kills = status.oom_kills.as_ref().map(|kills| describe_oom_kills(kills, state(task)));
+    let error = Vec::from_iter([reason, status.describe_kill(), oom_kills].into_iter().flatten());
 
     let ports: Vec<String> = status.host_ports(&task.ports).map(published).collect();
     let fields = object! {
@@ -253,10 +251,18 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
         "DesiredState": capitalized(&desired(task).to_string()),
         "CurrentState": if is_unknown { "Unknown".to_owned() } else { current(task, no_trunc) },
         "Health": health(task).to_string(),
-        "Error": error,
+        "Error": error.join("; "),
         "Ports": ports.join(","),
     };
     Row::new(&task.id, fields)
+}
+
+/// Describes a task's OOM kills. While the task runs, its state does not tell their time.
+fn describe_oom_kills(kills: &OomKills, state: TaskState) -> String {
+    if state.is_terminal() {
+        return kills.to_string();
+    }
+    format!("{kills}, last {}", time::ago(kills.last_at.as_ref()).to_lowercase())
 }
 
 /// Formats the current state, such as `Running 5 seconds ago`, with any wait reason or progress

@@ -22,6 +22,7 @@ pub(crate) mod name;
 pub(crate) mod network_change;
 pub mod network_path;
 pub mod node_shutdown;
+pub(crate) mod oom_kills;
 pub mod origin;
 pub mod payload_version;
 pub mod placement;

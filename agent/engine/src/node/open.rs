@@ -172,6 +172,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         restarts: Restarts::default(),
         timeout_kills: super::TimeoutKills::default(),
         kill_tally: super::KillTally::default(),
+        sampled_oom_kills: watch::Sender::default(),
         task_commands: Default::default(),
         leaving: Mutex::default(),
     };

@@ -46,6 +46,9 @@ impl StandaloneContainers {
                 self.emit_volume_events("mount", record);
             }
             self.emit_record_event(record, &action, &more);
+            if action == "oom" {
+                self.report_oom_kills(record);
+            }
             if action == "die" {
                 self.emit_volume_events("unmount", record);
             }
@@ -124,12 +127,17 @@ fn changes(before: &ContainerStateInfo, after: &ContainerStateInfo) -> Vec<Chang
                     system_time(&end).duration_since(system_time(&start)).unwrap_or_default();
                 died.1.push(("execDuration", took.as_secs().to_string()));
             }
-            let killed = after.oom_killed.then(|| plain("oom"));
-            killed.into_iter().chain([died]).collect()
+            vec![died]
         }
         (before, Running) if before != Running => vec![plain("start")],
         _ => Vec::new(),
     };
+
+    if let Some(kills) = after.oom_kills
+        && let added @ 1.. = kills.added_since(before.oom_kills)
+    {
+        changes.insert(0, ("oom".to_owned(), kills.event_attributes(added)));
+    }
 
     // An exit emits no separate health event.
     let has_exited = matches!(after.status(), Exited | Restarting);
@@ -183,7 +191,11 @@ mod tests {
             let changes = changes(&healthy, &after);
             assert_eq!(changes.iter().map(|(action, _)| action).collect::<Vec<_>>(), [expected]);
         }
-        let killed = ContainerStateInfo { oom_killed: true, ..state(Exited) };
+        let oom_kills = Some(shoal_proto::v1::OomKills { count: 1, ..Default::default() });
+        let killed = ContainerStateInfo { oom_kills, ..state(Exited) };
+        let survivor = ContainerStateInfo { oom_kills, ..state(Running) };
+        assert_eq!(changes(&state(Running), &survivor)[0].0, "oom");
+        assert_eq!(changes(&survivor, &killed)[0].0, "die");
         let changes = changes(&state(Running), &killed);
         assert_eq!(changes[0].0, "oom");
         assert_eq!(changes[1].1, [("exitCode", "3".to_owned())]);

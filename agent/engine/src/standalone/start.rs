@@ -409,6 +409,7 @@ fn begin_run(record: &mut ContainerRecord, pid: u32, started_at: SystemTime) {
     state.pid = pid;
     state.exit_code = 0;
     state.oom_killed = false;
+    state.oom_kills = None;
     state.error.clear();
     state.started_at = Some(timestamp(started_at));
     state.finished_at = None;

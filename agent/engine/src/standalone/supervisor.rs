@@ -20,8 +20,8 @@ use tracing::Instrument;
 
 use super::exit::{ExitAction, Run};
 use super::{StandaloneContainer, StandaloneContainers, now};
-use crate::container::UNKNOWN_EXIT_CODE;
 use crate::container::health::{self, Check};
+use crate::container::{UNKNOWN_EXIT_CODE, oom};
 
 /// Initial restart delay. Doubles on each restart up to [`MAX_RESTART_DELAY`], as in Docker.
 const MIN_RESTART_DELAY: Duration = Duration::from_millis(100);
@@ -123,6 +123,7 @@ impl StandaloneContainers {
             // Block other operations until the state is known.
             let _busy = container.busy.lock().await;
             self.recover_run(&container).await;
+            self.report_oom_kills(&container.record());
             if !container.is_up() {
                 return container.clone();
             }
@@ -248,7 +249,10 @@ async fn supervise(
         // A previous agent may already have recorded the exit.
         if !is_between_runs(&container) {
             let checks = watch_health(&standalone, &container).map(AbortOnDropHandle::new);
-            let exit = standalone.node().runtime.wait(&container.id).await.ok().flatten();
+            let exit = tokio::select! {
+                exit = standalone.node().runtime.wait(&container.id) => exit.ok().flatten(),
+                never = standalone.watch_oom_kills(&container) => match never {},
+            };
             drop(checks);
             record_exit(&standalone, &container, &run, exit).await;
             if run_time(&container.state()) >= BACKOFF_RESET_TIME {
@@ -324,15 +328,20 @@ async fn record_exit(
     run: &Run,
     exit: Option<ExitStatus>,
 ) {
+    let known = container.state().oom_kills;
+    let oom_kills = oom::at_exit(&standalone.node().runtime, &container.id, known, exit);
     standalone.change(container, |record| {
         let mut state = record.state.clone().unwrap_or_default();
         state.pid = 0;
         state.exit_code = exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code);
-        state.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
+        state.oom_killed = oom_kills.is_some();
+        state.oom_kills = oom_kills;
         state.error = match exit {
             None => "exit status unknown: the host restarted or the container's shim was killed"
                 .to_owned(),
-            Some(exit) if exit.oom_killed => "out of memory".to_owned(),
+            Some(_) if oom_kills.is_some_and(|kills| kills.caused_exit) => {
+                "out of memory".to_owned()
+            }
             Some(_) => String::new(),
         };
 

@@ -26,11 +26,15 @@ pub(super) fn emit_changes(
         ("start", before.pid == 0 && after.pid != 0),
         ("health_status: healthy", became(Health::Healthy)),
         ("health_status: unhealthy", became(Health::Unhealthy)),
-        ("oom", has_exited && after.oom_killed),
     ] {
         if occurred {
             emit_event(events, task, action, &[]);
         }
+    }
+    if let Some(kills) = after.oom_kills
+        && let added @ 1.. = kills.added_since(before.oom_kills)
+    {
+        emit_event(events, task, "oom", &kills.event_attributes(added));
     }
     if has_exited {
         let code = after.exit_code.unwrap_or_default();

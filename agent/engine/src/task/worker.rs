@@ -5,6 +5,7 @@ mod finish;
 mod full_disk;
 mod launch;
 mod manual;
+mod oom;
 mod resume;
 mod sole_writer;
 mod supervise;
@@ -245,6 +246,8 @@ impl Worker {
         };
         while matches!(end, StopReason::Manual) && self.until_started().await? {
             self.status.killed_after = None;
+            // Each start has a new cgroup, which counts from zero.
+            self.status.oom_kills = None;
             end = Box::pin(self.run_again()).await?;
         }
         Ok(end)

@@ -14,6 +14,7 @@ mod git_source;
 mod host;
 mod image;
 mod mirror;
+mod oom;
 mod operation;
 mod project_file;
 mod recovery;
@@ -291,6 +292,7 @@ impl Scan<'_> {
         let warnings = status.warnings.clone().unwrap_or_default();
         self.disk(node, &warnings);
         self.host(node);
+        self.container_oom_kills(node, &warnings);
         if !warnings.log_shipping.is_empty() {
             let text = format!("cannot ship logs: {}", warnings.log_shipping);
             let step = "Check the collector and the log options. Shipping resumes automatically.";

@@ -13,6 +13,7 @@ use shoal_proto::{Advice, advice};
 
 use super::planned;
 use crate::orchestrator::{manual_stop, rerun};
+use crate::rules::oom_kills;
 use crate::rules::placement::{PlacementRules, Violation};
 use crate::store::{Node, Service, Store, Task, Volume};
 use crate::volume::advice::choices_with_consent;
@@ -23,20 +24,8 @@ use crate::volume::unavailable::Unavailable;
 pub(super) fn exited(task: &Task) -> Advice {
     let name = &task.service_name;
     let status = &task.status;
-    let has_limit =
-        task.spec.container().limits.as_ref().is_some_and(|limits| limits.memory_bytes > 0);
-
-    if status.oom_killed && has_limit {
-        return advice!(
-            "Raise the limit: `{raise}`.",
-            raise = RemedyKind::RaiseMemoryLimit.of(name)
-        );
-    }
     if status.oom_killed {
-        return advice!(
-            "The service has no memory limit. Find what fills its node with `{usage}`.",
-            usage = RemedyKind::Nodes.with_command("", "ctl stats")
-        );
+        return out_of_memory(task);
     }
 
     match (task.state(), status.health(), status.exit_code) {
@@ -59,6 +48,18 @@ pub(super) fn exited(task: &Task) -> Advice {
         }
         _ => read_logs(name),
     }
+}
+
+/// Returns the next step for a task with an OOM kill.
+pub(super) fn out_of_memory(task: &Task) -> Advice {
+    if oom_kills::of_task(task).is_some_and(|kills| kills.reached_limit) {
+        let raise = RemedyKind::RaiseMemoryLimit.of(&task.service_name);
+        return advice!("Raise the limit: `{raise}`.", raise = raise);
+    }
+    advice!(
+        "Find what fills its node with `{usage}`.",
+        usage = RemedyKind::Nodes.with_command("", "ctl stats")
+    )
 }
 
 fn read_logs(service: &str) -> Advice {

@@ -4,6 +4,7 @@ mod effects;
 mod jobs;
 mod managers;
 mod mirrors;
+mod oom;
 mod outages;
 mod planned_operations;
 mod recovery;

@@ -9,6 +9,7 @@ use shoal_proto::v1::{
 };
 
 pub use crate::node::{ObservedError, check_description, check_name};
+use crate::rules::oom_kills;
 use crate::store::Task;
 use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
@@ -66,6 +67,7 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
         since,
         remedy,
         cause: String::new(),
+        oom_kills: report.oom_kills.map(|kills| oom_kills::sanitize_task(task, kills, now)),
         routed_ports: routed_ports.collect(),
         health_command: truncate(&report.health_command, MAX_TEXT_LEN),
         message: truncate(&report.message, MAX_TEXT_LEN),
@@ -124,8 +126,11 @@ mod tests {
     #[test]
     fn repeated_report_from_fast_clock_is_unchanged() {
         let mut task = assigned();
-        task.status = sanitize_status(&task, running(i64::MAX), now()).unwrap();
-        let again = sanitize_status(&task, running(i64::MAX), now() + Duration::from_secs(9));
+        let mut report = running(i64::MAX);
+        report.oom_kills.get_or_insert_default().last_at = report.since;
+        task.status = sanitize_status(&task, report.clone(), now()).unwrap();
+        assert_eq!(task.status.oom_kills.unwrap().last_time(), now());
+        let again = sanitize_status(&task, report, now() + Duration::from_secs(9));
         assert_eq!(again.as_ref(), Some(&task.status));
     }
 

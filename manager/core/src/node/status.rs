@@ -157,6 +157,7 @@ fn sanitize_warnings(warnings: &NodeWarnings) -> NodeWarnings {
         overlay_port: warnings.overlay_port,
         disk_report: warnings.disk_report.as_ref().map(crate::rules::full_disk::sanitize),
         failing_routes: crate::ingress::health::sanitize(&warnings.failing_routes),
+        oom_kills: crate::rules::oom_kills::sanitize_containers(&warnings.oom_kills),
     }
 }
 

@@ -9,11 +9,12 @@ use shoal_proto::v1::{DependencyCondition, Health, TaskState};
 
 use super::restart::{Decision, MAX_CONSECUTIVE_EXITS, decide, is_done};
 use super::{job, slots};
+use crate::rules::oom_kills;
 use crate::store::{Service, Store, Task};
 
 /// How long a task must be healthy before its slot counts as recovered.
 pub(crate) const STABLE_PERIOD: Duration = Duration::from_secs(60);
-/// How long a task's failure counts toward a crash loop or is reported as an OOM kill.
+/// How long a task's failure counts toward a crash loop.
 const FAILURE_WINDOW: Duration = Duration::from_secs(600);
 /// Run time after which a command that other services start after counts as long-running.
 const MAX_SETUP_PERIOD: Duration = Duration::from_secs(30);
@@ -33,7 +34,7 @@ pub(crate) struct Diagnosis<'a> {
     pub(crate) unhealthy: Option<&'a Task>,
     /// Whether the restart delay is used to repeat a command that succeeds.
     pub(crate) is_periodic: bool,
-    /// A task that was recently killed for lack of memory.
+    /// A task with a recent OOM kill, which it may have survived.
     pub(crate) oom_killed: Option<&'a Task>,
     /// Whether the service is a job whose latest run has finished with failures.
     pub(crate) has_failed_run: bool,
@@ -56,18 +57,24 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
             .copied()
             .rfind(|task| matches!(task.state(), TaskState::Failed | TaskState::Rejected));
 
+        let is_of_current_run = |task: &Task| {
+            !service.has_retired(task)
+                && (task.spec_version, task.job_iteration)
+                    == (last.spec_version, last.job_iteration)
+        };
+        let oom_killed = tasks.iter().copied().rfind(|task| {
+            let is_relevant = !task.state().is_terminal() || is_of_current_run(task);
+            is_relevant && oom_kills::of_task(task).is_some_and(|kills| kills.is_recent(now))
+        });
+        found.oom_killed = found.oom_killed.or(oom_killed.map(Arc::as_ref));
+
         // Keep the recent exits of the current spec and job run.
         tasks.retain(|task| {
             task.state().is_terminal()
-                && !service.has_retired(task)
+                && is_of_current_run(task)
                 && !task.status.is_stopped_by_host()
-                && (task.spec_version, task.job_iteration)
-                    == (last.spec_version, last.job_iteration)
                 && time_in_state(task, now) < FAILURE_WINDOW
         });
-
-        let oom_killed = tasks.iter().copied().find(|task| task.status.oom_killed);
-        found.oom_killed = found.oom_killed.or(oom_killed.map(Arc::as_ref));
 
         // A slow loop has not ended until a task has clearly outlived the previous task.
         let is_looping = tasks.len() >= MAX_CONSECUTIVE_EXITS as usize;

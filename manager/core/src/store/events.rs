@@ -6,6 +6,7 @@
 
 mod git_source;
 mod kills;
+mod oom;
 mod volume;
 
 use std::cmp::Ordering;
@@ -160,8 +161,8 @@ fn is_task_failure(entry: &HistoryEntry) -> bool {
         "state" => matches!(attribute.value.as_str(), "failed" | "rejected"),
         name => name == kills::KILLED_AFTER,
     };
-    entry.kind == "task"
-        && (entry.action == "health_status: unhealthy" || entry.attributes.iter().any(has_failed))
+    let is_failure = matches!(entry.action.as_str(), "health_status: unhealthy" | "oom");
+    entry.kind == "task" && (is_failure || entry.attributes.iter().any(has_failed))
 }
 
 /// Returns whether an automatic event can explain an outage, such as an alert, a node that went
@@ -180,7 +181,10 @@ impl Store {
     /// Adds history entries for a commit's events and expires old entries.
     pub fn record_history(&mut self, origin: &Origin, events: &[Event]) {
         let described = events.iter().filter_map(|event| describe_event(self, event));
-        let entries: Vec<_> = described.chain(volume::describe(self, events)).collect();
+        // As in Docker, `oom` precedes the `die` that it causes.
+        let oom_kills = events.iter().filter_map(|event| oom::describe(self, event));
+        let entries: Vec<_> =
+            oom_kills.chain(described).chain(volume::describe(self, events)).collect();
         for EntryBuilder(entry) in entries {
             self.history.add(HistoryEntry {
                 time: Some(origin.time),

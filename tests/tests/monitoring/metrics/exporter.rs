@@ -64,6 +64,7 @@ pub(super) fn check_restart(manager: &Agent) {
     expect(manager, "container_last_seen", &task, 1.0);
     let _ = manager.host.run("kill", &["-9", &pid.to_string()]);
     expect(manager, "shoal_service_restarts_total", "app_web", 1.0);
+    expect(manager, "shoal_service_oom_kills_total", "app_web", 0.0);
     expect_absent(manager, &task);
 }
 

@@ -10,6 +10,7 @@ use shoal_runtime::Usage;
 
 use super::procfs::{HostSample, Interface, process_interfaces};
 use super::volume_sizes::VolumeSize;
+use crate::container::oom;
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
 use crate::task;
@@ -62,10 +63,14 @@ impl Sample {
         let tasks = assignments.tasks().filter_map(|task| read_task(node, task));
         let others = standalone.all().into_iter();
         let others = others.filter_map(|container| read_standalone(node, &container.record()));
+        let containers: Vec<_> = tasks.chain(others).collect();
+
+        let kills = containers.iter().map(|sample| (sample.id.as_str(), sample.cgroup.oom_kills));
+        oom::record_sample(node, kills);
         Self {
             taken_at: Instant::now(),
             host: HostSample::read(&node.data_dir),
-            containers: tasks.chain(others).collect(),
+            containers,
             volumes,
         }
     }

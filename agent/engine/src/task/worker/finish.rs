@@ -15,7 +15,7 @@ use crate::task::{cleanup, startup, storage_reuse, volume_claims};
 impl Worker {
     /// Returns whether the container was killed because its fencing lease expired.
     fn is_fenced_off(&self, exit: ExitStatus) -> bool {
-        let killed = exit.signal == Some(Signal::SIGKILL as i32) && !exit.oom_killed;
+        let killed = exit.signal == Some(Signal::SIGKILL as i32) && !self.status.oom_killed;
         self.is_fenced() && killed && self.node.lease.is_expired()
     }
 
@@ -25,8 +25,8 @@ impl Worker {
     pub(super) async fn finish(&mut self, outcome: Result<StopReason, TaskError>) {
         let exit = self.exit_status(&outcome).await;
         let from = self.status.state();
-        let command_failed = has_command_failed(&outcome);
         self.record_exit(exit, outcome.is_ok());
+        let command_failed = self.status.oom_killed || has_command_failed(&outcome);
 
         // A former primary can kill the container before the task's shutdown arrives.
         let is_unwanted = *self.desired.borrow() > TaskState::Running
@@ -75,7 +75,8 @@ impl Worker {
                 exit.map(|exit| exit.code).or(has_run.then_some(UNKNOWN_EXIT_CODE));
         }
         self.record_kill(exit);
-        self.status.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
+        self.record_final_oom_kills(exit);
+        self.status.oom_killed = self.status.oom_kills.is_some_and(|kills| kills.caused_exit);
         self.status.pid = 0;
         // The routed ports remain. They show that the task was a server, and what to expect of its
         // successor.
@@ -147,6 +148,11 @@ impl Worker {
                 "failed",
                 "the fencing lease expired because no manager was reachable".to_owned(),
             ),
+            Ok(StopReason::Exited(Some(exit))) if self.status.oom_killed => (
+                TaskState::Failed,
+                "failed",
+                format!("out of memory: the kernel killed it (exit code {})", exit.code),
+            ),
             Ok(StopReason::Exited(exit)) => (TaskState::Failed, "failed", describe(exit)),
             Ok(StopReason::Unhealthy(output)) => {
                 (TaskState::Failed, "failed", format!("health check failed: {output}"))
@@ -178,7 +184,7 @@ impl Worker {
 /// shutdown.
 fn has_command_failed(outcome: &Result<StopReason, TaskError>) -> bool {
     match outcome {
-        Ok(StopReason::Exited(Some(exit))) => exit.oom_killed || startup::is_own_failure(exit.code),
+        Ok(StopReason::Exited(Some(exit))) => startup::is_own_failure(exit.code),
         Err(TaskError::Failed(_, code)) => startup::is_own_failure(*code),
         _ => false,
     }
@@ -187,9 +193,6 @@ fn has_command_failed(outcome: &Result<StopReason, TaskError>) -> bool {
 fn describe(exit: Option<ExitStatus>) -> String {
     match exit {
         None => "the container is gone: its host restarted, or its shim was killed".to_owned(),
-        Some(ExitStatus { oom_killed: true, code, .. }) => {
-            format!("out of memory: the kernel killed it (exit code {code})")
-        }
         Some(ExitStatus { signal: Some(signal), code, .. }) => {
             // Real-time signals have no names.
             let name = Signal::try_from(signal)

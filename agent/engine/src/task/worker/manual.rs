@@ -196,6 +196,7 @@ impl Worker {
             let exit = self.node.runtime.wait(&self.task.id).await.unwrap_or_default();
             self.status.exit_code = Some(exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code));
             self.record_kill(exit);
+            self.record_final_oom_kills(exit);
         }
         self.commands.was_signaled = false;
         self.status.pid = 0;

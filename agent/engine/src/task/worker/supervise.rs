@@ -36,6 +36,7 @@ impl Worker {
             .map(|run| AbortOnDropHandle::new(shoal_spawn::task(run.in_current_span())));
         let (written_sender, mut written) = mpsc::channel(1);
         let copies = file_copies::watch(&node, &self.task, written_sender);
+        let (mut oom_steps, oom_watcher) = self.watch_oom_kills();
         let exit = node.runtime.wait(&id);
         tokio::pin!(exit);
 
@@ -56,6 +57,7 @@ impl Worker {
                 found = ports.changed(&self.task, &self.status), if watches_ports => {
                     self.update_ports(found, started_at);
                 }
+                step = oom_steps.next() => self.take_oom_step(&step),
                 Some(volumes) = written.recv() => {
                     if self.add_anonymous_volumes(volumes) {
                         self.publish();
@@ -72,7 +74,7 @@ impl Worker {
                 }
             }
         };
-        drop((checks, copies));
+        drop((checks, copies, oom_watcher));
 
         if matches!(end, StopReason::Shutdown) {
             self.prepare_shutdown().await;

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::system_time;
 use shoal_proto::spec::pre_start;
 use shoal_proto::v1::AlertCondition::{
-    CrashLoop, DeployFailed, JobFailed, JobSkipped, OomKill, RouteFailing, ServiceDown,
-    ServiceUnhealthy, ServiceUnschedulable,
+    CrashLoop, DeployFailed, JobFailed, JobSkipped, RouteFailing, ServiceDown, ServiceUnhealthy,
+    ServiceUnschedulable,
 };
 use shoal_proto::v1::{
     AlertSubject, ConcurrencyPolicy, JobRunState, RemedyKind, RouteFailure, Schedule, TaskState,
@@ -15,7 +15,7 @@ use shoal_proto::v1::{
 use shoal_proto::{Advice, Timestamp, advice};
 
 use super::effects::node_down;
-use super::{Scan, subject};
+use super::{Scan, oom, subject};
 use crate::alert::cause::Cause;
 use crate::alert::next_step;
 use crate::alert::planned::{self, Interruption, Interruptions};
@@ -64,7 +64,7 @@ impl Scan<'_> {
         } else if tasks.running > 0 && crate::rules::cutover::of(self.store, service).is_some() {
             self.closed(service);
         } else if tasks.running > 0 {
-            self.routes(service, routes);
+            self.routes(service, routes, &found);
         } else if tasks.desired > 0 && !found.is_periodic {
             self.down(service, &found);
         }
@@ -118,9 +118,7 @@ impl Scan<'_> {
         }
 
         if let Some(task) = found.oom_killed {
-            let subject = self.service_subject(service);
-            let step = next_step::exited(task);
-            self.report(OomKill, subject, "ran out of memory and was killed", step);
+            self.task_oom_kills(service, task);
         }
     }
 
@@ -201,7 +199,7 @@ impl Scan<'_> {
         }
     }
 
-    fn routes(&mut self, service: &Service, reports: &Reports<'_>) {
+    fn routes(&mut self, service: &Service, reports: &Reports<'_>, found: &Diagnosis<'_>) {
         let routes =
             service.routes().iter().filter(|route| !maintenance::is_on(self.store, service, route));
         let failing = routes.filter_map(|route| Some((route, reports.failure(service, route)?)));
@@ -210,7 +208,7 @@ impl Scan<'_> {
                 let host = &route.host;
                 let path = route.path.trim_end_matches('/');
                 let text = format!("fails requests for {host}{path}: {}", failure.reason);
-                let step = self.route_step(service, failure);
+                let step = self.route_step(service, failure, found);
                 self.report(RouteFailing, self.service_subject(service), &text, step);
             }
             Some(_) => self.keep(RouteFailing, service.id),
@@ -218,16 +216,20 @@ impl Scan<'_> {
         }
     }
 
-    /// Returns the next step for a failing route, which names a recent release that can be the cause.
-    fn route_step(&self, service: &Service, failure: Failure) -> Advice {
+    /// Returns the next step for a failing route, which names a recent OOM kill or release.
+    fn route_step(&self, service: &Service, failure: Failure, found: &Diagnosis<'_>) -> Advice {
         use RouteFailure::{InvalidResponse, ServerErrors, Timeout, WriteErrors};
         let is_application_error =
             matches!(failure.kind, InvalidResponse | ServerErrors | Timeout | WriteErrors);
+        let step = match found.oom_killed {
+            Some(task) => oom::route_step(failure, task),
+            None => failure.next_step,
+        };
         match verdicts::recent_release(self.store, service, self.now) {
             Some(release) if is_application_error => {
-                advice!("{step} {release}", step = failure.next_step, release = release)
+                advice!("{step} {release}", step = step, release = release)
             }
-            _ => failure.next_step,
+            _ => step,
         }
     }
 

@@ -31,6 +31,35 @@ fn rendered(store: &Store, after: u64) -> Vec<String> {
 }
 
 #[test]
+fn records_new_oom_kills_before_the_exit() {
+    let mut cluster = Cluster::default();
+    let state = ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..Default::default() };
+    cluster.put(crate::store::Cluster { meta: Default::default(), state });
+    let web = service(1, "web", 1);
+    cluster.put(node(1));
+    cluster.put(web.clone());
+    cluster.put(placed(task(1, &web, 1), 1, TaskState::Running));
+
+    for (count, state) in [(2, TaskState::Running), (2, TaskState::Running), (3, TaskState::Failed)]
+    {
+        let mut status = cluster.task(1).status.clone();
+        status.set_state(state);
+        let kills = status.oom_kills.get_or_insert_default();
+        (kills.count, kills.memory_limit_bytes, kills.reached_limit) = (count, 32 << 20, true);
+        let events = cluster.apply(vec![Change::Report { task: cluster.task(1).id, status }]);
+        cluster
+            .store
+            .record_history(&Origin { time: timestamp(cluster.now), author: None }, &events);
+    }
+    let expected = [
+        "task oom web.1 service=web node=node-1 kills=2 cause=limit memoryLimit=32MiB",
+        "task oom web.1 service=web node=node-1 kills=1 cause=limit memoryLimit=32MiB",
+        "task die web.1 service=web node=node-1 state=failed",
+    ];
+    assert_eq!(rendered(&cluster.store, 0), expected);
+}
+
+#[test]
 fn records_task_lifecycle() {
     let mut cluster = Cluster::default();
     put(&mut cluster, Some("alice"), node(1));

@@ -1,0 +1,125 @@
+//! Records the OOM kills of a task, and limits how often the managers hear of them.
+
+use std::future::pending;
+use std::time::Duration;
+
+use shoal_proto::v1::OomKills;
+use shoal_runtime::ExitStatus;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Worker;
+use crate::container::oom;
+
+/// Shortest interval between two reports of a task's kills, each of which is a Raft write.
+const REPORT_INTERVAL: Duration = Duration::from_secs(20);
+
+/// What the worker must do about the kills of its running container.
+#[derive(Debug, PartialEq)]
+pub(super) enum OomStep {
+    /// Save new kills and emit their event on this node.
+    Record(OomKills),
+    /// Send the saved kills to the managers.
+    Report,
+}
+
+/// Turns the kills of a running container into steps.
+pub(super) struct OomSteps {
+    kills: mpsc::UnboundedReceiver<OomKills>,
+    next_report: Instant,
+    has_unreported: bool,
+}
+
+impl OomSteps {
+    fn new(kills: mpsc::UnboundedReceiver<OomKills>) -> Self {
+        Self { kills, next_report: Instant::now(), has_unreported: false }
+    }
+
+    /// Waits for the next step. Cancel safe.
+    pub(super) async fn next(&mut self) -> OomStep {
+        tokio::select! {
+            biased;
+            () = sleep_until(self.next_report), if self.has_unreported => {
+                self.next_report = Instant::now() + REPORT_INTERVAL;
+                self.has_unreported = false;
+                OomStep::Report
+            }
+            Some(kills) = self.kills.recv() => {
+                self.has_unreported = true;
+                OomStep::Record(kills)
+            }
+            else => pending().await,
+        }
+    }
+}
+
+impl Worker {
+    /// Watches the running container for kills until the returned handle is dropped.
+    pub(super) fn watch_oom_kills(&self) -> (OomSteps, AbortOnDropHandle<()>) {
+        let (sender, kills) = mpsc::unbounded_channel();
+        let (node, id) = (self.node.clone(), self.task.id.clone());
+        let (pid, known) = (self.status.pid, self.status.oom_kills);
+
+        let watcher = shoal_spawn::task(async move {
+            let report = |kills| {
+                // The worker may have stopped listening, and then reads the counter at the exit.
+                let _ = sender.send(kills);
+            };
+            match oom::watch(&node, &id, pid, known, report).await {}
+        });
+        (OomSteps::new(kills), AbortOnDropHandle::new(watcher))
+    }
+
+    pub(super) fn take_oom_step(&mut self, step: &OomStep) {
+        match step {
+            OomStep::Record(kills) => {
+                self.set_oom_kills(*kills);
+                self.save();
+            }
+            OomStep::Report => self.publish(),
+        }
+    }
+
+    /// Records in the status the kills of a container that has exited.
+    pub(super) fn record_final_oom_kills(&mut self, exit: Option<ExitStatus>) {
+        let known = self.status.oom_kills;
+        if let Some(kills) = oom::at_exit(&self.node.runtime, &self.task.id, known, exit) {
+            self.set_oom_kills(kills);
+        }
+    }
+
+    fn set_oom_kills(&mut self, kills: OomKills) {
+        let added = kills.added_since(self.status.oom_kills.replace(kills));
+        if added > 0 {
+            self.node.kill_tally.add(&self.task.service_id, added);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn crash_loop_records_every_kill_and_reports_once_per_interval() {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let mut steps = OomSteps::new(receiver);
+        let kills = |count| OomKills { count, ..OomKills::default() };
+
+        sender.send(kills(1)).unwrap();
+        assert_eq!(steps.next().await, OomStep::Record(kills(1)));
+        assert_eq!(steps.next().await, OomStep::Report);
+        for count in 2..20 {
+            sender.send(kills(count)).unwrap();
+            assert_eq!(steps.next().await, OomStep::Record(kills(count)));
+        }
+        assert_eq!(steps.next().now_or_never(), None);
+
+        steps.next_report = Instant::now();
+        assert_eq!(steps.next().await, OomStep::Report);
+        assert!(!steps.has_unreported);
+    }
+}
