@@ -133,7 +133,7 @@ enum Command {
     Status(status::Status),
     /// Print the environment variables that point Docker clients at Shoal
     DockerEnv(docker_env::DockerEnv),
-    /// List the alerts of the last seven days
+    /// List the alerts of the last 30 days
     Alerts(LazyArgs<archive::Alerts>),
     /// Manage where alerts are sent
     #[command(subcommand)]

@@ -1,4 +1,4 @@
-//! `ctl alerts` and `ctl service runs`: the alerts and job results of the last seven days.
+//! `ctl alerts` and `ctl service runs`: past alerts and the results of jobs.
 
 use std::process::ExitCode;
 use std::time::SystemTime;

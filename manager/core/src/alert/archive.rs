@@ -13,8 +13,10 @@ use super::MAX_CHANGES;
 use crate::clock_random::Context;
 use crate::store::{Alert, Changes, Meta, Object, PastAlert, Store};
 
-/// How long an entry is kept after its end.
-const RETENTION: Duration = Duration::from_secs(7 * 86_400);
+/// How long an alert is kept after its end. The charts of usage mark alerts, and reach as far back.
+const ALERT_RETENTION: Duration = Duration::from_secs(30 * 86_400);
+/// How long a run is kept after its end.
+const RUN_RETENTION: Duration = Duration::from_secs(7 * 86_400);
 /// Maximum number of resolved alerts.
 const MAX_ALERTS: usize = 5000;
 /// Maximum number of finished runs. A job that runs every minute has 10,080 in a week.
@@ -127,7 +129,7 @@ pub fn prune(store: &Store, now: SystemTime, changes: &mut Changes) {
     let alerts = store
         .past_alerts()
         .map(|past| (alert_entry(&past.alert), Object::PastAlert(Arc::clone(past))));
-    evict(alerts.collect(), MAX_ALERTS, now, changes);
+    evict(alerts.collect(), MAX_ALERTS, ALERT_RETENTION, now, changes);
 
     let runs = store.job_runs().filter(|record| {
         store.service(record.id.service).is_none_or(|job| {
@@ -135,14 +137,20 @@ pub fn prune(store: &Store, now: SystemTime, changes: &mut Changes) {
         })
     });
     let runs = runs.map(|record| (run_entry(&record.run), Object::JobRun(Arc::clone(record))));
-    evict(runs.collect(), MAX_RUNS, now, changes);
+    evict(runs.collect(), MAX_RUNS, RUN_RETENTION, now, changes);
 }
 
 /// Deletes the expired entries and those beyond `max`. Stacks get equal shares of `max`, and so do
 /// the subjects within a stack. A subject loses its successes first, and then its oldest entries.
-fn evict(entries: Vec<(Entry<'_>, Object)>, max: usize, now: SystemTime, changes: &mut Changes) {
+fn evict(
+    entries: Vec<(Entry<'_>, Object)>,
+    max: usize,
+    retention: Duration,
+    now: SystemTime,
+    changes: &mut Changes,
+) {
     let is_current = |entry: &Entry<'_>| {
-        entry.ended_at.or(entry.started_at).is_some_and(|at| now < at + RETENTION)
+        entry.ended_at.or(entry.started_at).is_some_and(|at| now < at + retention)
     };
     let (mut kept, mut deleted): (Vec<_>, Vec<_>) =
         entries.into_iter().partition(|(entry, _)| is_current(entry));

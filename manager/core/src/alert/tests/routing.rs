@@ -118,14 +118,14 @@ fn silence_postpones_lasting_alerts_and_drops_passing_ones() {
 }
 
 #[test]
-fn resolved_alert_is_kept_for_seven_days() {
+fn resolved_alert_is_kept_for_thirty_days() {
     let mut fixture = upgraded();
     for state in [NodeState::Down, NodeState::Ready] {
         fixture.set_node(1, state);
         fixture.after(1);
     }
     change_leader(&mut fixture);
-    for (seconds, count) in [(7 * 86_400 - 1, 1), (1, 0)] {
+    for (seconds, count) in [(30 * 86_400 - 1, 1), (1, 0)] {
         fixture.after(seconds);
         prune(&mut fixture);
         let listed = archive::alerts(&fixture.cluster.store, &ArchiveFilter::default(), &|_| true);

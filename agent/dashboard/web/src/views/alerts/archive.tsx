@@ -1,4 +1,4 @@
-// The alerts and job results of the last seven days.
+// Past alerts and the results of jobs.
 
 import { type Timestamp, timestampMs } from "@bufbuild/protobuf/wkt";
 import { HistoryIcon } from "lucide-preact";
@@ -108,7 +108,7 @@ function PastAlerts({ bounds }: { bounds: TimeBounds }) {
   );
   const empty = (
     <Empty icon={HistoryIcon} title="No alerts in this period">
-      Resolved alerts are kept for seven days.
+      Resolved alerts are kept for 30 days.
     </Empty>
   );
   return (
