@@ -110,6 +110,7 @@ async fn measure_commits(raft: &Raft, clients: u64) -> (f64, f64) {
                         rollout: None,
                         cutover: None,
                         maintenance: Vec::new(),
+                        markers: Vec::new(),
                     }
                     .into();
                     let commit = raft.propose(vec![Change::Put { expected, object }]).await;

@@ -352,6 +352,7 @@ impl Api {
     fn add_records(&self, store: &Store, context: &Context<'_>, changes: &mut Changes) {
         let author = self.author();
         shoal_core::stack::history::drift::record_edits(store, author, context, changes);
+        shoal_core::stack::history::markers::record_request(store, author, context, changes);
         shoal_core::git_source::suspend_for_revoked_tokens(store, context, changes);
         shoal_core::access::source_access::record_former_deployers(store, context, changes);
         if let Some(author) = author {

@@ -323,6 +323,7 @@ pub(crate) fn stack(number: u128, name: &str) -> Stack {
         rollout: None,
         cutover: None,
         maintenance: Vec::new(),
+        markers: Vec::new(),
     }
 }
 

@@ -13,7 +13,7 @@ use shoal_proto::{NodeId, ServiceId, StackId};
 use crate::orchestrator::counts;
 use crate::orchestrator::manual_stop;
 use crate::rules::lookup::{self, LookupError};
-use crate::stack::history::drift;
+use crate::stack::history::{drift, markers};
 use crate::store::{Node, Object, Payload, Service, Stack, Store, Task, Volume};
 use crate::{mirror, scheduler, secrets_configs};
 
@@ -53,8 +53,13 @@ pub fn node(store: &Store, group: &RaftGroup, node: &Node) -> v1::Node {
 /// Converts a service, adding its revisions and IPv6 VIPs.
 #[must_use]
 pub fn service(store: &Store, service: &Service) -> v1::Service {
-    let revisions = store.revisions(service.id).map(|revision| (&**revision).into()).collect();
-    v1::Service { revisions, ..with_vip_details(store, service.into()) }
+    let stack = service.stack.and_then(|id| store.stack(id));
+    let revisions = store.revisions(service.id).map(|revision| {
+        let deploy = stack.zip(revision.stack_revision);
+        let commit = deploy.and_then(|(stack, number)| markers::commit(stack, number).cloned());
+        v1::ServiceRevision { commit, ..v1::ServiceRevision::from(&**revision) }
+    });
+    v1::Service { revisions: revisions.collect(), ..with_vip_details(store, service.into()) }
 }
 
 /// Converts a task, adding its IPv6 addresses and its revision.
@@ -124,7 +129,7 @@ pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
     }
 
     StackSummary {
-        stack: Some(stack.into()),
+        stack: Some(stack.wire_without_markers()),
         services,
         stopped_services,
         tasks: Some(tasks),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use shoal_core::deploy;
 use shoal_core::rules::version::Feature;
 use shoal_core::rules::{host_firewall, lookup};
-use shoal_core::stack::history;
+use shoal_core::stack::history::{self, markers};
 use shoal_core::store::{Stack, StackRevision, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
@@ -23,8 +23,7 @@ use shoal_proto::v1::{
     OpenStackRequest, OpenStackResponse, PlanShutdownRequest, PlanShutdownResponse,
     PlanStackRequest, PlanStackResponse, PromoteStackRequest, PromoteStackResponse,
     ReleaseReservationsRequest, ReleaseReservationsResponse, RestoreStackRequest,
-    RestoreStackResponse, RollbackStackRequest, RollbackStackResponse, StackNode,
-    StackRevisionSummary, StackSource,
+    RestoreStackResponse, RollbackStackRequest, RollbackStackResponse, StackNode, StackSource,
 };
 use shoal_rpc::newer_client::client_protocol;
 use tonic::{Request, Response, Status};
@@ -43,7 +42,7 @@ impl Stacks for Api {
         let store = self.store_for(&request).await?;
         let stack = lookup::stack(&store, &request.get_ref().stack).map_err(not_found)?;
         let services = store.stack_services(stack.id).map(|service| (&**service).into()).collect();
-        Ok(Response::new(GetStackResponse { stack: Some((&**stack).into()), services }))
+        Ok(Response::new(GetStackResponse { stack: Some(stack.wire_without_markers()), services }))
     }
 
     async fn list_stack_revisions(
@@ -53,16 +52,22 @@ impl Stacks for Api {
         let store = self.store_for(&request).await?;
         let ListStackRevisionsRequest { stack, limit } = request.into_inner();
         let visible = self.scope(&store);
-        let stacks = match stack.as_str() {
+        let stacks: Vec<_> = match stack.as_str() {
             "" => store.stacks().filter(|stack| visible.has_stack(&stack.spec.name)).collect(),
             name => vec![lookup::stack(&store, name).map_err(not_found)?],
         };
-        let mut all: Vec<_> =
-            stacks.iter().flat_map(|stack| store.stack_revisions(stack.id)).collect();
-        all.sort_by_key(|revision| Reverse((revision.meta.created_version, revision.id)));
+        let named = stacks.first().filter(|_| !stack.is_empty());
+        let markers = named.map(|named| markers::list(&store, named)).unwrap_or_default();
+
+        let mut all = Vec::new();
+        for stack in stacks {
+            all.extend(store.stack_revisions(stack.id).map(|revision| (stack, revision)));
+        }
+        all.sort_by_key(|(_, revision)| Reverse((revision.meta.created_version, revision.id)));
         all.truncate(if limit == 0 { DEFAULT_LIMIT } else { limit as usize });
-        let revisions = all.into_iter().map(|revision| summary(&store, revision)).collect();
-        Ok(Response::new(ListStackRevisionsResponse { revisions }))
+        let revisions =
+            all.into_iter().map(|(stack, revision)| markers::summary(stack, revision)).collect();
+        Ok(Response::new(ListStackRevisionsResponse { revisions, markers }))
     }
 
     async fn get_stack_revision(
@@ -79,8 +84,11 @@ impl Stacks for Api {
             other => Some(Arc::clone(find_revision(&store, stack, other)?)),
         };
 
+        let summary = markers::summary(stack, &new);
+        let manual_changes = markers::saved_changes(stack, &new).into_iter().cloned().collect();
         let compared = shoal_spawn::blocking(move || GetStackRevisionResponse {
-            revision: Some(summary(&store, &new)),
+            revision: Some(summary),
+            manual_changes,
             project: new.source.as_ref().and_then(StackSource::whole_project),
             changes: history::compare(old.as_deref(), &new, reveal),
             compared_to: old.map_or(0, |old| old.id.number),
@@ -262,22 +270,6 @@ pub(super) fn find_revision<'a>(
              {name}\""
         ))
     })
-}
-
-fn summary(store: &Store, revision: &StackRevision) -> StackRevisionSummary {
-    let number = revision.id.number;
-    StackRevisionSummary {
-        stack: revision.snapshot.name.clone(),
-        number,
-        created_at: Some(revision.meta.created_at),
-        author: revision.author.clone(),
-        origin: revision.origin.clone(),
-        description: revision.description.clone(),
-        current: store.stack(revision.id.stack).is_some_and(|stack| stack.revision == number),
-        uploaded: revision.source.as_ref().is_some_and(|source| source.uploaded),
-        commit: revision.source.as_ref().and_then(|source| source.commit.clone()),
-        has_source: revision.source.as_ref().is_some_and(|source| source.project.is_some()),
-    }
 }
 
 fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployStateResponse {

@@ -245,7 +245,7 @@ pub(super) fn response(
     let renamed = summary.renamed.into_iter().map(|(from, to)| RenamedService { from, to });
 
     Ok(DeployStackResponse {
-        stack: Some((&**stack).into()),
+        stack: Some(stack.wire_without_markers()),
         services: store.stack_services(stack.id).map(|service| (&**service).into()).collect(),
         created: summary.created,
         updated: summary.updated,

@@ -79,6 +79,7 @@ fn stack(number: u64) -> Stack {
         rollout: None,
         cutover: None,
         maintenance: Vec::new(),
+        markers: Vec::new(),
     }
 }
 

@@ -70,6 +70,20 @@ impl GitCommit {
     pub fn short_id(&self) -> &str {
         self.id.get(..7).unwrap_or(&self.id)
     }
+
+    /// Formats the commit as `ID "SUBJECT" by AUTHOR`, without the parts that are unknown. The
+    /// subject and the author are untrusted text.
+    #[must_use]
+    pub fn title(&self) -> String {
+        let mut title = self.short_id().to_owned();
+        if !self.subject.is_empty() {
+            title = format!("{title} \"{}\"", self.subject);
+        }
+        if !self.author.is_empty() {
+            title = format!("{title} by {}", self.author);
+        }
+        title
+    }
 }
 
 impl GitSync {

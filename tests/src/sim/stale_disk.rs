@@ -78,6 +78,7 @@ impl Sim {
             rollout: None,
             cutover: None,
             maintenance: Vec::new(),
+            markers: Vec::new(),
         };
         let (leader, _) = self.leader();
         let change = Change::Put { expected: 0, object: stack.into() };

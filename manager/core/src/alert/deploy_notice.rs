@@ -1,7 +1,7 @@
 //! Announces the result of a stack's deploy or rollback.
 
 use shoal_proto::v1::{
-    AlertCondition, DeployNotice, Notification, StackRollout, StackRolloutState,
+    AlertCondition, DeployNotice, GitCommit, Notification, StackRollout, StackRolloutState,
 };
 
 use super::{outbox, silence};
@@ -53,7 +53,17 @@ pub(crate) fn publish(
         detail: truncate(&reasons, MAX_DETAIL_LEN).replace(char::is_control, " "),
         author,
         ended_at: rollout.ended_at,
+        commit: commit(store, stack, rollout).cloned(),
     };
     let notification = Notification { deploy: Some(notice), ..Notification::default() };
     outbox::publish(store, &[notification], context, changes);
+}
+
+/// Returns the commit that `rollout` deploys or restores. An image update keeps the stack's commit.
+fn commit<'a>(store: &'a Store, stack: &str, rollout: &StackRollout) -> Option<&'a GitCommit> {
+    let stack = store.stack_by_name(stack).filter(|_| rollout.images.is_empty())?;
+    store
+        .stack_revisions(stack.id)
+        .find(|revision| revision.id.number == rollout.revision)?
+        .commit()
 }

@@ -210,6 +210,7 @@ pub(super) fn new_stack(id: StackId, spec: Arc<StackSpec>) -> Stack {
         rollout: None,
         cutover: None,
         maintenance: Vec::new(),
+        markers: Vec::new(),
     }
 }
 

@@ -132,6 +132,8 @@ mod tests {
                 restored: None,
                 failed: false,
                 has_new_ports: false,
+                user: String::new(),
+                stack_revision: None,
             });
         }
         (cluster, web)

@@ -119,6 +119,8 @@ fn revision_of(service: &Service, number: u64, origin: &str) -> Revision {
         restored: None,
         failed: false,
         has_new_ports: false,
+        user: String::new(),
+        stack_revision: None,
     }
 }
 

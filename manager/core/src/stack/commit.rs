@@ -6,7 +6,7 @@
 
 use shoal_proto::v1::{Access, Author, ImageChange, RolloutOptions, StackRollout, StackSource};
 
-use super::history::{self, Cause, drift};
+use super::history::{self, Cause, drift, markers};
 use super::rollout;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
@@ -143,6 +143,7 @@ pub fn commit(
     };
 
     let undo = history::record(store, commit.stack, cause, context, changes)?;
+    markers::record_deploy(changes);
     record_drift(store, commit, cause, context, changes)?;
     begin_rollout(store, commit, summary, undo, context, changes)?;
     Ok(undo)

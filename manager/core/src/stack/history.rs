@@ -10,6 +10,7 @@ pub mod drift;
 mod expired_volumes;
 mod fields;
 pub(crate) mod imposed;
+pub mod markers;
 mod plan;
 mod revert;
 mod rollback;

@@ -205,6 +205,8 @@ impl From<&Revision> for v1::Revision {
             restored_revision: Some(revision.restored.unwrap_or(0)),
             failed: revision.failed,
             has_new_ports: revision.has_new_ports,
+            user: revision.user.clone(),
+            stack_revision: revision.stack_revision.unwrap_or(0),
         }
     }
 }
@@ -223,6 +225,8 @@ impl TryFrom<v1::Revision> for Revision {
             origin: revision.origin,
             failed: revision.failed,
             has_new_ports: revision.has_new_ports,
+            user: revision.user,
+            stack_revision: (revision.stack_revision != 0).then_some(revision.stack_revision),
         })
     }
 }
@@ -236,6 +240,9 @@ impl From<&Revision> for v1::ServiceRevision {
             created_at: Some(revision.meta.created_at),
             spec_version: revision.spec_version,
             origin: revision.origin.clone(),
+            user: revision.user.clone(),
+            stack_revision: revision.stack_revision.unwrap_or(0),
+            commit: None,
         }
     }
 }
@@ -452,17 +459,26 @@ impl TryFrom<v1::Network> for Network {
 
 impl From<&Stack> for v1::Stack {
     fn from(stack: &Stack) -> Self {
-        Self {
-            id: stack.id.to_string(),
-            meta: Some((&stack.meta).into()),
-            spec: Some((*stack.spec).clone()),
-            revision: stack.revision,
-            removing: stack.removing,
-            reserved: (stack.reserved != v1::StackReservations::default())
-                .then(|| stack.reserved.clone()),
-            rollout: stack.rollout.clone(),
-            cutover: stack.cutover.clone(),
-            maintenance: stack.maintenance.clone(),
+        Self { markers: stack.markers.clone(), ..stack.wire_without_markers() }
+    }
+}
+
+impl Stack {
+    /// Converts the stack for the API, which returns its markers only with its history.
+    #[must_use]
+    pub fn wire_without_markers(&self) -> v1::Stack {
+        v1::Stack {
+            id: self.id.to_string(),
+            meta: Some((&self.meta).into()),
+            spec: Some((*self.spec).clone()),
+            revision: self.revision,
+            removing: self.removing,
+            reserved: (self.reserved != v1::StackReservations::default())
+                .then(|| self.reserved.clone()),
+            rollout: self.rollout.clone(),
+            cutover: self.cutover.clone(),
+            maintenance: self.maintenance.clone(),
+            markers: Vec::new(),
         }
     }
 }
@@ -481,6 +497,7 @@ impl TryFrom<v1::Stack> for Stack {
             rollout: stack.rollout,
             cutover: stack.cutover,
             maintenance: stack.maintenance,
+            markers: stack.markers,
         })
     }
 }

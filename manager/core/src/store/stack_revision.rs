@@ -104,6 +104,12 @@ pub struct StackRevision {
 }
 
 impl StackRevision {
+    /// Returns the commit from which the revision comes, if a Git source deployed it.
+    #[must_use]
+    pub fn commit(&self) -> Option<&v1::GitCommit> {
+        self.source.as_ref()?.commit.as_ref()
+    }
+
     /// Returns the objects that a rollback needs. Networks can be created again from their specs.
     pub(super) fn references(&self) -> Vec<Key> {
         let own = self.snapshot.payloads.iter().filter(|payload| !payload.external);

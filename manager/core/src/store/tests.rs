@@ -395,6 +395,8 @@ fn whole_objects() -> Vec<Object> {
         restored: None,
         failed: true,
         has_new_ports: true,
+        user: String::new(),
+        stack_revision: None,
     };
     vec![host.into(), net.into(), web.into(), earlier.into(), holder.into(), app.into()]
 }

@@ -112,6 +112,14 @@ fn changed_paths<'a>(old: &'a Fields, new: &'a Fields) -> (Vec<&'a String>, Vec<
     })
 }
 
+/// Returns the compose keys that differ between two specs of a service. A list is named as a whole.
+pub(super) fn changed_keys(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let [old, new] = [old, new].map(fields::of_service);
+    let (explicit, _) = changed_paths(&old, &new);
+    let keys = explicit.into_iter().filter_map(|path| path.split('[').next());
+    BTreeSet::from_iter(keys).into_iter().map(str::to_owned).collect()
+}
+
 /// Replaces each occurrence of `secrets`. Replacements are not searched again, so the text cannot
 /// grow exponentially.
 fn mask(text: &str, secrets: &[&str]) -> String {

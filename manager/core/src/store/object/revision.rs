@@ -55,4 +55,8 @@ pub struct Revision {
     /// Whether the revision adds ingress ports, and has not yet converged without a conflict for
     /// them.
     pub has_new_ports: bool,
+    /// The requesting user. Empty if the change was automatic, or if the user is unknown.
+    pub user: String,
+    /// The revision of the service's stack that created this revision, if a deploy did.
+    pub stack_revision: Option<u64>,
 }
