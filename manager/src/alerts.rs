@@ -1,6 +1,7 @@
 //! Evaluates alerts on the leader and delivers them. The rules are in [`shoal_core::alert`].
 
 pub(crate) mod archive;
+mod commit_line;
 pub(crate) mod delivery;
 pub(crate) mod email;
 mod message;

@@ -6,11 +6,12 @@ use shoal_core::alert::sender::Sender;
 use shoal_proto::spec::image_name::short_digest;
 use shoal_proto::v1::{AlertSeverity, DeployNotice, ImageNotice, Notification};
 
+use super::commit_line::{self, ZERO_WIDTH_SPACE};
+
 /// Maximum bytes of alert text. Discord, the strictest receiver, accepts 2,000 characters.
 pub(super) const MAX_CHAT_LEN: usize = 1600;
 /// Names that notify a whole channel after an `@` in Mattermost, Rocket.Chat or Discord.
 const GROUP_MENTIONS: [&str; 4] = ["all", "channel", "everyone", "here"];
-const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
 fn firing(batch: &Batch) -> impl Iterator<Item = &Notification> {
     batch
@@ -95,6 +96,8 @@ fn image_entry(image: &ImageNotice) -> String {
 }
 
 fn entry(notification: &Notification) -> String {
+    let commit = notification.deploy.as_ref().and_then(|deploy| deploy.commit.as_ref());
+    let commit = commit.map(commit_line::format).unwrap_or_default();
     let (label, lines) = match (&notification.alert, &notification.deploy) {
         (Some(alert), _) if notification.resolved_at.is_some() => {
             ("resolved".to_owned(), vec![&alert.summary])
@@ -102,7 +105,9 @@ fn entry(notification: &Notification) -> String {
         (Some(alert), _) => {
             (alert.severity().name(), vec![&alert.summary, &alert.detail, &alert.next_step])
         }
-        (None, Some(deploy)) => ("deploy".to_owned(), vec![&deploy.summary, &deploy.detail]),
+        (None, Some(deploy)) => {
+            ("deploy".to_owned(), vec![&deploy.summary, &commit, &deploy.detail])
+        }
         (None, None) => return notification.image.iter().map(image_entry).collect(),
     };
     let lines = lines.into_iter().filter(|line| !line.is_empty());
@@ -220,11 +225,15 @@ fn alert_document(notification: &Notification) -> Option<Value> {
 }
 
 fn deploy_document(deploy: &DeployNotice) -> Value {
+    let commit = deploy.commit.as_ref().map(
+        |commit| json!({ "id": commit.id, "subject": commit.subject, "author": commit.author }),
+    );
     json!({
         "status": if deploy.succeeded { "succeeded" } else { "failed" },
         "stack": deploy.stack,
         "revision": deploy.revision,
         "author": deploy.author,
+        "commit": commit,
         "summary": deploy.summary,
         "detail": deploy.detail,
         "ended_at": deploy.ended_at.map(|time| time.to_string()),
@@ -238,7 +247,7 @@ fn image_document(image: &ImageNotice) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::Alert;
+    use shoal_proto::v1::{Alert, GitCommit};
 
     use super::*;
 
@@ -259,6 +268,31 @@ mod tests {
         let notifications = vec![Notification { alert, ..Notification::default() }; 100];
         let message = slack(&Sender::default(), &Batch { notifications, omitted: 0 });
         assert!(message["text"].as_str().unwrap().len() <= 2000, "{message}");
+    }
+
+    #[test]
+    fn commit_reaches_the_text_of_every_notifier_and_no_header() {
+        let subject = format!("<!channel> @all\r\nBcc: x {}", "&".repeat(230));
+        let commit = GitCommit { id: "1a".repeat(20), subject, author: "&".repeat(253) };
+        let deploy = Some(DeployNotice {
+            stack: "shop".to_owned(),
+            summary: "stack shop: deploy of revision 5 by git:shop failed".to_owned(),
+            detail: "x".repeat(400),
+            commit: Some(commit.clone()),
+            ..DeployNotice::default()
+        });
+        let notifications = vec![Notification { deploy, ..Notification::default() }];
+        let (sender, batch) = (Sender::default(), Batch { notifications, omitted: 0 });
+
+        let (chat, webhook) = (slack(&sender, &batch), document(&sender, &batch));
+        let plain = text(&sender, &batch, MAX_CHAT_LEN);
+        for body in [chat["text"].as_str().unwrap(), webhook["text"].as_str().unwrap(), &plain] {
+            assert!(body.contains("failed\nCommit 1a1a1a1 by `"), "{body}");
+            assert!(!["<!", "@all", "\nBcc"].iter().any(|raw| body.contains(raw)), "{body}");
+        }
+        assert_eq!(webhook["deploys"][0]["commit"]["subject"], commit.subject);
+        assert_eq!(email_subject(&sender, &batch), title(&sender, &batch) + " (shop)");
+        assert!(title(&sender, &batch).ends_with(": 1 failed to deploy"));
     }
 
     /// See mattermost/mattermost#1919 and dominik-korsa/discord-integration#3.
