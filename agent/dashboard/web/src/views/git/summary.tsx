@@ -36,8 +36,14 @@ export function gitStatus({ state }: GitSource): Status {
 export function Commit({ commit }: { commit?: GitCommit }) {
   if (!commit) return null;
   return (
-    <span title={commit.author && `By ${commit.author}`}>
-      <code title={commit.id}>{commit.id.slice(0, 7)}</code> {commit.subject}
+    <span>
+      <code title={commit.id}>{commit.id.slice(0, 7)}</code> <bdi>{commit.subject}</bdi>
+      {commit.author && (
+        <span class="muted">
+          {" "}
+          by <bdi>{commit.author}</bdi>
+        </span>
+      )}
     </span>
   );
 }

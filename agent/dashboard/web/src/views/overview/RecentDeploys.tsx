@@ -7,6 +7,7 @@ import { cluster } from "@/state/cluster";
 import { Card } from "@/ui/Card";
 import { Empty, Loaded } from "@/ui/states";
 import { Time } from "@/ui/text";
+import { Commit } from "@/views/git/summary";
 
 const MAX_DEPLOYS = 4;
 
@@ -25,19 +26,38 @@ export function RecentDeploys() {
             <Empty icon={RocketIcon} title="Nothing deployed yet" />
           ) : (
             <ul class="list">
-              {revisions.map(({ stack, number, description, origin, createdAt }) => (
-                <li key={`${stack}/${number}`}>
-                  <div>
-                    <Link href={`${paths.stack(stack)}/revisions?revision=${number}`}>
-                      {stack} <span class="muted">#{number}</span>
-                    </Link>
-                    <small>{description || origin}</small>
-                  </div>
-                  <small>
-                    <Time value={createdAt} />
-                  </small>
-                </li>
-              ))}
+              {revisions.map(
+                ({
+                  stack,
+                  number,
+                  description,
+                  origin,
+                  createdAt,
+                  changedAt,
+                  changedBy,
+                  commit,
+                }) => (
+                  <li key={`${stack}/${number}`}>
+                    <div>
+                      <Link href={`${paths.stack(stack)}/revisions?revision=${number}`}>
+                        {stack} <span class="muted">#{number}</span>
+                      </Link>
+                      <small>
+                        {description || origin}
+                        {!commit && changedBy.length > 0 && ` by ${changedBy.join(", ")}`}
+                      </small>
+                      {commit && (
+                        <small>
+                          <Commit commit={commit} />
+                        </small>
+                      )}
+                    </div>
+                    <small>
+                      <Time value={changedAt ?? createdAt} />
+                    </small>
+                  </li>
+                ),
+              )}
             </ul>
           )
         }

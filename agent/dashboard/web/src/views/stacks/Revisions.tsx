@@ -2,7 +2,8 @@ import { Undo2Icon } from "lucide-preact";
 import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import type { Stack, StackRevisionSummary } from "@/generated";
+import type { Stack } from "@/generated";
+import { type HistoryRow, historyRows } from "@/model/history";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { canManage } from "@/state/user";
@@ -23,17 +24,23 @@ export function Revisions({ stack }: { stack: Stack }) {
   const query = useQuery(
     (options) => api.stacks.listStackRevisions({ stack: name }, options),
     [name],
-    { version: stack.revision },
+    { version: stack.meta?.version },
   );
-  const columns: Column<StackRevisionSummary>[] = [
+  const columns: Column<HistoryRow>[] = [
     {
       title: "Revision",
-      cell: ({ number, current }) => (
-        <span class="row">
-          {canManage(name) ? <Link href={`?revision=${number}`}>#{number}</Link> : `#${number}`}
-          {current && <Badge tone="busy" label="Current" />}
-        </span>
-      ),
+      cell: ({ number, kind }) =>
+        kind !== "manual" && (
+          <span class="row">
+            {canManage(name) && kind !== "expired" ? (
+              <Link href={`?revision=${number}`}>#{number}</Link>
+            ) : (
+              `#${number}`
+            )}
+            {kind === "current" && <Badge tone="busy" label="Current" />}
+          </span>
+        ),
+      sortKey: ({ number }) => Number(number),
     },
     {
       title: "Changes",
@@ -47,14 +54,14 @@ export function Revisions({ stack }: { stack: Stack }) {
         </>
       ),
     },
-    { title: "User", cell: ({ author }) => author?.user },
-    { title: "Time", cell: ({ createdAt }) => <Time value={createdAt} /> },
+    { title: "User", cell: ({ user }) => user },
+    { title: "Time", cell: ({ time }) => <Time value={time} /> },
     {
       title: "Actions",
       kind: "actions",
-      cell: ({ number, current }) =>
+      cell: ({ number, kind }) =>
         canManage(name) &&
-        !current && (
+        kind === "retained" && (
           <DialogButton
             variant="quiet"
             icon={Undo2Icon}
@@ -69,8 +76,8 @@ export function Revisions({ stack }: { stack: Stack }) {
     <>
       <Card>
         <Loaded query={query}>
-          {({ revisions }) => (
-            <Table rows={revisions} columns={columns} rowKey={({ number }) => String(number)} />
+          {(listed) => (
+            <Table rows={historyRows(listed)} columns={columns} rowKey={({ key }) => key} />
           )}
         </Loaded>
       </Card>
@@ -91,7 +98,23 @@ function RevisionChanges({ stack, revision }: { stack: string; revision: string 
       padded
       actions={<Link href={`${paths.stack(stack)}/source?revision=${revision}`}>View source</Link>}
     >
-      <Loaded query={query}>{({ changes }) => <Diff changes={changes} />}</Loaded>
+      <Loaded query={query}>
+        {({ revision, manualChanges, changes }) => (
+          <>
+            {revision?.commit && (
+              <p>
+                <Commit commit={revision.commit} />
+              </p>
+            )}
+            {manualChanges.map(({ user, description, time }, index) => (
+              <p key={index}>
+                {user} {description}, <Time value={time} exact />
+              </p>
+            ))}
+            <Diff changes={changes} />
+          </>
+        )}
+      </Loaded>
     </Card>
   );
 }
