@@ -78,7 +78,12 @@ fn stack_is_planned_recorded_and_rolled_back() {
 
     let with_sidecar = format!("{FIRST}  side: {{<<: *base, network_mode: 'service:cache'}}");
     agent.must(&["secret", "update", "shop_key", &agent.file("rotated", "rotated-value")]);
+    let history = agent.must(&["stack", "history", "shop"]);
+    let edit = history.lines().last().unwrap();
+    assert_has(edit, &["root", "changed by hand", "updated secret shop_key"]);
     assert_has(&run(0, "deploy", &with_sidecar).stderr, &["keeping secret shop_key"]);
+    let authors = agent.must(&["stack", "history", "shop", "--format", "{{.Origin}}:{{.Author}}"]);
+    assert!(authors.ends_with("changed between deploys:root\ndeployed:root\n"), "{authors}");
     assert_eq!(key(), "rotated-value");
     assert_has(
         &run(0, "plan", &with_sidecar.replace("999", "998")).stdout,

@@ -56,6 +56,9 @@ fn source_is_deployed_triggered_reviewed_and_removed() {
     expect(0, "exec shop_web cat /run/secrets/key", "open sesame");
     expect(0, "stack ls", &format!("{first} synced"));
     expect(0, "stack history shop", &first);
+    expect(0, "stack history shop --revision 1", &format!("{first} \"Change\" by Ann"));
+    let format = "--format {{.Author}},{{.StackRevision}},{{.Commit}},{{.CommitAuthor}}";
+    expect(0, &format!("service history shop_web {format}"), &format!("git:shop,1,{first},Ann"));
     expect(0, "stack source update shop --var GREETING=welcome", "revision 2");
     expect(0, "exec shop_web env", "TEXT=1 welcome");
 

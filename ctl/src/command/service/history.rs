@@ -26,7 +26,8 @@ const REPLICAS: &str = "mode.replicated.replicas";
 #[derive(Debug, Args)]
 #[command(
     after_help = "The current revision is marked with *. \"ctl service rollback --to REVISION\" restores \
-         a revision.\n\
+         a revision. \"ctl service ps\" and the request log show these numbers; STACK REVISION is the \
+         number in \"ctl stack history\".\n\
          \n\
          Examples:\n  ctl service history web\n  ctl service history --format json web"
 )]
@@ -52,7 +53,15 @@ pub(super) async fn run(client: &mut Client, args: History) -> anyhow::Result<Ex
         before = revision.spec.as_ref();
     }
     rows.reverse();
-    args.listing.print(TABLE, &rows, revisions.iter().rev())?;
+
+    let mut shown = TABLE.shown.to_vec();
+    if revisions.iter().any(|revision| revision.stack_revision != 0) {
+        shown.push("StackRevision");
+    }
+    if revisions.iter().any(|revision| revision.commit.is_some()) {
+        shown.extend(["Commit", "CommitAuthor", "Subject"]);
+    }
+    args.listing.print(Table { shown: &shown, ..TABLE }, &rows, revisions.iter().rev())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -60,11 +69,16 @@ const TABLE: Table<'_> = Table {
     headers: &[
         ("Revision", "REVISION"),
         ("CreatedSince", "CREATED"),
+        ("Author", "BY"),
         ("Origin", "ORIGIN"),
         ("Image", "IMAGE"),
         ("Changes", "CHANGES"),
+        ("StackRevision", "STACK REVISION"),
+        ("Commit", "COMMIT"),
+        ("CommitAuthor", "AUTHOR"),
+        ("Subject", "SUBJECT"),
     ],
-    shown: &["Revision", "CreatedSince", "Origin", "Image", "Changes"],
+    shown: &["Revision", "CreatedSince", "Author", "Origin", "Image", "Changes"],
 };
 
 fn row(
@@ -79,10 +93,18 @@ fn row(
         None => String::new(),
     };
     let number = revision.number.to_string();
+    let commit = revision.commit.clone().unwrap_or_default();
+    let stack_revision = Some(revision.stack_revision).filter(|number| *number != 0);
     let fields = object! {
         "Revision": if is_newest { format!("{number} *") } else { number.clone() },
         "CreatedSince": time::ago(revision.created_at.as_ref()),
+        "Author": &revision.user,
         "Origin": &revision.origin,
+        "StackRevision": stack_revision.map(|number| number.to_string()).unwrap_or_default(),
+        "Commit": commit.short_id(),
+        "CommitID": &commit.id,
+        "CommitAuthor": &commit.author,
+        "Subject": &commit.subject,
         "Image": image(spec.task().container().image.clone(), no_trunc),
         "Changes": if no_trunc { changes } else { output::truncate(&changes, MAX_CHANGES_WIDTH) },
     };

@@ -1,36 +1,24 @@
 //! Implements `ctl stack history` and `ctl stack rollback`.
 
+mod revisions;
+
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use clap::{Args, value_parser};
-use shoal_docker::object;
-use shoal_proto::v1::{
-    GetStackRevisionRequest, ListStackRevisionsRequest, RollbackStackRequest, StackRevisionSummary,
-};
+use shoal_proto::v1::{GetStackRevisionRequest, ListStackRevisionsRequest, RollbackStackRequest};
 
 use super::plan::{REVEAL_HINT, print_diff, print_plan};
 use super::rollout::WaitArgs;
 use crate::cli::accept::AcceptFlag;
 use crate::cli::secret_choice::RollbackSecrets;
 use crate::client::Client;
-use crate::ui::listing::{Format, ListArgs, Row, Table};
-use crate::ui::{output, time};
-
-const TABLE: Table<'_> = Table {
-    headers: &[
-        ("Revision", "REVISION"),
-        ("Created", "CREATED"),
-        ("Author", "BY"),
-        ("Origin", "ORIGIN"),
-        ("Commit", "COMMIT"),
-        ("Subject", "SUBJECT"),
-        ("Changes", "CHANGES"),
-    ],
-    shown: &["Revision", "Created", "Author", "Origin", "Changes"],
-};
+use crate::ui::listing::{Format, ListArgs};
+use crate::ui::output;
 
 /// List a stack's revisions, or show the changes or the source of one.
+///
+/// The table also lists the changes made by hand, such as scaling, with "-" as their revision.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl stack history shop\n  ctl stack history shop --revision 3\n  ctl stack history shop --source"
@@ -57,15 +45,8 @@ impl History {
             return self.show(client).await.map(|()| ExitCode::SUCCESS);
         }
         let request = ListStackRevisionsRequest { stack: self.stack.resolve()?, limit: 0 };
-        let mut revisions =
-            client.stacks.list_stack_revisions(request).await?.into_inner().revisions;
-        revisions.reverse();
-        let rows: Vec<Row> = revisions.iter().map(row).collect();
-        let mut shown = TABLE.shown.to_vec();
-        if revisions.iter().any(|revision| revision.commit.is_some()) {
-            shown.insert(1, "Commit");
-        }
-        self.list.print(Table { shown: &shown, ..TABLE }, &rows, &revisions)?;
+        let listed = client.stacks.list_stack_revisions(request).await?.into_inner();
+        revisions::print(&self.list, listed)?;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -90,6 +71,8 @@ impl History {
             return output::document(&output::api(&found));
         }
         if !self.source {
+            revisions::heading(&found).iter().try_for_each(output::line)?;
+            output::line("")?;
             print_diff(&found.changes, REVEAL_HINT)?;
             return output::line(match found.compared_to {
                 0 => "Compared with an empty stack.".to_owned(),
@@ -106,19 +89,6 @@ impl History {
         }
         Ok(())
     }
-}
-
-fn row(revision: &StackRevisionSummary) -> Row {
-    let fields = object! {
-        "Revision": revision.number.to_string(),
-        "Created": time::ago(revision.created_at.as_ref()),
-        "Author": revision.author.as_ref().map_or("", |author| author.user.as_str()),
-        "Origin": &revision.origin,
-        "Commit": revision.commit.as_ref().map_or("", |commit| commit.short_id()),
-        "Subject": revision.commit.as_ref().map_or("", |commit| commit.subject.as_str()),
-        "Changes": &revision.description,
-    };
-    Row::new(revision.number.to_string(), fields)
 }
 
 /// Deploy an earlier revision of a stack and wait for it to converge.
