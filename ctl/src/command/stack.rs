@@ -26,6 +26,7 @@ mod writable_dirs;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Subcommand;
 use shoal_docker::object;
@@ -37,7 +38,7 @@ use tonic::{Code, Status};
 
 use super::logs::{self, LogArgs};
 use super::tasks::{self, TaskListing};
-use super::usage::UsageArgs;
+use super::usage::{self, UsageArgs};
 use super::{ListArgs, service};
 use crate::cli::suggest;
 use crate::client::Client;
@@ -134,10 +135,15 @@ pub(crate) enum Command {
         #[command(flatten)]
         args: service::Ls,
     },
-    /// Display the live resource usage of a stack's services, summed over all nodes
+    /// Display the live resource usage of a stack's services, or their history
+    #[command(after_help = "Examples:\n  ctl stack stats shop\n  ctl stack stats shop --since 7d")]
     Stats {
         /// Stack name [default: all services]
         stack: Option<String>,
+        /// Draw requests, errors, latency, CPU, memory, OOM kills, deploys and alerts since a
+        /// timestamp or a relative time, such as 7d (at most 30d)
+        #[arg(long, value_name = "TIME", value_parser = usage::parse_range)]
+        since: Option<Duration>,
         #[command(flatten)]
         args: UsageArgs,
     },
@@ -221,7 +227,10 @@ pub(super) async fn run(
             tasks::list(client, vec![request], &listing).await
         }
         Command::Services { stack, args } => list_services(client, stack.resolve()?, &args).await,
-        Command::Stats { stack, args } => {
+        Command::Stats { stack, since: Some(range), args } => {
+            args.show_history(client, stack.unwrap_or_default(), range).await
+        }
+        Command::Stats { stack, since: None, args } => {
             args.show_services(client, stack.unwrap_or_default()).await
         }
         Command::Logs { stack, args } => {

@@ -1,5 +1,7 @@
 //! Implements `ctl stack stats` and `ctl node stats`, which display usage totals across nodes.
 
+mod history;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -8,6 +10,7 @@ use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{GetUsageRequest, GetUsageResponse, NodeUsage, ResourceUsage, ServiceUsage};
 
+pub(super) use self::history::parse_range;
 use crate::cli::all_nodes;
 use crate::client::Client;
 use crate::command::Listing;
@@ -78,6 +81,16 @@ impl UsageArgs {
             self.listing.print(SERVICES, &rows, &services)
         };
         self.watch(client, request, print).await
+    }
+
+    /// Displays the last `range` of the services of `stack`, or of all services if it is empty.
+    pub(super) async fn show_history(
+        &self,
+        client: &Client,
+        stack: String,
+        range: Duration,
+    ) -> anyhow::Result<ExitCode> {
+        history::show(client, stack, range, &self.listing.format).await
     }
 
     /// Displays the usage of `node`, or of all nodes if it is empty.

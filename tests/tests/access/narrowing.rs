@@ -73,6 +73,7 @@ fn limited_viewer_learns_nothing_about_other_stacks() {
         "stack logs shop",
         "ps",
         "stats --no-stream",
+        "stack stats --since 7d",
         "volume ls",
         "network ls",
         "config ls",

@@ -65,4 +65,5 @@ fn three_nodes_report_usage_to_prometheus_and_the_api() {
     exporter::check_restart(manager);
     usage::check_node_failure(&mut cluster, &token);
     exporter::check_removal(&mut cluster.managers[0]);
+    usage::check_reused_name(&cluster.managers[0], &token);
 }

@@ -121,10 +121,33 @@ fn expect_history(agent: &Agent, token: &str, names: [&str; 3], tasks: f64) -> U
 pub(super) fn check_history(manager: &Agent, token: &str) {
     expect_history(manager, token, ["", "", "app_load"], 3.0);
     expect_history(manager, token, ["", "app", ""], 3.0);
-    let hosts = history(manager, token, [""; 3], 24).unwrap();
-    assert!(hosts[0].usage.unwrap().cpu_cores > 0.0, "{hosts:?}");
-    assert_eq!(history(manager, token, [""; 3], 25), Err(Code::InvalidArgument));
+    for hours in [24, 720] {
+        let hosts = history(manager, token, [""; 3], hours).unwrap();
+        assert!(hosts[0].usage.unwrap().cpu_cores > 0.0, "{hosts:?}");
+    }
+    assert_eq!(history(manager, token, [""; 3], 721), Err(Code::InvalidArgument));
     assert_eq!(history(manager, token, ["", "", "typo"], 1), Err(Code::NotFound));
+
+    // The requests have entered on w1, which has no task of the service.
+    let points = || history(manager, token, ["w1", "", "app_web"], 720).unwrap_or_default();
+    until("the history has the requests", points, |points| {
+        let mut counts = points.iter().filter_map(|point| point.requests.as_ref());
+        counts.any(|counts| counts.client_errors > 0)
+    });
+    let chart = || manager.ctl(&["stack", "stats", "app", "--since", "7d"]);
+    until("the chart has requests, the limit and the deploy", chart, |output| {
+        let parts = ["Latency of all requests", " of 100MiB", ", revision 1"];
+        output.code == 0 && parts.iter().all(|part| output.stdout.contains(part))
+    });
+}
+
+/// Checks that a service inherits nothing from the removed service `app_web`.
+pub(super) fn check_reused_name(manager: &Agent, token: &str) {
+    let create = ["service", "create", "-d", "--name", "app_web", "--replicas", "0", "busybox"];
+    until("the name is free", || manager.ctl(&create), |output| output.code == 0);
+    for hours in [1, 720] {
+        assert_eq!(history(manager, token, ["m1", "", "app_web"], hours), Ok(Vec::new()));
+    }
 }
 
 /// Checks that a stopped node costs only its own share, and returns with its history.
@@ -141,6 +164,8 @@ pub(super) fn check_node_failure(cluster: &mut TestCluster, token: &str) {
     assert_eq!(list(manager, token, "w2"), Err(Code::Unavailable));
     let output = manager.expect_exit(1, &["node", "stats", "--no-stream"]);
     assert!(output.stdout.contains("m1") && output.stderr.contains("node w2"), "{output:#?}");
+    let output = manager.expect_exit(1, &["stack", "stats", "app", "--since", "7d"]);
+    assert!(output.stdout.contains("Memory") && output.stderr.contains("node w2"), "{output:#?}");
     worker.restart_worker();
     assert_eq!(expect_history(manager, token, share, 1.0), before);
 }
