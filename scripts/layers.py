@@ -25,7 +25,7 @@ LAYERS = {
     " < access consequence dispatch < git_source < restore < operation",
     "manager/core/src/rules": "budget name lookup origin settings version cron_schedule cloud_metadata encryption"
     " host_features full_disk oom_kills raft_membership lockout node_shutdown template_catalog space_claim job_retries traffic"
-    " < image_policy revision payload_version file_updates network_change cutover placement colocation"
+    " < image_policy revision deployed_revisions payload_version file_updates network_change cutover placement colocation"
     " < edge host_firewall network_path",
     "manager/core/src/ingress": "backends proxy_protocol floating_address < access former_routes"
     " < forward_auth+health < maintenance certificates+dashboard+dns < check",
@@ -39,7 +39,7 @@ LAYERS = {
     "manager/core/src/operation": "canary stack_rollout stack_clone < control",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver log_reads span"
-    " < volume log_shipper task_logs < node"
+    " < volume log_shipper request_logs task_logs < node"
     " < container mirrors < task < standalone < helper < build backup check git volume_steps < ops < grpc",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",

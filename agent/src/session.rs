@@ -405,6 +405,7 @@ impl Session<'_> {
             Some(Message::TrafficWatch(watch)) => self.traffic = traffic::reports(self.node, watch),
             Some(Message::DiscardLogs(removed)) => {
                 self.node.task_logs.discard(&removed.service_ids, SystemTime::now());
+                self.node.request_logs.discard(&removed.service_ids);
             }
             Some(Message::Redirect(redirect)) => {
                 self.managers.redirect(Some(redirect.address));

@@ -26,7 +26,8 @@ pub(crate) use cursor::{LinePosition, LogCursor};
 pub(crate) use lines::Lines;
 use lines::Received;
 use merge::Merge;
-use origin::{services_of, verify_origin};
+pub(crate) use origin::LogOwner;
+use origin::{services_of, verify_origin, verify_requests};
 
 /// Maximum number of batches queued for one client. Node streams block when the queue is full.
 const BACKLOG: usize = 256;
@@ -75,6 +76,8 @@ pub(crate) struct LogSink {
     only_removed: bool,
     /// The node's services when it first answered. A slow reader may outlast their removal.
     services: Arc<OnceLock<BTreeSet<String>>>,
+    /// The names of the services whose requests are read instead of tasks, by ID.
+    request_services: Arc<BTreeMap<String, String>>,
 }
 
 impl LogSink {
@@ -88,9 +91,12 @@ impl LogSink {
         let services =
             self.services.get_or_init(|| services_of(store, node).map(String::from).collect());
         let verify = |source: &mut LogSource| {
+            if !self.request_services.is_empty() {
+                return verify_requests(node, &self.request_services, source);
+            }
             let task = verify_origin(store, node, services, source)?;
             let is_unwanted = self.only_removed && store.task(task).is_some();
-            (!is_unwanted).then_some(task)
+            (!is_unwanted).then_some(LogOwner::Task(task))
         };
         let request_id = part.subscription_id;
 
@@ -99,17 +105,17 @@ impl LogSink {
             // An error stands for a single line, so that it is reported once.
             entry.batch = entry.batch.filter(|_| error.is_empty());
             let mut batch = entry.into_batch();
-            let tasks = Vec::from_iter(batch.sources.iter_mut().map(&verify));
-            if tasks.iter().any(Option::is_some) {
+            let owners = Vec::from_iter(batch.sources.iter_mut().map(&verify));
+            if owners.iter().any(Option::is_some) {
                 let request_id = request_id.clone();
-                self.send(Received { request_id, batch, tasks, error, permit: None }).await?;
+                self.send(Received { request_id, batch, owners, error, permit: None }).await?;
             }
         }
 
         if !part.error.is_empty() {
             let batch = LogEntry { node_id: node.to_string(), ..LogEntry::default() }.into_batch();
             let (request_id, error) = (request_id.clone(), part.error);
-            self.send(Received { request_id, batch, tasks: vec![None], error, permit: None })
+            self.send(Received { request_id, batch, owners: vec![None], error, permit: None })
                 .await?;
         }
         if part.caught_up {
@@ -299,6 +305,7 @@ impl Subscription<'_> {
         options.batched = true;
         let follows = options.follow;
         let only_removed = !request.service_ids.is_empty();
+        let request_services = Arc::new(request.request_services.clone());
         let message = Message::LogSubscription(LogSubscription { id: id.clone(), ..request });
 
         let session = state.sessions.get(&node)?.clone();
@@ -306,7 +313,8 @@ impl Subscription<'_> {
         session.try_send(ManagerMessage { message: Some(message) }).ok()?;
 
         let budget = Arc::new(Semaphore::new(BACKLOG_BYTES as usize));
-        let lines = LogSink { lines, budget, only_removed, services: Arc::default() };
+        let lines =
+            LogSink { lines, budget, only_removed, services: Arc::default(), request_services };
         let reader = Reader { node, session, follows, lines, lost };
         state.readers.insert(id.clone(), reader);
         self.open.insert(id.clone(), node);

@@ -23,6 +23,7 @@ mod progress;
 mod recovery;
 pub(crate) mod redacted_debug;
 pub mod remedy;
+pub mod request_log;
 mod reservations;
 pub mod route_check;
 mod stack_source;

@@ -52,6 +52,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::host::memory_limits::MemoryLimits;
 use crate::log_shipper::LogShipper;
+use crate::request_logs::RequestLogs;
 use crate::task_logs::TaskLogs;
 use crate::volume::Volumes;
 use crate::volume::local_copies::LocalCopies;
@@ -141,6 +142,8 @@ pub struct Shared {
     pub log_shipper: LogShipper,
     /// The logs of current and removed tasks.
     pub task_logs: TaskLogs,
+    /// The requests that the ingress has logged.
+    pub request_logs: RequestLogs,
     /// Problems for which the managers raise alerts.
     pub warnings: watch::Sender<NodeWarnings>,
     /// Secrets and configs, in memory.
@@ -212,6 +215,7 @@ impl Node {
                 () = disk::watch(self, has_stuck_log) => {}
                 () = disk::evict_images(&self.images) => {}
                 () = self.task_logs.enforce_limits() => {}
+                () = self.request_logs.enforce_limits() => {}
                 () = network_paths::monitor(self) => {}
                 () = self.peer_addresses.run() => {}
             }

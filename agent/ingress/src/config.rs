@@ -2,7 +2,6 @@
 //! from which it was derived.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -13,6 +12,7 @@ use shoal_proto::v1::{
 };
 
 use crate::control::difference;
+use crate::proxy::Backend;
 
 /// The complete configuration of a node's ingress.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -36,8 +36,8 @@ pub struct RoutedService {
     pub name: String,
     /// The routes and their password files.
     pub routes: ProxyRoutes,
-    /// The address and the spec version of each ready task.
-    pub tasks: Vec<(Ipv4Addr, u64)>,
+    /// The ready tasks.
+    pub tasks: Vec<Backend>,
 }
 
 impl IngressConfig {
@@ -90,9 +90,12 @@ impl IngressConfig {
         for RoutedService { name, routes, tasks } in services {
             update.routes.insert(name.clone(), routes.clone());
             if !tasks.is_empty() {
-                let addresses = tasks.iter().map(|(address, _)| address.to_string()).collect();
-                let spec_versions = tasks.iter().map(|(_, version)| *version).collect();
-                update.endpoints.insert(name.clone(), ProxyEndpoints { addresses, spec_versions });
+                let endpoints = ProxyEndpoints {
+                    addresses: tasks.iter().map(|backend| backend.address.to_string()).collect(),
+                    spec_versions: tasks.iter().map(|backend| backend.spec_version).collect(),
+                    tasks: tasks.iter().map(|backend| backend.task.clone()).collect(),
+                };
+                update.endpoints.insert(name.clone(), endpoints);
             }
         }
 
@@ -142,7 +145,9 @@ pub(crate) fn changed_values<'a, T: PartialEq>(
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::HttpRoute;
+    use std::net::Ipv4Addr;
+
+    use shoal_proto::v1::{HttpRoute, ServingTask};
 
     use super::*;
     use crate::monitor::Targets;
@@ -153,7 +158,12 @@ mod tests {
         for (id, name, tasks) in [("1", "a", 0), ("1", "a", 2), ("1", "b", 1), ("2", "a", 1)] {
             let route = HttpRoute { port: 80, ..HttpRoute::default() };
             let routes = ProxyRoutes { routes: vec![route], ..ProxyRoutes::default() };
-            let ready = (0..tasks).map(|number| (Ipv4Addr::from_bits(number), 1)).collect();
+            let backend = |number| Backend {
+                address: Ipv4Addr::from_bits(number).into(),
+                spec_version: 1,
+                task: ServingTask::default(),
+            };
+            let ready = (0..tasks).map(backend).collect();
             let mut config = IngressConfig::default();
             config.set_service(
                 id,

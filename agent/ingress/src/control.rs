@@ -24,6 +24,8 @@ pub(crate) const SET_HTTP: u8 = b'P';
 pub(crate) const SET_HTTPS: u8 = b'T';
 /// Replaces the access log with the descriptor sent before.
 pub(crate) const SET_ACCESS_LOG: u8 = b'L';
+/// Sends the lines of the request logs to the stream socket sent before, as JSON.
+pub(crate) const SET_REQUEST_LOG: u8 = b'Q';
 /// Sets why health checks fail, as JSON. The response tells whether a load balancer sends any.
 pub(crate) const SET_HEALTH: u8 = b'Y';
 /// Requests the counters of all routes as JSON.

@@ -58,8 +58,7 @@ impl Targets {
         for service in after.iter().filter(|service| !service.tasks.is_empty()) {
             for route in &service.routes.routes {
                 let Some(port) = route.target_port() else { continue };
-                let addresses =
-                    service.tasks.iter().map(|(address, _)| IpAddr::V4(*address)).collect();
+                let addresses = service.tasks.iter().map(|backend| backend.address).collect();
                 let target =
                     Target { port, http2: route.http2, tls: route.backend_tls.clone(), addresses };
                 self.routes.insert((route.host.clone(), route.path.clone()), target);

@@ -17,12 +17,14 @@ use shoal_proxy_process::Confine;
 use shoal_proxy_process::protocol::{self, DRAIN, HAND_OVER, OK, SOCKET};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::access_log::AccessLog;
 use self::config::Config;
 use self::workers::{Listener, Workers};
 use crate::control::{
-    GET_STATS, GET_TRAFFIC, PROFILE, SET_ACCESS_LOG, SET_HEALTH, SET_HTTP, SET_HTTPS, UPDATE,
+    GET_STATS, GET_TRAFFIC, PROFILE, SET_ACCESS_LOG, SET_HEALTH, SET_HTTP, SET_HTTPS,
+    SET_REQUEST_LOG, UPDATE,
 };
 use crate::proxy::{Proxy, Scheme, Unhealthy};
 
@@ -61,6 +63,8 @@ struct Server {
     config: Config,
     workers: Workers,
     access_log: Arc<AccessLog>,
+    /// The task that sends the request logs to the latest agent.
+    request_delivery: Option<AbortOnDropHandle<io::Result<()>>>,
     http: Option<Listener>,
     https: Option<Listener>,
 }
@@ -73,7 +77,15 @@ impl Server {
             .map_err(io::Error::other)?;
         let config = Config::default();
         let workers = Workers::start()?;
-        Ok(Self { proxy, config, workers, access_log, http: None, https: None })
+        Ok(Self {
+            proxy,
+            config,
+            workers,
+            access_log,
+            request_delivery: None,
+            http: None,
+            https: None,
+        })
     }
 
     /// Serves until an agent requests a drain and all clients have disconnected.
@@ -131,6 +143,9 @@ impl Server {
                     self.access_log
                         .open(received.take().ok_or(io::ErrorKind::InvalidData)?.into())?;
                 }
+                SET_REQUEST_LOG => {
+                    self.deliver_requests(received.take().ok_or(io::ErrorKind::InvalidData)?)?;
+                }
                 SET_HEALTH => {
                     self.proxy.health_check().set(serde_json::from_slice(&frame.payload)?);
                     response = serde_json::to_vec(&self.proxy.health_check().is_polled())?;
@@ -153,6 +168,16 @@ impl Server {
         let changes = self.config.update(update).into_iter();
         let errors = changes.filter_map(|change| self.proxy.apply(change).err());
         errors.map(|error| error.to_string()).collect::<Vec<_>>().join("; ")
+    }
+
+    /// Sends the request logs to `socket`, which must not block.
+    fn deliver_requests(&mut self, socket: OwnedFd) -> io::Result<()> {
+        let agent = UnixStream::from_std(socket.into())?;
+        let proxy = self.proxy.clone();
+        let delivery = shoal_spawn::task(async move { proxy.request_log().deliver(agent).await });
+        // This runtime has one thread, so the previous task is aborted before the new task runs.
+        self.request_delivery.replace(AbortOnDropHandle::new(delivery));
+        Ok(())
     }
 
     fn listen(&self, socket: Option<OwnedFd>, scheme: Scheme) -> io::Result<Option<Listener>> {

@@ -30,6 +30,8 @@ mod path;
 mod proxy_protocol;
 mod rate_limit;
 mod rejection;
+mod request_id;
+mod request_log;
 mod route_table;
 mod start_queue;
 mod stats;
@@ -54,7 +56,7 @@ use tokio_util::task::TaskTracker;
 use self::balancer::Balancer;
 use self::budget::Budget;
 pub use self::config::{
-    CertificatePem, Change, ConfigError, FormerBackend, Redirect, Route, Scheme, Settings,
+    Backend, CertificatePem, Change, ConfigError, FormerBackend, Redirect, Route, Scheme, Settings,
 };
 pub use self::forward_auth::ForwardAuth;
 use self::health_check::HealthCheck;
@@ -66,6 +68,8 @@ use self::password_checks::PasswordChecks;
 use self::proxy_protocol::ProxyHeader;
 pub use self::rate_limit::RateLimit;
 use self::rate_limit::RateLimits;
+use self::request_log::RequestLog;
+pub use self::request_log::RequestRecord;
 use self::route_table::RouteTable;
 pub use self::stats::{LATENCY_BUCKETS, Outcomes, RouteStats};
 use self::tls::Certificates;
@@ -86,6 +90,7 @@ struct Shared {
     tls: TlsAcceptor,
     health_check: HealthCheck,
     access_log: Box<dyn Fn(String) + Send + Sync>,
+    request_log: RequestLog,
     budget: Arc<Budget>,
     password_checks: Arc<PasswordChecks>,
     rate_limits: RateLimits,
@@ -148,6 +153,7 @@ impl Proxy {
             certificates,
             health_check: HealthCheck::default(),
             access_log,
+            request_log: RequestLog::default(),
             // The rest is for the listeners and for connections that are being closed.
             budget: Budget::new(max_files / 4 * 3),
             password_checks: Arc::default(),
@@ -197,6 +203,10 @@ impl Proxy {
 
     pub(crate) fn health_check(&self) -> &HealthCheck {
         &self.0.health_check
+    }
+
+    pub(crate) fn request_log(&self) -> &RequestLog {
+        &self.0.request_log
     }
 
     /// Stops accepting connections, asks the clients to disconnect, and waits until they have.

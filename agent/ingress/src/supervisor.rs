@@ -3,6 +3,7 @@
 mod access_log;
 mod health_check;
 mod listeners;
+mod request_log;
 mod traffic;
 
 use std::io;
@@ -17,8 +18,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::listeners::Listeners;
+pub use self::request_log::RequestSink;
 use crate::config::IngressConfig;
-use crate::control::{GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HTTP, SET_HTTPS, UPDATE};
+use crate::control::{
+    GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HTTP, SET_HTTPS, SET_REQUEST_LOG, UPDATE,
+};
 use crate::monitor::{self, Targets};
 use crate::proxy::{RouteStats, Unhealthy};
 
@@ -35,6 +39,8 @@ pub struct IngressOptions {
     pub run_dir: PathBuf,
     /// Path of the access log.
     pub access_log: PathBuf,
+    /// Receives the lines of the services' request logs.
+    pub request_log: RequestSink,
     /// Describes the process that listens on a TCP port.
     pub port_owner: fn(u16) -> Option<String>,
     /// Receives the ports on which the ingress listens, whenever they may have changed.
@@ -127,6 +133,7 @@ struct SentState {
     /// The HTTP and HTTPS ports, each `None` if it is not bound. `None` until they have been sent.
     ports: Option<[Option<u16>; 2]>,
     has_access_log: bool,
+    has_request_log: bool,
 }
 
 impl Supervisor {
@@ -216,6 +223,17 @@ impl Supervisor {
                     self.sent.has_access_log = true;
                 }
                 Err(error) => errors.push(format!("cannot open {}: {error}", path.display())),
+            }
+        }
+
+        if !self.sent.has_request_log {
+            match request_log::connect(self.options.request_log.clone()) {
+                Ok(socket) => {
+                    connection.send_socket(socket.as_fd()).await?;
+                    connection.request(SET_REQUEST_LOG, &[]).await?;
+                    self.sent.has_request_log = true;
+                }
+                Err(error) => errors.push(format!("cannot receive the request log: {error}")),
             }
         }
 

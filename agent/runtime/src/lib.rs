@@ -58,6 +58,7 @@ pub use init_config::{ExecMode, ExecRequest, ExecResult, IdRange, Rootfs};
 pub use kernel::{KernelError, check_kernel};
 pub use launch::held_socket::HeldSocket;
 pub use launch::mount_lock::userns_disabled;
+pub use log::appender::LogAppender;
 pub use log::cursor::{CursorReader, LogCursor};
 pub use log::is_log_read;
 pub use log::query::{LineFilter, LogQuery};

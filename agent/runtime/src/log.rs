@@ -1,5 +1,6 @@
 //! Container logs: rotating files of JSON lines in the format of Docker's `json-file` driver.
 
+pub(crate) mod appender;
 mod blocks;
 pub(crate) mod cursor;
 pub(crate) mod lines;

@@ -26,6 +26,7 @@ pub(super) struct InventoryWatcher {
     mirrors: watch::Receiver<BTreeMap<String, MirrorReport>>,
     mirror_capability: watch::Receiver<Option<MirrorCapability>>,
     log_services: watch::Receiver<BTreeSet<String>>,
+    request_services: watch::Receiver<BTreeSet<String>>,
 }
 
 impl InventoryWatcher {
@@ -44,6 +45,7 @@ impl InventoryWatcher {
             mirrors: node.volumes.mirror_reports(),
             mirror_capability: shoal_engine::check::mirror_capability(),
             log_services: node.task_logs.services(),
+            request_services: node.request_logs.services(),
         };
         watcher.mark_changed();
         watcher
@@ -66,6 +68,7 @@ impl InventoryWatcher {
                 Ok(()) = self.firewall.changed() => self.mark_changed(),
                 Ok(()) = self.encryption.changed() => self.mark_changed(),
                 Ok(()) = self.log_services.changed() => self.mark_changed(),
+                Ok(()) = self.request_services.changed() => self.mark_changed(),
                 Ok(()) = self.host_addresses.changed() => self.mark_changed(),
                 Ok(()) = self.floating_addresses.changed() => self.mark_changed(),
                 Ok(()) = self.mirrors.changed() => self.mark_changed(),
@@ -94,7 +97,10 @@ impl InventoryWatcher {
         let volumes = self.report_volumes();
         let unschedulable_reason = self.report_unschedulable_reason();
         let warnings = self.warnings.borrow().clone();
-        let log_service_ids = self.log_services.borrow().iter().cloned().collect();
+        let log_services = self.log_services.borrow().clone();
+        let other_services = &*self.request_services.borrow() - &log_services;
+        // The leader reads a limited number, and needs those with the logs of tasks most.
+        let log_service_ids = log_services.into_iter().chain(other_services).collect();
 
         let port_conflicts =
             self.port_conflicts.borrow_and_update().iter().map(port_conflict).collect();

@@ -1,6 +1,7 @@
 //! Sends the logs that a manager has subscribed to.
 
 mod merged;
+mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -183,6 +184,7 @@ async fn sources(node: &Node, subscription: &LogSubscription, query: &LogQuery) 
         }
         sources.extend(removed);
     }
+    sources.extend(requests::sources(node, subscription, query).await);
     sources
 }
 

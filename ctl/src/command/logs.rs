@@ -1,7 +1,9 @@
 //! Implements `ctl stack logs` and `ctl service logs`.
 
 pub(super) mod printer;
+mod requests;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
@@ -12,11 +14,14 @@ use shoal_proto::Timestamp;
 use shoal_proto::api::log_batch::call_batched;
 use shoal_proto::api::log_pattern::{LogPattern, PatternError};
 use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{ListServicesRequest, LogEntry, LogOptions, LogsRequest, ServiceSpec};
+use shoal_proto::v1::{
+    ListServicesRequest, LogEntry, LogOptions, LogSource, LogsRequest, ServiceSpec,
+};
 use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
 
 use self::printer::{Layout, Printer, TaskLabel};
+use self::requests::{NO_REQUESTS, RequestArgs};
 use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::stream_resume::{EntryPosition, GAP_NOTICE, LogCursor, is_connection_error, with_retry};
@@ -58,6 +63,8 @@ pub(crate) struct LogArgs {
     until: Option<Timestamp>,
     #[command(flatten)]
     search: SearchArgs,
+    #[command(flatten)]
+    request_filter: RequestArgs,
     /// Do not prefix lines with the task name
     #[arg(long, visible_alias = "raw", alias = "no-log-prefix")]
     no_task: bool,
@@ -145,8 +152,10 @@ pub(super) async fn show(
         since: args.since,
         until: args.until,
         grep: args.search.grep.clone().unwrap_or_default(),
+        requests: args.request_filter.filter(),
         ..LogOptions::default()
     };
+    let shows_requests = options.requests.is_some();
     let details = if args.details { details(client, &request).await? } else { Details::default() };
     let is_json = args.search.format.is_json();
     let mut printer = Printer::new(Layout { is_json, has_timestamps: args.timestamps, details });
@@ -155,6 +164,7 @@ pub(super) async fn show(
     let mut entries = open(client, &request, &options).await?;
     let mut cursor = LogCursor::new((args.tail >= 0).then(|| timestamp(SystemTime::now())));
     let mut code = ExitCode::SUCCESS;
+    let mut has_lines = false;
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
 
     loop {
@@ -172,21 +182,25 @@ pub(super) async fn show(
             Ok(Some(LogEntry { status: Some(status), .. })) => cursor.mark_caught_up(&status),
             Ok(Some(entry)) => {
                 for line in entry.into_batch().lines() {
-                    let source = line.source;
-                    let position = cursor.observe(&source.task_id, line.timestamp());
+                    has_lines = true;
+                    let position = cursor.observe(&log_key(line.source), line.timestamp());
                     if position == EntryPosition::AfterGap {
-                        printer.note(&format!(
-                            "{}.{}: {GAP_NOTICE}",
-                            source.service_name, source.slot
-                        ))?;
+                        printer.note(&format!("{}: {GAP_NOTICE}", line.source.log_name()))?;
                     }
-                    if position != EntryPosition::Shown {
-                        printer.task_line(line, label, has_color)?;
+                    match position {
+                        EntryPosition::Shown => {}
+                        _ if shows_requests => printer.request_line(line, label, has_color)?,
+                        _ => printer.task_line(line, label, has_color)?,
                     }
                 }
                 printer.flush()?;
             }
-            Ok(None) if !follow => return Ok(code),
+            Ok(None) if !follow => {
+                if shows_requests && !has_lines {
+                    output::note(NO_REQUESTS);
+                }
+                return Ok(code);
+            }
             Err(status) if !follow || !is_connection_error(&status) => return Err(status.into()),
             // A followed stream closes only when the agent stops, so reconnect.
             Ok(None) | Err(_) => {
@@ -201,6 +215,15 @@ pub(super) async fn show(
                 };
             }
         }
+    }
+}
+
+/// Identifies the log of a line: a task's, or the requests for a service at one node.
+fn log_key(source: &LogSource) -> Cow<'_, str> {
+    if source.task_id.is_empty() {
+        Cow::Owned(format!("{} {}", source.node_id, source.service_name))
+    } else {
+        Cow::Borrowed(&source.task_id)
     }
 }
 

@@ -8,6 +8,7 @@ pub mod cloud_metadata;
 pub(crate) mod colocation;
 pub mod cron_schedule;
 pub mod cutover;
+pub(crate) mod deployed_revisions;
 pub mod edge;
 pub mod encryption;
 pub mod file_updates;

@@ -451,7 +451,7 @@ impl Control for Api {
         let request = request.into_inner();
         let selection = logs::Selection::parse(&store, &request).map_err(not_found)?;
         let options = request.options.unwrap_or_default();
-        logs::check_options(&store, &options)?;
+        logs::check_options(&store, &selection, &options)?;
         let raft = self.shared.raft.clone();
         let broker = Arc::clone(&self.shared.broker);
         Ok(Response::new(logs::stream(raft, broker, selection, options)))

@@ -1,6 +1,7 @@
 //! Collects the logs of a stack, service or task from all nodes involved.
 
 mod reader;
+mod requests;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use crate::raft::{Commit, Raft};
 const SEARCH: Feature = Feature { name: "searching logs", since: 12 };
 
 /// The object whose logs were requested.
+#[derive(Clone, Copy)]
 pub(super) enum Selection {
     Stack(StackId),
     Service(ServiceId),
@@ -97,8 +99,15 @@ impl Selection {
     }
 }
 
-/// Checks that the nodes can apply `options`.
-pub(super) fn check_options(store: &Store, options: &LogOptions) -> Result<(), Status> {
+/// Checks that the nodes can apply `options` to the logs of `selection`.
+pub(super) fn check_options(
+    store: &Store,
+    selection: &Selection,
+    options: &LogOptions,
+) -> Result<(), Status> {
+    if let Some(filter) = &options.requests {
+        requests::check(store, selection, filter)?;
+    }
     if options.grep.is_empty() {
         return Ok(());
     }
@@ -121,6 +130,7 @@ pub(super) fn stream(
         let mut subscription = broker.subscribe();
         let mut arrivals = broker.connections();
         let follows = options.follow;
+        let reads_requests = options.requests.is_some();
         let mut output = LogPacker::new(options.batched);
         let mut reader = LogReader::new(&store, &selection, options);
 
@@ -153,6 +163,9 @@ pub(super) fn stream(
                 }
                 commit = commits.recv(), if follows => {
                     to_request = match commit {
+                        Ok(commit) if !commit.from_snapshot && reads_requests => {
+                            requests::may_add_logs(&commit).then(|| (commit.store, Vec::new()))
+                        }
                         Ok(commit) if !commit.from_snapshot => {
                             let changed = selection.changed(&commit);
                             Some((commit.store, changed))

@@ -3,17 +3,18 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use shoal_proto::TaskId;
 use shoal_proto::api::log_batch::LogLine;
 use shoal_proto::v1::LogBatch;
 use tokio::sync::OwnedSemaphorePermit;
+
+use super::LogOwner;
 
 /// A batch from a node, with verified sources.
 pub(super) struct Received {
     pub(super) request_id: String,
     pub(super) batch: LogBatch,
-    /// The task of each source of the batch, or `None` if the source was rejected.
-    pub(super) tasks: Vec<Option<TaskId>>,
+    /// The log of each source of the batch, or `None` if the source was rejected.
+    pub(super) owners: Vec<Option<LogOwner>>,
     /// The node's error, if the only line of the batch stands for it.
     pub(super) error: String,
     /// The batch's share of the request's byte budget.
@@ -43,12 +44,12 @@ impl Lines {
         Some(self.received.error.as_str()).filter(|error| !error.is_empty())
     }
 
-    /// Returns each line with its task, or with `None` if its source was rejected.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Option<TaskId>, LogLine<'_>)> {
-        let Received { batch, tasks, .. } = &*self.received;
+    /// Returns each line with its log, or with `None` if its source was rejected.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Option<LogOwner>, LogLine<'_>)> {
+        let Received { batch, owners, .. } = &*self.received;
         self.range.clone().filter_map(move |index| {
             let line = batch.line(index)?;
-            Some((*tasks.get(batch.source_indexes[index] as usize)?, line))
+            Some((*owners.get(batch.source_indexes[index] as usize)?, line))
         })
     }
 
@@ -86,6 +87,6 @@ impl Received {
             text: Vec::new(),
         };
         let request_id = request_id.to_owned();
-        Self { request_id, batch, tasks: vec![None], error: String::new(), permit: None }
+        Self { request_id, batch, owners: vec![None], error: String::new(), permit: None }
     }
 }

@@ -1,10 +1,31 @@
 //! Checks where a node's log lines come from, so that it cannot forge those of other nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_core::store::Store;
 use shoal_proto::v1::LogSource;
-use shoal_proto::{NodeId, TaskId};
+use shoal_proto::{NodeId, ServiceId, TaskId};
+
+/// The log that a line belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LogOwner {
+    Task(TaskId),
+    /// The requests for a service that have entered at a node.
+    Requests(NodeId, ServiceId),
+}
+
+/// Replaces the source of logged requests with the node and the service. Returns `None` unless the
+/// service is one of `requested`, which has their names by ID.
+pub(super) fn verify_requests(
+    node: NodeId,
+    requested: &BTreeMap<String, String>,
+    source: &mut LogSource,
+) -> Option<LogOwner> {
+    let service_id = std::mem::take(source).task_id;
+    source.node_id = node.to_string();
+    source.service_name.clone_from(requested.get(&service_id)?);
+    Some(LogOwner::Requests(node, service_id.parse().ok()?))
+}
 
 /// Overwrites a source's origin fields with the cluster's own data, and returns its task. Returns
 /// `None` if the task belongs to another node. A deleted task is accepted if the node is known to

@@ -81,6 +81,18 @@ impl LogLine<'_> {
     }
 }
 
+impl LogSource {
+    /// Returns the name of the log for messages: the task's, or the service's for its requests.
+    #[must_use]
+    pub fn log_name(&self) -> String {
+        if self.task_id.is_empty() {
+            self.service_name.clone()
+        } else {
+            format!("{}.{}", self.service_name, self.slot)
+        }
+    }
+}
+
 impl LogEntry {
     /// Returns the lines of this entry. A status has none, and an error counts as one empty line.
     #[must_use]

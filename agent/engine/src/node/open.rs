@@ -25,6 +25,7 @@ use super::{
 };
 use crate::host::memory_limits::MemoryLimits;
 use crate::log_shipper::LogShipper;
+use crate::request_logs::RequestLogs;
 use crate::task_logs::TaskLogs;
 use crate::volume::Volumes;
 use crate::volume::local_copies::LocalCopies;
@@ -111,11 +112,13 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
     let warnings = watch::Sender::default();
     let running = runtime.list()?;
     let log_shipper = LogShipper::open(config.data_dir.join("logs"), &running, warnings.clone());
+    let request_logs = RequestLogs::open(config.data_dir.join("requests"));
     let ingress = open_ingress(
         &config.data_dir,
         config.ingress_dir,
         &runtime,
         network.clone(),
+        request_logs.clone(),
         warnings.clone(),
     )
     .await?;
@@ -154,6 +157,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         log_driver: config.log_driver,
         log_shipper,
         task_logs: TaskLogs::open(config.data_dir.join("logs")),
+        request_logs,
         warnings,
         payloads: config.payloads,
         docker_sockets: config.docker_sockets,
@@ -217,12 +221,14 @@ async fn open_ingress(
     run_dir: PathBuf,
     runtime: &Runtime,
     network: Engine,
+    request_logs: RequestLogs,
     warnings: watch::Sender<NodeWarnings>,
 ) -> anyhow::Result<Ingress> {
     let options = IngressOptions {
         program: runtime.binary_path(),
         run_dir,
         access_log: data_dir.join("ingress-access.log"),
+        request_log: Arc::new(move |record| request_logs.append(record)),
         port_owner: |port| shoal_network::port_owner(Protocol::Tcp, port),
         report_ports: Box::new(move |ports| network.set_http_ports(ports)),
         report: Box::new(move |error| warnings.modify(|all| error.clone_into(&mut all.ingress))),

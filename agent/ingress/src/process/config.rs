@@ -2,19 +2,19 @@
 //! host.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use shoal_proto::api::time::std_duration;
 use shoal_proto::spec::route::parse_range;
 use shoal_proto::v1::{
-    HttpRoute, IngressSettings, ProxyClusterAddresses, ProxyRoutes, ProxyUpdate, RouteTls,
+    HttpRoute, IngressSettings, ProxyClusterAddresses, ProxyEndpoints, ProxyRoutes, ProxyUpdate,
+    RouteTls,
 };
 
 use crate::backend_tls::{TlsClient, set_system_roots};
 use crate::control::difference;
 use crate::proxy::{
-    CertificatePem, Change, ClusterAddresses, DashboardHost, FormerBackend, ForwardAuth,
+    Backend, CertificatePem, Change, ClusterAddresses, DashboardHost, FormerBackend, ForwardAuth,
     IdentityHeaders, Maintenance, RateLimit, Redirect, Route, RouteStats, Settings,
 };
 
@@ -38,9 +38,7 @@ impl Config {
         changes.extend(update.settings.as_ref().map(settings));
 
         for (service, endpoints) in update.endpoints {
-            let tasks = endpoints.addresses.iter().zip(&endpoints.spec_versions);
-            let tasks = tasks.filter_map(|(text, version)| Some((text.parse().ok()?, *version)));
-            let tasks: Vec<(IpAddr, u64)> = tasks.collect();
+            let tasks = backends(&endpoints);
             set(&mut self.applied.endpoints, &service, endpoints);
             changes.push(Change::Endpoints { service, tasks });
         }
@@ -133,6 +131,14 @@ fn set<T: Default + PartialEq>(map: &mut BTreeMap<String, T>, key: &str, value: 
     old.unwrap_or_default()
 }
 
+fn backends(endpoints: &ProxyEndpoints) -> Vec<Backend> {
+    let all = endpoints.addresses.iter().zip(&endpoints.spec_versions).zip(&endpoints.tasks);
+    let backends = all.filter_map(|((address, version), task)| {
+        Some(Backend { address: address.parse().ok()?, spec_version: *version, task: task.clone() })
+    });
+    backends.collect()
+}
+
 fn cluster_addresses(addresses: &ProxyClusterAddresses) -> Change {
     Change::ClusterAddresses(ClusterAddresses::new(
         addresses.nodes.iter().flat_map(|text| text.parse()),
@@ -188,6 +194,7 @@ fn route(service: &str, spec: &HttpRoute, all: &ProxyRoutes) -> Route {
     Route {
         path: spec.path.clone(),
         service: service.to_owned(),
+        service_id: all.service_id.clone(),
         port: spec.target_port().unwrap_or_default(),
         tls: spec.tls() != RouteTls::None,
         http2: spec.http2,

@@ -11,6 +11,7 @@ use shoal_spawn::sync::Modify as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::Backend;
 use super::endpoint::{Endpoint, Outage, Targets};
 use super::rejection::Rejection;
 use super::traffic::Traffic;
@@ -35,18 +36,21 @@ struct State {
 
 impl Balancer {
     /// Replaces the endpoints, and closes the idle connections to those that were removed.
-    pub(super) fn set(&self, tasks: &[(IpAddr, u64)]) {
-        let mut previous: HashMap<(IpAddr, u64), Arc<Endpoint>> = HashMap::new();
+    pub(super) fn set(&self, tasks: &[Backend]) {
+        let mut previous: HashMap<(IpAddr, u64, String), Arc<Endpoint>> = HashMap::new();
         self.state.modify(|state| {
             for endpoint in state.endpoints.drain(..) {
-                previous.insert((endpoint.address, endpoint.spec_version), endpoint);
+                let task_id = endpoint.task.lock().id.clone();
+                previous.insert((endpoint.address, endpoint.spec_version, task_id), endpoint);
             }
             if !previous.is_empty() {
                 state.emptied = Some(Instant::now());
             }
-            for &(address, version) in tasks {
-                let known = previous.remove(&(address, version));
-                let endpoint = known.unwrap_or_else(|| Arc::new(Endpoint::new(address, version)));
+            for Backend { address, spec_version, task } in tasks {
+                let known = previous.remove(&(*address, *spec_version, task.id.clone()));
+                let endpoint =
+                    known.unwrap_or_else(|| Arc::new(Endpoint::new(*address, *spec_version)));
+                endpoint.task.lock().clone_from(task);
                 state.endpoints.push(endpoint);
             }
         });

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use shoal_proto::v1::ServingTask;
 
 use super::ClusterAddresses;
 
@@ -41,9 +42,8 @@ pub enum Change {
     Endpoints {
         /// The name that [`Route::service`] refers to.
         service: String,
-        /// The address and the spec version of each healthy task. When the list becomes empty,
-        /// requests are held.
-        tasks: Vec<(IpAddr, u64)>,
+        /// The healthy tasks. When the list becomes empty, requests are held.
+        tasks: Vec<Backend>,
     },
     /// Removes a service. Its requests fail at once instead of being held.
     RemoveService(String),
@@ -58,6 +58,17 @@ pub enum Change {
     },
     /// Replaces the HTTP-01 key authorizations, keyed by token (RFC 8555, section 8.3).
     Challenges(BTreeMap<String, String>),
+}
+
+/// A task that receives requests.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Backend {
+    /// The address at which the proxy reaches the task.
+    pub address: IpAddr,
+    /// The service's spec version that the task runs.
+    pub spec_version: u64,
+    /// What the logs record about the task.
+    pub task: ServingTask,
 }
 
 /// Settings for all routes.
@@ -84,6 +95,8 @@ pub struct Route {
     pub path: String,
     /// The service that receives the requests.
     pub service: String,
+    /// The ID of that service, to which its request log belongs.
+    pub service_id: String,
     /// The container port.
     pub port: u16,
     /// Whether HTTP requests are redirected to HTTPS.

@@ -17,6 +17,7 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::TokioIo;
 use ring::digest::{SHA256, digest};
 use shoal_lock::Mutex;
+use shoal_proto::v1::ServingTask;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
@@ -58,6 +59,8 @@ impl Drop for IdleSince {
 pub(super) struct Endpoint {
     pub(super) address: IpAddr,
     pub(super) spec_version: u64,
+    /// What the logs record. The revision can change while the task runs.
+    pub(super) task: Mutex<ServingTask>,
     /// The value of the sticky cookie, which is the same on all nodes.
     pub(super) cookie: String,
     /// Its reference count grows with the requests that wait for response headers.
@@ -137,6 +140,7 @@ impl Endpoint {
         Self {
             address,
             spec_version,
+            task: Mutex::default(),
             cookie: BASE64_URL_SAFE_NO_PAD.encode(&digest.as_ref()[..12]),
             pending: Arc::default(),
             pools: Mutex::default(),

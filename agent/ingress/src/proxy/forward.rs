@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::request::Parts;
-use http::{Request, Response, Version, header};
+use http::{HeaderValue, Request, Response, Version, header};
 use hyper::body::{Body, Incoming};
 use shoal_lock::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -20,6 +20,7 @@ use super::endpoint::socket::{FAILOVER_TIMEOUT, SILENCE_TIMEOUT, SocketHandle};
 use super::endpoint::{ConnectError, Endpoint, Lease, Targets};
 use super::headers::is_grpc;
 use super::rejection::Rejection;
+use super::request_id::REQUEST_ID;
 use super::stats::is_task_failure;
 use super::traffic::Tally;
 
@@ -68,6 +69,9 @@ pub(super) struct Destination<'a> {
     pub(super) cookie: Option<&'a str>,
     /// The client's address.
     pub(super) client: IpAddr,
+    pub(super) request_id: &'a HeaderValue,
+    /// Receives the task of each attempt.
+    pub(super) last_endpoint: &'a Mutex<Option<Arc<Endpoint>>>,
 }
 
 impl Destination<'_> {
@@ -84,6 +88,8 @@ impl Destination<'_> {
         // With a sticky cookie, the client would choose the version that it votes on.
         let voter = self.cookie.is_none().then_some(self.client);
         let mut tally = self.balancer.traffic.start(&request, self.route, voter);
+        // The tally has hashed the headers. With a generated ID, no request would be a repeat.
+        request.headers_mut().insert(REQUEST_ID, self.request_id.clone());
 
         let mut max_idle = if is_repeatable { POOL_TIMEOUT } else { SHORT_POOL_TIMEOUT };
         let mut failures = 0;
@@ -99,6 +105,7 @@ impl Destination<'_> {
                 // Boxed to keep the future of every request small.
                 None => Box::pin(self.connect(targets, chosen)).await?,
             };
+            *self.last_endpoint.lock() = Some(lease.endpoint.clone());
             let version = lease.endpoint.spec_version;
             if chosen_version != Some(version) {
                 tally.abstain();
@@ -201,6 +208,7 @@ impl Destination<'_> {
                 continue;
             };
 
+            *self.last_endpoint.lock() = Some(endpoint.clone());
             let target = targets.at(&endpoint);
             let (_, tls) = targets.backend(&endpoint);
             let _pending = endpoint.pending.clone();

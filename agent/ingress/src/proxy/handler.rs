@@ -1,10 +1,11 @@
 //! Handles one request: routing, access checks, redirects and the exchange with a task.
 
 mod authentication;
+mod logging;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use http::request::Parts;
 use http::uri::{self, Authority, PathAndQuery};
@@ -12,29 +13,29 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, hea
 use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use serde_json::{Value, json};
+use shoal_lock::Mutex;
 use shoal_proto::api::route_check::{PROBE_PREFIX, probe_answer};
 
+use self::logging::PendingEntry;
 use super::activity::RequestActivity;
 use super::backlog::BodyBacklog;
 use super::balancer::Balancer;
 use super::body::{Content, RequestBody, ResponseBody};
 use super::budget::Charge;
 use super::compression::Negotiation;
-use super::endpoint::{self, Lease};
+use super::endpoint::{self, Endpoint, Lease};
 use super::forward::Destination;
 use super::headers::{self, Origin};
 use super::health_check::HEALTH_PATH;
 use super::https_redirect;
 use super::listener::{Connection, until_evicted};
 use super::rejection::Rejection;
+use super::request_id::{self, REQUEST_ID};
 use super::route_table::{ActiveRoute, RouteMatch};
 use super::{RateLimit, Redirect};
 use crate::http_limits::{MAX_BUFFER_BYTES, release_spare_capacity};
 
 const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
-/// Maximum number of characters of a path or user agent in the access log.
-const MAX_LOGGED_CHARS: usize = 512;
 /// Memory of the entries for one header in a request and its copy.
 const HEADER_ENTRY_BYTES: usize = 256;
 
@@ -52,7 +53,11 @@ struct Exchange<'a> {
     /// Rate limits that apply in addition to the route's own. See [`RouteMatch`].
     other_limits: Vec<RateLimit>,
     balancer: Option<Arc<Balancer>>,
+    /// Whether the access log is enabled.
     is_logged: bool,
+    request_id: HeaderValue,
+    /// The task of the latest attempt.
+    last_endpoint: Mutex<Option<Arc<Endpoint>>>,
 }
 
 /// Charges a request, and returns the future of its response. The charge is not left to the future,
@@ -165,12 +170,14 @@ async fn route(
             is_allowed: allow.is_empty() || state.cluster_addresses.matches(allow, origin.address),
             balancer: state.services.get(&route.config.service).cloned(),
             is_logged: state.settings.access_log || route.config.access_log,
+            request_id: request_id::choose(&head.headers, origin),
+            last_endpoint: Mutex::default(),
             route: route.clone(),
             other_limits,
         }
     };
 
-    let entry = exchange.is_logged.then(|| exchange.log_entry(&head));
+    let entry = PendingEntry::start(&exchange, &head, started);
     let compression = exchange.route.config.compress.then(|| Negotiation::start(&mut head));
     let outcome = exchange.respond(head, body).await;
     let mut response = exchange.finish(outcome, started.elapsed(), entry);
@@ -246,8 +253,14 @@ impl Exchange<'_> {
         let cookie =
             cookie_name.and_then(|name| headers::cookie(&head.headers, name)).map(str::to_owned);
 
-        let destination =
-            Destination { balancer, route, cookie: cookie.as_deref(), client: self.origin.address };
+        let destination = Destination {
+            balancer,
+            route,
+            cookie: cookie.as_deref(),
+            client: self.origin.address,
+            request_id: &self.request_id,
+            last_endpoint: &self.last_endpoint,
+        };
         if route.backend_tls.is_some() {
             let buffers = crate::backend_tls::TLS_BUFFER_BYTES;
             self.charge.set_extra_bytes(self.charge.extra_bytes() + buffers);
@@ -358,31 +371,18 @@ impl Exchange<'_> {
         self.connection.shared.connections.spawn(until_evicted(eviction, tunnel));
     }
 
-    /// Starts an access log entry. It omits the query, which often contains credentials.
-    fn log_entry(&self, head: &Parts) -> Value {
-        let shorten = |text: &str| text.chars().take(MAX_LOGGED_CHARS).collect::<String>();
-        let user_agent = head.headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok());
-        json!({
-            "time": shoal_proto::Timestamp::from(SystemTime::now()).to_string(),
-            "client": self.origin.address,
-            "method": shorten(head.method.as_str()),
-            "host": shorten(self.authority.host()),
-            "path": shorten(head.uri.path()),
-            "protocol": format!("{:?}", head.version),
-            "user_agent": user_agent.map(shorten),
-            "service": self.route.config.service,
-        })
-    }
-
     /// Adds the route's headers to the response, and counts and logs the request.
     fn finish(
         &self,
         outcome: Outcome,
         latency: Duration,
-        entry: Option<Value>,
+        entry: PendingEntry<'_>,
     ) -> Response<Content> {
-        let rejection = outcome.as_ref().err().copied();
         let mut response = outcome.unwrap_or_else(Rejection::into_response);
+        // A visitor can quote the ID of an error.
+        if response.status().is_server_error() {
+            response.headers_mut().entry(REQUEST_ID).or_insert_with(|| self.request_id.clone());
+        }
 
         for (name, value) in &self.route.response_headers {
             // A cache must not keep the proxy's error pages as long as the route's content.
@@ -405,14 +405,7 @@ impl Exchange<'_> {
         }
 
         self.route.counters.record(response.status(), latency);
-        if let Some(mut entry) = entry {
-            entry["status"] = response.status().as_u16().into();
-            if let Some(rejection) = rejection {
-                entry["error"] = rejection.cause().into();
-            }
-            entry["latency_ms"] = (latency.as_micros() as f64 / 1000.0).into();
-            (self.connection.shared.access_log)(entry.to_string());
-        }
+        entry.finish(&response, latency);
         response
     }
 }

@@ -149,7 +149,7 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap, is_unwanted: impl Fn(&s
 /// Returns whether a header makes claims about the original request.
 fn describes_origin(name: &str) -> bool {
     name.starts_with("x-forwarded-")
-        || matches!(name, "x-original-url" | "x-rewrite-url")
+        || matches!(name, "x-original-url" | "x-request-id" | "x-rewrite-url")
         || ADDRESS_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }
 
@@ -197,7 +197,7 @@ pub(super) fn rewrite_request(
             || imitates_origin(name)
             || (!origin.is_proxied && describes_origin(name))
     });
-    headers.reserve(4);
+    headers.reserve(5);
     if accepts_trailers {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
     }

@@ -53,7 +53,7 @@ pub(super) enum Rejection {
 }
 
 impl Rejection {
-    /// Describes the cause for the access log, with the details that clients must not see.
+    /// Describes the cause for the logs, with the details that clients must not see.
     pub(super) fn cause(self) -> String {
         match self {
             Self::BackendTls(failure) => failure.to_string(),
@@ -66,6 +66,7 @@ impl Rejection {
         }
     }
 
+    /// Returns the response, which has the rejection as an extension.
     pub(super) fn into_response(self) -> Response<Content> {
         let status = match self {
             Self::Malformed | Self::AmbiguousPath => StatusCode::BAD_REQUEST,
@@ -85,6 +86,7 @@ impl Rejection {
             Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,
         };
         let mut response = Content::text(status, format!("{status}\n\n{self}\n"));
+        response.extensions_mut().insert(self);
         let mut set =
             |name, value| response.headers_mut().insert(name, HeaderValue::from_static(value));
         set(header::CACHE_CONTROL, "no-store");

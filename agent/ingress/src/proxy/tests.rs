@@ -4,6 +4,7 @@ mod admission;
 mod backends;
 mod forward_auth;
 mod load_balancer;
+mod request_log;
 mod traffic;
 mod unusual_messages;
 
@@ -19,6 +20,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use shoal_proto::v1::{RevisionNumbers, ServingTask};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -56,6 +58,12 @@ async fn task(
         "/second-fails" if name == SECOND => return Ok(status("500")),
         "/status" => return Ok(status(request.uri().query().unwrap())),
         "/hang" => std::future::pending().await,
+        "/late" => {
+            tokio::time::sleep(Duration::from_millis(1100)).await;
+            let response =
+                Response::builder().header("content-type", request.uri().query().unwrap());
+            return Ok(response.body(text(String::new())).unwrap());
+        }
         "/large" => return Ok(Response::new(text("x".repeat(100_000)))),
         "/early" => {
             tokio::spawn(async move {
@@ -127,7 +135,7 @@ impl Fixture {
     }
 
     fn set_tasks(&self, addresses: &[&str]) {
-        let tasks = addresses.iter().map(|address| (address.parse().unwrap(), 1)).collect();
+        let tasks = addresses.iter().map(|address| backend(address, 1)).collect();
         self.proxy.apply(Change::Endpoints { service: "web".to_owned(), tasks }).unwrap();
     }
 
@@ -160,6 +168,13 @@ impl Fixture {
     async fn get(&self, path: &str) -> String {
         self.request(&format!("GET {path}"), "\n").await
     }
+}
+
+/// Returns a task whose ID is its address, and whose revisions follow from its spec version.
+fn backend(address: &str, spec_version: u64) -> Backend {
+    let revision = Some(RevisionNumbers { service: spec_version, stack: 10 + spec_version });
+    let task = ServingTask { id: address.to_owned(), slot: 1, revision };
+    Backend { address: address.parse().unwrap(), spec_version, task }
 }
 
 fn route(path: &str) -> Route {

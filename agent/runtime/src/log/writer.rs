@@ -41,6 +41,8 @@ pub(crate) struct Writer {
     size: u64,
     max_size: u64,
     max_files: u32,
+    /// The number of extra files that may be kept for slow readers.
+    backlog_files: u64,
     /// The number of log files, including the active file.
     files: u32,
     /// The time since which a reader has been blocking rotation.
@@ -70,6 +72,7 @@ impl Writer {
             size,
             max_size,
             max_files: max_files.max(1),
+            backlog_files: (MAX_BACKLOG_BYTES / max_size.max(1)).clamp(1, MAX_BACKLOG_FILES),
             files: 1 + older as u32,
             blocked_since: None,
             entry: Vec::new(),
@@ -81,6 +84,11 @@ impl Writer {
         };
         writer.report_losses(&time::format(SystemTime::now()));
         Ok(writer)
+    }
+
+    /// Keeps no extra files for slow readers.
+    pub(super) fn without_backlog(self) -> Self {
+        Self { backlog_files: 0, ..self }
     }
 
     /// Returns whether a slow reader is blocking rotation, in which case the caller should stop
@@ -203,8 +211,7 @@ impl Writer {
         {
             self.files -= 1;
         }
-        let backlog = (MAX_BACKLOG_BYTES / self.max_size.max(1)).clamp(1, MAX_BACKLOG_FILES);
-        if u64::from(self.files) >= u64::from(self.max_files) + backlog {
+        if u64::from(self.files) >= u64::from(self.max_files) + self.backlog_files {
             self.blocked_since.get_or_insert_with(Instant::now);
             return;
         }

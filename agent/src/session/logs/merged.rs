@@ -72,7 +72,8 @@ pub(super) async fn share_tail(sources: &mut Vec<Source>, lines: usize) {
 
     newest.into_iter().for_each(|Reverse((_, index))| counts[index] += 1);
     sources.iter_mut().zip(counts).for_each(|(source, count)| source.query.tail = Some(count));
-    sources.retain(|source| source.query.tail != Some(0));
+    // A followed log may gain lines.
+    sources.retain(|source| source.query.tail != Some(0) || !source.query.until_now);
 }
 
 /// What comes next in a log.

@@ -11,6 +11,7 @@ use shoal_docker::text::sanitize_json;
 use shoal_proto::api::log_batch::LogLine;
 use shoal_proto::v1::{LogSource, LogStream};
 
+use super::requests::{self, Formatted};
 use crate::ui::{output, time};
 
 /// Minimum length of a log entry that continues in the next entry. Lines are split at 1 MiB, or up
@@ -142,6 +143,24 @@ impl Printer {
         Ok(())
     }
 
+    /// Prints a line of a request log.
+    pub(super) fn request_line(
+        &mut self,
+        line: LogLine<'_>,
+        label: TaskLabel,
+        has_color: bool,
+    ) -> io::Result<()> {
+        let formatted = if self.layout.is_json {
+            requests::json(line)?
+        } else {
+            requests::text(line, label, has_color)
+        };
+        match formatted {
+            Formatted::Output(text) => writeln!(self.buffer, "{text}"),
+            Formatted::Note(text) => self.note(&text),
+        }
+    }
+
     /// Writes the buffered lines to the stream that the container wrote them to.
     pub(in crate::command) fn flush(&mut self) -> io::Result<()> {
         match self.stream {
@@ -205,10 +224,10 @@ impl Printer {
     }
 }
 
-fn task_label(source: &LogSource, label: TaskLabel, has_color: bool) -> String {
+pub(super) fn task_label(source: &LogSource, label: TaskLabel, has_color: bool) -> String {
     let name = match label {
         TaskLabel::Id => output::sanitize(&source.task_id),
-        _ => output::sanitize(format_args!("{}.{}", source.service_name, source.slot)),
+        _ => output::sanitize(source.log_name()),
     };
     if has_color {
         // Pick one of six colors by slot.

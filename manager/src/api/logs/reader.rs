@@ -14,7 +14,8 @@ use shoal_proto::{NodeId, TaskId, Timestamp};
 use tokio::time::Instant;
 
 use super::Selection;
-use crate::logs::{LinePosition, Lines, LogCursor, Subscription};
+use super::requests::RequestCursors;
+use crate::logs::{LinePosition, Lines, LogCursor, LogOwner, Subscription};
 
 /// How long a node may be disconnected before the client is notified. Long enough to hide an agent
 /// restart.
@@ -28,6 +29,8 @@ pub(super) struct LogReader {
     /// Unreachable nodes, with the time to notify the client. `None` once it has been notified.
     unreachable: BTreeMap<NodeId, Option<Instant>>,
     removed: BTreeMap<NodeId, RemovedTasks>,
+    /// Set if the client reads HTTP requests instead of the output of tasks.
+    http_requests: Option<RequestCursors>,
     /// Whether no requests have been sent yet. Only the first requests are merged by time.
     is_first_round: bool,
     started_at: Timestamp,
@@ -47,7 +50,8 @@ struct RemovedTasks {
 
 impl LogReader {
     pub(super) fn new(store: &Store, selection: &Selection, options: LogOptions) -> Self {
-        let has_history = options.tail != Some(0);
+        let http_requests = options.requests.is_some().then(|| RequestCursors::new(*selection));
+        let has_history = options.tail != Some(0) && http_requests.is_none();
         let removed = store.nodes().filter(|_| has_history).filter_map(|node| {
             let selected = node
                 .status
@@ -67,6 +71,7 @@ impl LogReader {
             tasks: BTreeMap::new(),
             unreachable: BTreeMap::new(),
             removed,
+            http_requests,
             is_first_round: true,
             started_at: timestamp(SystemTime::now()),
             unanswered: BTreeMap::new(),
@@ -76,14 +81,14 @@ impl LogReader {
 
     /// Appends the lines that the client has not received yet to `output`.
     pub(super) fn relay(&mut self, lines: &Lines, output: &mut LogPacker) {
-        for (task, line) in lines.iter() {
+        for (owner, line) in lines.iter() {
             // Errors from nodes are forwarded without advancing the log position.
             if let Some(error) = lines.error() {
                 output.push_entry(LogEntry { error: error.to_owned(), ..line.to_entry() });
                 continue;
             }
 
-            let Some(cursor) = task.and_then(|task| self.cursor(task, line.source)) else {
+            let Some(cursor) = owner.and_then(|owner| self.cursor(owner, line.source)) else {
                 continue;
             };
             match cursor.advance(lines.request_id(), Some(line.timestamp())) {
@@ -97,8 +102,14 @@ impl LogReader {
         }
     }
 
-    /// Returns the cursor of the log that the lines of `task` belong to.
-    fn cursor(&mut self, task: TaskId, source: &LogSource) -> Option<&mut LogCursor> {
+    /// Returns the cursor of the log that the lines of `owner` belong to.
+    fn cursor(&mut self, owner: LogOwner, source: &LogSource) -> Option<&mut LogCursor> {
+        let task = match owner {
+            LogOwner::Task(task) => task,
+            LogOwner::Requests(node, service) => {
+                return self.http_requests.as_mut()?.get(node, service);
+            }
+        };
         if let Some(cursor) = self.tasks.get_mut(&task) {
             return Some(cursor);
         }
@@ -107,6 +118,11 @@ impl LogReader {
     }
 
     pub(super) fn mark_caught_up(&mut self, request_id: &str) {
+        if let Some(cursors) = &mut self.http_requests {
+            cursors
+                .of_subscription(request_id)
+                .for_each(|cursor| cursor.mark_caught_up(request_id));
+        }
         for task in self.unanswered.remove(request_id).unwrap_or_default() {
             if let Some(cursor) = self.tasks.get_mut(&task) {
                 cursor.mark_caught_up(request_id);
@@ -154,6 +170,9 @@ impl LogReader {
     pub(super) fn mark_disconnected(&mut self, request_id: &str, node: NodeId) {
         self.unanswered.remove(request_id);
         self.tasks.values_mut().for_each(|task| task.mark_lost(request_id));
+        if let Some(cursors) = &mut self.http_requests {
+            cursors.of_subscription(request_id).for_each(|cursor| cursor.mark_lost(request_id));
+        }
         if let Some(removed) = self.removed.get_mut(&node) {
             removed.cursor.mark_lost(request_id);
         }
@@ -167,14 +186,48 @@ impl LogReader {
         self.unreachable.values().flatten().min().copied()
     }
 
-    /// Requests the unread logs of started tasks from their nodes. Returns any due notices about
-    /// unreachable nodes.
+    /// Requests the unread logs from their nodes. Returns any due notices about unreachable nodes.
     pub(super) fn request_logs(
         &mut self,
         store: &Store,
         tasks: Vec<Arc<Task>>,
         subscription: &mut Subscription<'_>,
     ) -> Vec<LogEntry> {
+        if self.http_requests.is_some() {
+            self.request_http_logs(store, subscription);
+        } else {
+            self.request_task_logs(&tasks, subscription);
+        }
+        self.is_first_round = false;
+        // The tail applies only to the first requests. Later logs are read from their start.
+        self.options.tail = None;
+        self.due_notices(store)
+    }
+
+    /// Requests the unread request logs from the edge nodes.
+    fn request_http_logs(&mut self, store: &Store, subscription: &mut Subscription<'_>) {
+        let Some(cursors) = &mut self.http_requests else { return };
+        let mut failed = BTreeSet::new();
+        let missing = cursors.missing(store, &self.options);
+        for (node, request) in missing {
+            match subscription.request(node, request.clone(), self.is_first_round) {
+                Some(request_id) => {
+                    cursors.mark_requested(node, &request, &request_id);
+                    self.unanswered.insert(request_id, Vec::new());
+                }
+                None => _ = failed.insert(node),
+            }
+        }
+
+        // A node that has left the edge nodes is no longer awaited either.
+        self.unreachable.retain(|node, _| failed.contains(node));
+        for node in failed {
+            self.unreachable.entry(node).or_insert_with(|| Some(Instant::now()));
+        }
+    }
+
+    /// Requests the unread logs of started and removed tasks from their nodes.
+    fn request_task_logs(&mut self, tasks: &[Arc<Task>], subscription: &mut Subscription<'_>) {
         // Tasks of one node that need the same options share a request.
         let mut by_node: BTreeMap<NodeId, Vec<(LogOptions, Vec<TaskId>)>> = BTreeMap::new();
         for task in tasks.iter().filter(|task| task.state() >= TaskState::Starting) {
@@ -208,10 +261,6 @@ impl LogReader {
                 None => drop(self.unreachable.entry(node).or_insert_with(|| Some(Instant::now()))),
             }
         }
-        self.is_first_round = false;
-        // The tail applies only to the first requests. Later tasks are read from their start.
-        self.options.tail = None;
-        self.due_notices(store)
     }
 
     /// Requests the logs of a node's current and removed tasks. Returns `None` if `send` fails.
@@ -272,7 +321,7 @@ fn node_name(store: &Store, node: NodeId) -> String {
 
 /// Builds an error entry about the lines that may be missing before `next`.
 fn gap_entry(next: &LogSource) -> LogEntry {
-    let task = format!("{}.{}", next.service_name, next.slot);
+    let task = next.log_name();
     let error = format!(
         "{task}: lines may be missing here: the log was full while its node was unreachable"
     );

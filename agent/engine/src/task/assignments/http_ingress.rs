@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use shoal_ingress::RoutedService;
+use shoal_ingress::proxy::Backend;
 use shoal_network::Network;
 use shoal_proto::spec::namespace::NamespaceMode;
-use shoal_proto::v1::{Endpoint, HttpRoute, ProxyClusterAddresses, ProxyRoutes, ServiceFrontend};
+use shoal_proto::v1::{
+    Endpoint, HttpRoute, ProxyClusterAddresses, ProxyRoutes, ServiceFrontend, ServingTask,
+};
 
 use super::desired_network::{address, is_ready};
 use crate::node::Assigned;
@@ -73,7 +76,10 @@ impl Assigned {
         let password_files = service.password_files.clone();
         let ready = endpoints.iter().filter(|endpoint| is_ready(endpoint) && !service.closed);
         let tasks = ready.filter_map(|endpoint| {
-            Some((self.routed_address(service, endpoint, own)?, endpoint.spec_version))
+            let address = self.routed_address(service, endpoint, own)?.into();
+            let revision = service.revisions.get(&endpoint.spec_version).copied();
+            let task = ServingTask { id: endpoint.task_id.clone(), slot: endpoint.slot, revision };
+            Some(Backend { address, spec_version: endpoint.spec_version, task })
         });
         RoutedService {
             name: service.name.clone(),

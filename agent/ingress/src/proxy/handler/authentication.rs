@@ -2,6 +2,7 @@
 
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use shoal_lock::Mutex;
 
 use super::{Exchange, HEADER_ENTRY_BYTES, Outcome, redirect};
 use crate::proxy::body::{Content, RequestBody};
@@ -71,8 +72,16 @@ impl Exchange<'_> {
         let request = original.describe(path, self.route.config.identity_headers.as_ref())?;
         let balancer = self.connection.shared.state.read().services.get(&route.service).cloned();
         let balancer = balancer.as_deref().ok_or(Rejection::AuthUnavailable)?;
-        let destination =
-            Destination { balancer, route, cookie: None, client: self.origin.address };
+        // The logs name only the tasks of the route's own service.
+        let unlogged = Mutex::default();
+        let destination = Destination {
+            balancer,
+            route,
+            cookie: None,
+            client: self.origin.address,
+            request_id: &self.request_id,
+            last_endpoint: &unlogged,
+        };
         match tokio::time::timeout(auth.timeout, destination.send(request)).await {
             Ok(Ok((response, lease))) if !response.status().is_informational() => {
                 Ok(response.map(|body| Content::Task { body, _lease: lease }))

@@ -56,7 +56,7 @@ async fn protected(sign_in: &str) -> Fixture {
         }
     }))
     .await;
-    let tasks = vec![(FIRST.parse().unwrap(), 1)];
+    let tasks = vec![backend(FIRST, 1)];
     fixture.proxy.apply(Change::Endpoints { service: "auth".to_owned(), tasks }).unwrap();
     fixture
 }

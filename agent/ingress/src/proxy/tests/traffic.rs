@@ -11,7 +11,7 @@ const TRIAL: u64 = 9;
 
 impl Fixture {
     fn set_versions(&self, tasks: &[(&str, u64)]) {
-        let tasks = tasks.iter().map(|(address, version)| (address.parse().unwrap(), *version));
+        let tasks = tasks.iter().map(|(address, version)| backend(address, *version));
         let change = Change::Endpoints { service: "web".to_owned(), tasks: tasks.collect() };
         self.proxy.apply(change).unwrap();
     }

@@ -18,6 +18,12 @@ pub(super) fn add_dependents(store: &Store, event: &Event, touched: &mut BTreeSe
         if let Object::Revision(revision) = object {
             touched.insert(Key::Service(revision.id.service));
         }
+        // Services with routes have the numbers of their stack's revisions.
+        if let Object::StackRevision(revision) = object {
+            let services = store.stack_services(revision.id.stack);
+            let routed = services.filter(|service| !service.spec.routes.is_empty());
+            touched.extend(routed.map(|service| Key::Service(service.id)));
+        }
         // A promotion withdraws the endpoints on the old primary.
         if let Object::Volume(volume) = object
             && volume.mirror.is_some()

@@ -12,6 +12,7 @@ use shoal_proto::v1::{
 
 use crate::ingress::backends::{self, SharedNamespace};
 use crate::ingress::{former_routes, forward_auth, maintenance};
+use crate::rules::deployed_revisions;
 use crate::store::{Object, Service, Store, Task};
 
 /// Describes a service's names, addresses, ports and routes.
@@ -38,7 +39,12 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         http_check::checked_path(service.spec.task().container().healthcheck.as_ref())
             .filter(|path| !routes.is_empty() && path != "/");
 
+    // Only the request log needs the revisions.
+    let revisions = (!service.spec.routes.is_empty())
+        .then(|| deployed_revisions::by_spec_version(store, service));
+
     ServiceFrontend {
+        revisions: revisions.unwrap_or_default(),
         health_path: health_path.unwrap_or_default(),
         password_files,
         routes,

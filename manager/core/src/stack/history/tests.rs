@@ -47,6 +47,28 @@ fn revisions(cluster: &Cluster) -> Vec<Arc<StackRevision>> {
 }
 
 #[test]
+fn spec_version_leads_to_the_deploy_that_has_introduced_it() {
+    let mut cluster = Cluster::default();
+    // The second deploy leaves `web` as it is, and the last returns to its first spec version.
+    for (services, hostname, expected) in [
+        (&["web"][..], "a", &[(1, 1, 1)][..]),
+        (&["web", "db"], "a", &[(1, 1, 1)]),
+        (&["web", "db"], "b", &[(1, 1, 1), (2, 2, 3)]),
+        (&["web", "db"], "a", &[(1, 3, 4), (2, 2, 3)]),
+    ] {
+        let mut spec = stack_spec("app", services);
+        container(&mut spec).hostname = hostname.to_owned();
+        deploy(&mut cluster, &spec);
+
+        let web = cluster.store.service_by_name("app_web").unwrap();
+        let found = crate::rules::deployed_revisions::by_spec_version(&cluster.store, web);
+        let found =
+            found.iter().map(|(version, numbers)| (*version, numbers.service, numbers.stack));
+        assert_eq!(Vec::from_iter(found), expected);
+    }
+}
+
+#[test]
 fn history_is_bounded_and_skips_unchanged_deploys() {
     let mut cluster = Cluster::default();
     for number in 0..15 {
