@@ -26,6 +26,7 @@ mod load_balancer_faults;
 mod nginx_parity;
 mod readiness;
 mod repeated_updates;
+mod request_log;
 mod routing;
 mod simulation;
 mod single_sign_on;
