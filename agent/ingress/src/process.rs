@@ -150,9 +150,7 @@ impl Server {
                     self.proxy.health_check().set(serde_json::from_slice(&frame.payload)?);
                     response = serde_json::to_vec(&self.proxy.health_check().is_polled())?;
                 }
-                GET_STATS => {
-                    response = serde_json::to_vec(&self.config.identify(self.proxy.stats()))?
-                }
+                GET_STATS => response = serde_json::to_vec(&self.proxy.stats())?,
                 GET_TRAFFIC => {
                     let watch = TrafficWatch::decode(&*frame.payload)?;
                     response = self.proxy.traffic(&watch).encode_to_vec();

@@ -15,7 +15,7 @@ use crate::backend_tls::{TlsClient, set_system_roots};
 use crate::control::difference;
 use crate::proxy::{
     Backend, CertificatePem, Change, ClusterAddresses, DashboardHost, FormerBackend, ForwardAuth,
-    IdentityHeaders, Maintenance, RateLimit, Redirect, Route, RouteStats, Settings,
+    IdentityHeaders, Maintenance, RateLimit, Redirect, Route, Settings,
 };
 
 /// The configuration that the proxy has applied.
@@ -56,16 +56,6 @@ impl Config {
 
         self.update_routes(update.routes, &mut changes);
         changes
-    }
-
-    /// Adds the ID of each route's service, under which the agent keeps the history.
-    pub(super) fn identify(&self, mut routes: Vec<RouteStats>) -> Vec<RouteStats> {
-        for route in &mut routes {
-            if let Some(service) = self.applied.routes.get(&route.service) {
-                route.service_id.clone_from(&service.service_id);
-            }
-        }
-        routes
     }
 
     fn update_routes(

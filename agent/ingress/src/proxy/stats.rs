@@ -22,7 +22,7 @@ pub struct RouteStats {
     pub path: String,
     /// The route's service.
     pub service: String,
-    /// The ID of the service. Only the proxy's process knows it, and sets it for the agent.
+    /// The ID of that service, under which the agent keeps the history.
     #[serde(default)]
     pub service_id: String,
     /// Responses per status class, from 1xx to 5xx.
@@ -140,7 +140,7 @@ impl Counters {
             host: host.to_owned(),
             path: route.path.clone(),
             service: route.service.clone(),
-            service_id: String::new(),
+            service_id: route.service_id.clone(),
             responses: self.responses.each_ref().map(|count| count.load(Relaxed)),
             latency_buckets: self.latency_buckets.each_ref().map(|count| count.load(Relaxed)),
             latency_sum: Duration::from_micros(self.latency_micros.load(Relaxed)),
