@@ -3,4 +3,5 @@
 mod browser;
 mod catalog;
 mod control_panel;
+mod month;
 pub(crate) mod sessions;

@@ -2,7 +2,7 @@
 
 use shoal_tests::{BrowserLab, serial_guard, skip};
 
-use super::catalog;
+use super::{catalog, month};
 
 fn with_lab(test: impl FnOnce(&BrowserLab)) {
     let _turn = serial_guard();
@@ -24,6 +24,10 @@ fn operator_manages_a_cluster_from_the_dashboard() {
 fn every_view_is_accessible_in_both_themes_and_on_a_phone() {
     with_lab(|lab| {
         let _server = catalog::serve(lab, &catalog::own_catalog());
-        lab.run("screenshots.ts", &[]);
+        let dir = lab.cluster.managers[0].dir().display();
+        let (history, data) = (format!("{dir}/month"), format!("{dir}/data"));
+        std::fs::write(&history, month::archive()).unwrap();
+        let env = [("TEST_MONTH", history.as_str()), ("TEST_DATA_DIR", data.as_str())];
+        lab.run_with("screenshots.ts", &[], &env);
     });
 }

@@ -1,7 +1,8 @@
 // Saves every view in both themes and at phone width, and checks each with axe.
 
 import assert from "node:assert/strict";
-import { createToken, ctl, deploy } from "./cluster.ts";
+import { cpSync } from "node:fs";
+import { createToken, ctl, deploy, setting } from "./cluster.ts";
 import { Dashboard, launchBrowser, SCREENSHOT_DIR } from "./dashboard.ts";
 import { deployShowcase, LEDGER, shop } from "./showcase.ts";
 
@@ -100,6 +101,21 @@ async function captureCatalog(ui: Dashboard) {
   await ui.button("Discard changes").click();
 }
 
+/** Gives shop_web the history of tests/tests/dashboard/month.rs, and follows a click on a chart. */
+async function captureMonth(ui: Dashboard) {
+  const id = await ctl("service", "inspect", "--format", "{{.ID}}", "shop_web");
+  cpSync(setting("TEST_MONTH"), `${setting("TEST_DATA_DIR")}/usage-hours/${id}`);
+  await ui.visit("/services/shop_web/metrics");
+  await ui.field("Time range").selectOption("Last 30 days");
+  await ui.row("10 OOM kills").waitFor();
+  await ui.capture("metrics-30-days");
+
+  await ui.page.getByRole("img", { name: "Errors over time" }).click();
+  await ui.sees("No matching requests");
+  assert.equal(await ui.field("Status").inputValue(), "5xx");
+  await ui.capture("requests");
+}
+
 async function captureReadme(ui: Dashboard) {
   await ui.page.setViewportSize({ width: 1500, height: 1160 });
   await ui.visit("/stacks/shop");
@@ -146,6 +162,7 @@ try {
     await ui.capture(path.replaceAll("/", "-"));
   }
   await captureInteractions(ui);
+  await captureMonth(ui);
   await captureReadme(ui);
   await captureOperations(ui);
   assert.deepEqual(ui.errors, []);

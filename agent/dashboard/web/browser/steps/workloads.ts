@@ -92,13 +92,20 @@ export async function readLogs(ui: Dashboard) {
   await ui.sees("6 lines");
 
   await ui.field("Search logs").fill("READY");
-  await ui.sees("3 lines");
+  await ui.sees("3 lines · search complete");
   await ui.audit();
   const [download] = await Promise.all([
     ui.page.waitForEvent("download"),
     ui.button("Download").click(),
   ]);
   assert.match(await text(await download.createReadStream()), /^(\S+ shop_web\.\d \| ready\n){3}$/);
+
+  await ui.button("Regular expression").click();
+  await ui.sees("No matching lines");
+  await ui.field("Search logs").fill("^(<img|ready)");
+  await ui.sees("6 lines · search complete");
+  await ui.field("Search logs").fill("(");
+  await ui.sees("invalid search pattern");
 
   await ctl("exec", "shop_web.1", "sh", "-c", "seq 21000 >/proc/1/fd/1");
   await ui.visit("?range=all");

@@ -1,8 +1,6 @@
 import { PortProtocol, type PortSpec } from "@/generated";
 
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-/** The first of `LATENCY_BUCKETS` in agent/ingress/src/proxy/stats.rs. */
-const FIRST_LATENCY_BUCKET_SECONDS = 0.005;
 const TIME_UNITS = [
   ["day", 86_400],
   ["hour", 3600],
@@ -41,12 +39,6 @@ export function formatPercent(fraction: number): string {
 
 export function formatLatency(seconds: number): string {
   return seconds < 1 ? `${formatNumber(seconds * 1000)} ms` : `${formatNumber(seconds)} s`;
-}
-
-/** Formats a quantile of the ingress's histogram, which has no detail within its first bucket. */
-export function formatLatencyQuantile(seconds: number): string {
-  const bound = FIRST_LATENCY_BUCKET_SECONDS;
-  return seconds <= bound ? `< ${formatLatency(bound)}` : formatLatency(seconds);
 }
 
 /** Formats an offset from now, such as "5 minutes ago" or "in 30 days". */

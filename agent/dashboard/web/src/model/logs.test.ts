@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { create } from "@bufbuild/protobuf";
-import { LogEntrySchema } from "@/generated";
+import { LogBatchSchema, LogEntrySchema, LogStream } from "@/generated";
 import { parseColors } from "./ansi";
-import { LogBuffer, type LogLimits, toLogLine, withMarkers } from "./logs";
+import { LogBuffer, type LogLimits, toLogLine, unpackBatch, withMarkers } from "./logs";
 
 function logLine(text: string, taskId = "", slot = 0n) {
   return toLogLine(create(LogEntrySchema, { line: new TextEncoder().encode(text), taskId, slot }));
@@ -23,6 +23,27 @@ test("the newest lines are kept in order, even if older lines arrive later", () 
 
 test("long lines are limited by their total size", () => {
   assert.deepEqual(keptTimes({ lines: 1000, characters: 12 }, [1, 2, 3, 4, 5, 6]), [5, 6]);
+});
+
+test("a batch is split at byte offsets, and each line gets its source", () => {
+  const batch = create(LogBatchSchema, {
+    sources: [
+      { serviceName: "web", slot: 1n },
+      { serviceName: "web", slot: 2n, stream: LogStream.STDERR },
+    ],
+    sourceIndexes: [1, 0, 0],
+    times: [1_000_000n, 2_000_000n, 2_500_000n],
+    ends: [3, 3, 5],
+    text: new TextEncoder().encode("ölok"),
+  });
+  assert.deepEqual(
+    unpackBatch(batch).map(({ time, source, text, stderr }) => [time, source, text, stderr]),
+    [
+      [1, "web.2", "öl", true],
+      [2, "web.1", "", false],
+      [2.5, "web.1", "ok", false],
+    ],
+  );
 });
 
 test("color codes are removed", () => {

@@ -1,4 +1,4 @@
-import { type LogEntry, LogStream } from "@/generated";
+import { type LogBatch, type LogEntry, type LogSource, LogStream } from "@/generated";
 import { shortId } from "./format";
 
 /** Longer lines are shortened on screen, but not in downloads. */
@@ -19,6 +19,7 @@ export interface LogLine {
   /** Milliseconds since the epoch, with a fraction. */
   time: number;
   source: string;
+  service: string;
   /** Identifies the replica, whose tasks replace each other. */
   slot: string;
   taskId: string;
@@ -32,22 +33,42 @@ export interface LogLine {
   marker?: boolean;
 }
 
-/** Converts an entry of a task's log, or of the log of the named standalone container. */
-export function toLogLine(entry: LogEntry, container?: string): LogLine {
-  const { time, serviceName, slot, taskId, nodeId, stream, line, error } = entry;
-  const colored = error || decoder.decode(line).replace(OTHER_CODES, "");
+type Origin = Pick<LogSource, "serviceName" | "slot" | "taskId" | "nodeId" | "stream">;
+
+function outputLine(origin: Origin, time: number, bytes: Uint8Array, container?: string): LogLine {
+  const { serviceName, slot, taskId, nodeId, stream } = origin;
+  const colored = decoder.decode(bytes).replace(OTHER_CODES, "");
   const text = colored.replace(COLOR_CODES, "");
   const fits = text.length <= MAX_DISPLAYED_CHARACTERS && colored.length <= MAX_COLORED_CHARACTERS;
   return {
-    time: time ? Number(time.seconds) * 1000 + time.nanos / 1e6 : Date.now(),
-    source: error ? "shoal" : (container ?? `${serviceName}.${slot || shortId(taskId)}`),
+    time,
+    source: container ?? `${serviceName}.${slot || shortId(taskId)}`,
+    service: serviceName,
     slot: `${serviceName}.${slot || nodeId}`,
-    taskId: error ? "" : taskId,
+    taskId,
     nodeId,
     text,
     colored: fits && colored !== text ? colored : undefined,
-    stderr: error !== "" || stream === LogStream.STDERR,
+    stderr: stream === LogStream.STDERR,
   };
+}
+
+/** Converts a single line or an error, from a task or from the named standalone container. */
+export function toLogLine(entry: LogEntry, container?: string): LogLine {
+  const { time, line, error } = entry;
+  const milliseconds = time ? Number(time.seconds) * 1000 + time.nanos / 1e6 : Date.now();
+  const converted = outputLine(entry, milliseconds, line, container);
+  if (!error) return converted;
+  return { ...converted, source: "shoal", taskId: "", text: error, stderr: true };
+}
+
+export function unpackBatch(batch: LogBatch, container?: string): LogLine[] {
+  const { sources, sourceIndexes, times, ends, text } = batch;
+  return sourceIndexes.flatMap((sourceIndex, index) => {
+    const origin = sources[sourceIndex];
+    const bytes = text.subarray(ends[index - 1] ?? 0, ends[index]);
+    return origin ? outputLine(origin, Number(times[index]) / 1e6, bytes, container) : [];
+  });
 }
 
 /** Inserts a marker before the first line of each task that follows another task in its slot. */

@@ -9,6 +9,10 @@ export function nameOf(object?: { spec?: { name: string } }): string {
   return object?.spec?.name ?? "";
 }
 
+export function hasRoutes(service: Service): boolean {
+  return Boolean(service.spec?.routes.length);
+}
+
 export function taskName(task: Task): string {
   return `${task.serviceName}.${task.slot || shortId(task.id)}`;
 }

@@ -35,10 +35,18 @@ interface TableProps<T> {
   /** Returns the text that the filter box searches. */
   searchText?: (row: T) => string;
   empty?: ComponentChildren;
+  pageSize?: number;
 }
 
 /** A paged, sortable table. On a phone, each row becomes a block of labeled values. */
-export function Table<T>({ rows, columns, rowKey, searchText, empty }: TableProps<T>) {
+export function Table<T>({
+  rows,
+  columns,
+  rowKey,
+  searchText,
+  empty,
+  pageSize = PAGE_SIZE,
+}: TableProps<T>) {
   const [filter, setFilter] = useState("");
   const matching =
     filter && searchText ? rows.filter((row) => matchesQuery(searchText(row), filter)) : rows;
@@ -50,7 +58,7 @@ export function Table<T>({ rows, columns, rowKey, searchText, empty }: TableProp
   const sorted = sortColumn
     ? sortRows(matching, (row) => keyOf(sortColumn, row), directionOf(sortColumn) === "descending")
     : matching;
-  const { visible, pager } = usePaging(sorted, PAGE_SIZE, `${order}\n${filter}`);
+  const { visible, pager } = usePaging(sorted, pageSize, `${order}\n${filter}`);
   if (rows.length === 0) return empty;
 
   const sortable = rows.length > 1 ? columns.filter(({ kind }) => kind !== "actions") : [];

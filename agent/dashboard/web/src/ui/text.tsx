@@ -49,12 +49,12 @@ export function Message({ text: message, remedies = [], shared }: MessageProps) 
   });
 }
 
-export function ServiceLinks({ names }: { names: string[] }) {
+export function ServiceLinks({ names, tab }: { names: string[]; tab?: string }) {
   if (names.length === 0) return null;
   return (
     <span class="links">
       {names.map((name) => (
-        <Link key={name} href={paths.service(name)}>
+        <Link key={name} href={paths.service(name) + (tab ? `/${tab}` : "")}>
           {name}
         </Link>
       ))}

@@ -2,7 +2,8 @@ import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import { RouteFailure, type RouteStatus, RouteTls, type RouteTraffic } from "@/generated";
-import { formatLatencyQuantile, formatNumber, formatPercent, sentenceCase } from "@/model/format";
+import { formatNumber, formatPercent, sentenceCase } from "@/model/format";
+import { formatBucket, LATENCY_BOUNDS, percentileBucket } from "@/model/latency";
 import { paths } from "@/model/paths";
 import type { Status } from "@/state/status";
 import { Badge } from "@/ui/Badge";
@@ -77,6 +78,14 @@ function trafficColumn(
   };
 }
 
+function latencyColumn(title: string, percent: number): Column<RouteRow> {
+  return trafficColumn(
+    title,
+    (bucket) => formatBucket(bucket, LATENCY_BOUNDS),
+    (traffic) => percentileBucket(traffic.latencyBuckets, percent) ?? 0,
+  );
+}
+
 const COLUMNS: Column<RouteRow>[] = [
   {
     title: "URL",
@@ -110,8 +119,8 @@ const COLUMNS: Column<RouteRow>[] = [
     formatPercent,
     (traffic) => traffic.serverErrorsPerSecond / traffic.requestsPerSecond,
   ),
-  trafficColumn("Median", formatLatencyQuantile, (traffic) => traffic.latencyP50Seconds),
-  trafficColumn("p99", formatLatencyQuantile, (traffic) => traffic.latencyP99Seconds),
+  latencyColumn("Median", 50),
+  latencyColumn("p99", 99),
   { title: "Actions", kind: "actions", cell: (row) => <RouteActions status={row} /> },
 ];
 

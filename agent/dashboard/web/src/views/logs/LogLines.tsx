@@ -19,6 +19,8 @@ const MIN_TEXT_COLUMNS = 40;
 
 interface LogLinesProps {
   lines: readonly LogLine[];
+  emptyTitle: string;
+  /** The text to highlight. */
   search: string;
   wrap: boolean;
   following: boolean;
@@ -112,12 +114,7 @@ export function LogLines({ search, wrap, following, onFollowingChange, ...props 
       onScroll={onScroll}
     >
       {ruler}
-      {lines.length === 0 && (
-        <Empty
-          icon={ScrollTextIcon}
-          title={search ? "No matching lines so far" : "No log lines in this period"}
-        />
-      )}
+      {lines.length === 0 && <Empty icon={ScrollTextIcon} title={props.emptyTitle} />}
       <div
         style={{
           paddingTop: rowsBefore(first) * ROW_HEIGHT,

@@ -1,5 +1,6 @@
 import { UpdateState } from "@/generated";
 import { sentenceCase } from "@/model/format";
+import { hasRoutes } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { describeProgress } from "@/model/progress";
 import { cluster, type LiveService, stackNameOf, tasksOfService } from "@/state/cluster";
@@ -22,6 +23,7 @@ import { LazyServiceForms } from "@/views/source/forms";
 import { TaskProblems } from "@/views/tasks/TaskProblems";
 import { TaskTable } from "@/views/tasks/TaskTable";
 import { TerminalPanel } from "@/views/terminal/TerminalPanel";
+import { Metrics } from "@/views/usage/Metrics";
 import { UsageCharts } from "@/views/usage/UsageCharts";
 import { ClosedPorts } from "./ClosedPorts";
 import { ServiceSettings, ServiceSummaryCard } from "./details";
@@ -32,6 +34,7 @@ export function ServicePage({ name, tab }: { name: string; tab?: string }) {
   if (!service) return <NotFound what={`Service ${name}`} />;
   const stack = stackNameOf(service);
   const tasks = tasksOfService(service.id);
+  const routed = hasRoutes(service) ? { stack } : undefined;
 
   const parent = stack
     ? { label: stack, href: paths.stack(stack) }
@@ -46,7 +49,7 @@ export function ServicePage({ name, tab }: { name: string; tab?: string }) {
       <ServiceSummaryCard service={service} />
       <TaskTable tasks={tasks} />
       <ImageUpdates stack={stack} service={name} />
-      {Boolean(service.spec?.routes.length) && <RouteCard stack={stack} service={name} />}
+      {routed && <RouteCard stack={stack} service={name} />}
       <UsageCharts service={name} />
     </>
   );
@@ -63,7 +66,10 @@ export function ServicePage({ name, tab }: { name: string; tab?: string }) {
         tabs={{
           Overview: overview,
           Runs: isJob(service) && <JobRuns name={name} />,
-          Logs: canReadLogs(stack) && <LogViewer name={name} source={{ service: name }} />,
+          Metrics: <Metrics stack={stack} service={service} services={[service]} />,
+          Logs: canReadLogs(stack) && (
+            <LogViewer name={name} source={{ service: name }} routed={routed} />
+          ),
           Terminal: canManage(stack) && <TerminalPanel tasks={tasks} />,
           Settings: (
             <>

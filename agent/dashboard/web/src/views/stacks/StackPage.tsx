@@ -1,6 +1,6 @@
 import { CopyPlusIcon, PencilIcon, Trash2Icon, Undo2Icon } from "lucide-preact";
 import { RunState } from "@/generated";
-import { nameOf } from "@/model/objects";
+import { hasRoutes, nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster, servicesOfStack } from "@/state/cluster";
 import { isStopped, stackStatus } from "@/state/status";
@@ -23,6 +23,7 @@ import { Operations } from "@/views/operations/Operations";
 import { ClosedPorts } from "@/views/services/ClosedPorts";
 import { RunStateButton } from "@/views/services/RunStateButton";
 import { ServiceTable } from "@/views/services/ServiceTable";
+import { Metrics } from "@/views/usage/Metrics";
 import { UsageCharts } from "@/views/usage/UsageCharts";
 import { ApproveButton } from "./ApproveButton";
 import { DependencyGraph } from "./DependencyGraph";
@@ -39,6 +40,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
   if (!stack) return <UndeployedStackPage name={name} />;
   const gitSource = cluster.gitSources.named(name);
   const services = servicesOfStack(stack.id);
+  const routed = services.some(hasRoutes) ? { stack: name } : undefined;
 
   const actions = canManage(name) && !stack.removing && (
     <>
@@ -97,7 +99,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
       </Card>
       <ImageUpdates stack={name} />
       <DependencyGraph services={services} />
-      {services.some(({ spec }) => spec?.routes.length) && <RouteCard stack={name} />}
+      {routed && <RouteCard stack={name} />}
       <Reservations stack={stack} />
       <UsageCharts stack={name} />
     </>
@@ -114,7 +116,10 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
         selected={tab}
         tabs={{
           Overview: overview,
-          Logs: canReadLogs(name) && <LogViewer name={name} source={{ stack: name }} />,
+          Metrics: <Metrics stack={name} services={services} />,
+          Logs: canReadLogs(name) && (
+            <LogViewer name={name} source={{ stack: name }} routed={routed} />
+          ),
           Source: canManage(name) && <StackSourceView stack={stack} />,
           Git: gitSource && <GitPanel source={gitSource} />,
           Revisions: <Revisions stack={stack} />,

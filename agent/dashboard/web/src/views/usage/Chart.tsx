@@ -1,112 +1,95 @@
-import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { useEffect, useMemo, useRef } from "preact/hooks";
 import uPlot from "uplot";
-import type { GetUsageHistoryResponse } from "@/generated";
+import { Link, useLocation } from "wouter-preact";
+import type { ChartSpec } from "@/model/charts";
+import { highest, type Interval, intervalAt, type Period, stepColumns } from "@/model/intervals";
+import type { TimelineEntry } from "@/model/timeline";
 import { theme } from "@/state/page";
-import { type ChartSpec, chartData } from "./series";
+import { drawMarks } from "./marks";
+import { CHART_HEIGHT, measuresOf, plotOptions } from "./plotOptions";
 
-const HEIGHT = 160;
-const MIN_SPAN_SECONDS = 300;
-const TIME_TICK_MINUTES = [1, 2, 5, 10, 15, 30, 60, 120, 240, 360, 720];
+/** Distance in pixels within which the pointer selects a spike. */
+const SNAP_DISTANCE = 4;
 
-const formatClock = (seconds: number) => new Date(seconds * 1000).toTimeString().slice(0, 5);
-
-function plotOptions(spec: ChartSpec, element: HTMLElement): uPlot.Options {
-  const axis: uPlot.Axis = {
-    stroke: getComputedStyle(element).color,
-    font: "11px Inter, sans-serif",
-    ticks: { show: false },
-    grid: { stroke: "#8a98ab2b", width: 1 },
-  };
-  return {
-    width: element.clientWidth,
-    height: HEIGHT,
-    padding: [10, 14, 0, 0],
-    legend: { show: false },
-    cursor: { y: false, drag: { x: false }, sync: { key: "usage" } },
-    scales: {
-      x: {
-        range: ({ data: [times] }) => {
-          const last = times[times.length - 1] ?? 0;
-          return [Math.min(times[0] ?? 0, last - MIN_SPAN_SECONDS), last];
-        },
-      },
-      y: { range: (_plot, _min, max) => [0, Math.max(max * 1.15, spec.minScale)] },
-    },
-    axes: [
-      {
-        ...axis,
-        size: 28,
-        space: 64,
-        grid: { show: false },
-        incrs: TIME_TICK_MINUTES.map((minutes) => minutes * 60),
-        values: (_plot, ticks) => ticks.map(formatClock),
-      },
-      {
-        ...axis,
-        size: 64,
-        space: 26,
-        incrs: spec.increments,
-        values: (_plot, ticks) => ticks.map(spec.format),
-      },
-    ],
-    series: [
-      {},
-      ...spec.series.map(({ color }) => ({
-        stroke: color,
-        fill: `${color}1c`,
-        width: 1.5,
-        points: { size: 4, space: 16, fill: color },
-      })),
-    ],
-  };
+export interface ChartProps {
+  spec: ChartSpec;
+  period: Period;
+  intervals: readonly Interval[];
+  timeline?: readonly TimelineEntry[];
+  /** The interval under the pointer, on any chart of the page. */
+  hovered?: Interval;
+  onHover: (interval?: Interval) => void;
+  /** Returns the page that a click on an interval opens. */
+  linkOf?: (spec: ChartSpec, interval: Interval) => string;
 }
 
 /** A time series chart. Its legend shows the latest values, or the values under the pointer. */
-export function Chart({ spec, history }: { spec: ChartSpec; history: GetUsageHistoryResponse }) {
+export function Chart(props: ChartProps) {
+  const { spec, period, intervals, timeline, hovered, onHover, linkOf } = props;
   const container = useRef<HTMLDivElement>(null);
-  const plot = useRef<uPlot>();
-  const [hovered, setHovered] = useState<number | null>();
-  const data = useMemo(() => chartData(history, spec), [history, spec]);
+  const [, navigate] = useLocation();
+  const { measure } = spec.series[0];
+  const spike = useMemo(() => highest(intervals, measure), [intervals, measure]);
 
   useEffect(() => {
     const element = container.current;
     if (!element) return;
-    const hooks = { setCursor: [({ cursor }: uPlot) => setHovered(cursor.idx)] };
-    const chart = new uPlot({ ...plotOptions(spec, element), hooks }, data, element);
-    const observer = new ResizeObserver(() =>
-      chart.setSize({ width: element.clientWidth, height: HEIGHT }),
-    );
+    const hooks = { draw: [(plot: uPlot) => timeline && drawMarks(plot, timeline, intervals)] };
+    const data = stepColumns(intervals, measuresOf(spec));
+    const plot = new uPlot({ ...plotOptions(spec, period, element), hooks }, data, element);
+
+    const pointedAt = ({ clientX }: MouseEvent) => {
+      const { left, width } = plot.over.getBoundingClientRect();
+      const tolerance = ((period.end - period.start) / width) * SNAP_DISTANCE;
+      return intervalAt(intervals, measure, plot.posToVal(clientX - left, "x"), tolerance);
+    };
+    plot.over.onmousemove = (event) => onHover(pointedAt(event));
+    plot.over.onmouseleave = () => onHover(undefined);
+    plot.over.onclick = (event) => {
+      const interval = pointedAt(event);
+      if (interval && linkOf) navigate(linkOf(spec, interval));
+    };
+
+    const observer = new ResizeObserver(() => {
+      if (element.clientWidth !== plot.width)
+        plot.setSize({ width: element.clientWidth, height: CHART_HEIGHT });
+    });
     observer.observe(element);
-    plot.current = chart;
     return () => {
       observer.disconnect();
-      chart.destroy();
+      plot.destroy();
     };
-  }, [spec, theme.value]);
-  useEffect(() => plot.current?.setData(data), [data]);
+  }, [spec, period.start, period.end, intervals, timeline, theme.value]);
 
-  const legendValue = (series: number) => {
-    const value = data[series + 1]?.at(hovered ?? -1);
-    return typeof value === "number" ? spec.format(value) : "–";
-  };
+  const shown = (hovered ?? intervals.at(-1))?.point;
   return (
-    <figure class="chart">
+    <figure class="chart" data-linked={Boolean(linkOf)}>
       <figcaption class="row">
-        <h3>{spec.title}</h3>
+        <h3>
+          {spec.title} <small>{spec.unit}</small>
+        </h3>
         <div class="legend">
-          {spec.series.map(({ label, color }, index) => (
-            <span key={label}>
-              <span class="swatch" style={{ background: color }} />
-              {label}
-              <strong>{legendValue(index)}</strong>
-            </span>
-          ))}
+          {spec.series.map((series) => {
+            const value = shown && series.measure(shown);
+            return (
+              <span key={series.label}>
+                <span class="swatch" style={{ background: series.color }} />
+                {series.label}
+                <strong>{value === undefined ? "–" : spec.format(value)}</strong>
+              </span>
+            );
+          })}
+          {spike && linkOf && (
+            <Link href={linkOf(spec, spike)} aria-label={`Highest ${spec.title}`}>
+              Highest
+            </Link>
+          )}
         </div>
       </figcaption>
       <div
         ref={container}
         class="muted"
-        style={{ height: HEIGHT }}
+        style={{ height: CHART_HEIGHT }}
         role="img"
         aria-label={`${spec.title} over time`}
       />

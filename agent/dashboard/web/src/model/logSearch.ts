@@ -1,0 +1,24 @@
+// Turns the text of a search box into the pattern that the nodes apply. See LogOptions.grep.
+
+const MAX_PATTERN_BYTES = 1024;
+const ANY_COLOR_CODES = String.raw`(?:\x1b\[[\d;]*m)*`;
+
+function escapeCharacter(character: string): string {
+  if (/[\\.+*?()|[\]{}^$]/.test(character)) return `\\${character}`;
+  // The nodes ignore the case of ASCII letters only.
+  const forms = new Set([character, character.toLowerCase(), character.toUpperCase()]);
+  return character > "\x7f" && forms.size > 1 ? `(?:${[...forms].join("|")})` : character;
+}
+
+/**
+ * Returns a pattern that matches `text` in any case. The nodes search lines with their color codes,
+ * so the pattern allows those between words, unless that makes it too long.
+ */
+export function literalPattern(text: string): string {
+  if (!text) return "";
+  const tokens = text.match(/[\p{L}\p{N}]+|./gsu) ?? [];
+  const escaped = tokens.map((token) => [...token].map(escapeCharacter).join(""));
+  const tolerant = `(?i)${escaped.join(ANY_COLOR_CODES)}`;
+  const fits = new TextEncoder().encode(tolerant).length <= MAX_PATTERN_BYTES;
+  return fits ? tolerant : `(?i)${escaped.join("")}`;
+}
