@@ -7,7 +7,7 @@ use crate::{Host, TestCluster, binary, workspace_root};
 const CHROMIUM_PATHS: [&str; 2] = ["/usr/bin/chromium", "/usr/bin/google-chrome"];
 const HOST_NUMBER: u8 = 50;
 
-/// A cluster with one manager, and a host for the browser.
+/// A cluster, and a host for the browser.
 pub struct BrowserLab {
     /// The browser does not run on a node, because Chromium aborts its requests whenever a network
     /// interface or address appears.
@@ -17,15 +17,21 @@ pub struct BrowserLab {
 }
 
 impl BrowserLab {
-    /// Starts the cluster. Returns `None` if the test is skipped for lack of a browser.
+    /// Starts a cluster with one manager. Returns `None` if the test is skipped for lack of a browser.
     #[must_use]
     pub fn start(workers: u8) -> Option<Self> {
+        Self::with_managers(1, workers)
+    }
+
+    /// Starts a cluster like [`Self::start`]. The browser connects to the first of the `managers`.
+    #[must_use]
+    pub fn with_managers(managers: u8, workers: u8) -> Option<Self> {
         let chromium = CHROMIUM_PATHS.into_iter().map(PathBuf::from).find(|path| path.exists());
         let has_browser = chromium.is_some() && web_dir().join("node_modules").exists();
         if shoal_prereq::lacks("Chromium and Playwright", has_browser) {
             return None;
         }
-        let cluster = TestCluster::with_api(1, workers);
+        let cluster = TestCluster::with_api(managers, workers);
         // A busy browser must not make a node miss its heartbeats.
         cluster.managers[0].must(&["cluster", "update", "--node-down-after", "60s"]);
         let host = cluster.switch.host(HOST_NUMBER);

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod diagnosis;
+
 use std::thread::sleep;
 use std::time::Duration;
 
