@@ -12,6 +12,7 @@ use shoal_proto::{NodeId, ServiceId, StackId};
 
 use crate::orchestrator::counts;
 use crate::orchestrator::manual_stop;
+use crate::rules::deployed_revisions;
 use crate::rules::lookup::{self, LookupError};
 use crate::stack::history::{drift, markers};
 use crate::store::{Node, Object, Payload, Service, Stack, Store, Task, Volume};
@@ -55,9 +56,14 @@ pub fn node(store: &Store, group: &RaftGroup, node: &Node) -> v1::Node {
 pub fn service(store: &Store, service: &Service) -> v1::Service {
     let stack = service.stack.and_then(|id| store.stack(id));
     let revisions = store.revisions(service.id).map(|revision| {
-        let deploy = stack.zip(revision.stack_revision);
-        let commit = deploy.and_then(|(stack, number)| markers::commit(stack, number).cloned());
-        v1::ServiceRevision { commit, ..v1::ServiceRevision::from(&**revision) }
+        let number = deployed_revisions::stack_revision(store, service, revision);
+        let commit =
+            stack.zip(number).and_then(|(stack, number)| markers::commit(store, stack, number));
+        v1::ServiceRevision {
+            stack_revision: number.unwrap_or(0),
+            commit: commit.cloned(),
+            ..v1::ServiceRevision::from(&**revision)
+        }
     });
     v1::Service { revisions: revisions.collect(), ..with_vip_details(store, service.into()) }
 }

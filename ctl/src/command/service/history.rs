@@ -26,7 +26,7 @@ const REPLICAS: &str = "mode.replicated.replicas";
 #[derive(Debug, Args)]
 #[command(
     after_help = "The current revision is marked with *. \"ctl service rollback --to REVISION\" restores \
-         a revision. \"ctl service ps\" and the request log show these numbers; STACK REVISION is the \
+         a revision. \"ctl service ps\" shows these numbers; STACK REVISION is the \
          number in \"ctl stack history\".\n\
          \n\
          Examples:\n  ctl service history web\n  ctl service history --format json web"

@@ -18,8 +18,13 @@ pub(crate) fn by_spec_version(store: &Store, service: &Service) -> BTreeMap<u64,
 }
 
 /// Returns the number of the stack's revision that was committed together with `revision`.
-fn stack_revision(store: &Store, service: &Service, revision: &Revision) -> Option<u64> {
-    // A deploy may first save earlier changes as a revision of their own, so the last one counts.
+pub(crate) fn stack_revision(store: &Store, service: &Service, revision: &Revision) -> Option<u64> {
+    if revision.stack_revision.is_some() {
+        return revision.stack_revision;
+    }
+
+    // Formats before 12 lack the number. A deploy may first save earlier changes as a revision of
+    // their own, so the last one counts.
     let found = store
         .stack_revisions(service.stack?)
         .rfind(|deploy| deploy.meta.created_version == revision.meta.created_version);

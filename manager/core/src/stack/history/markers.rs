@@ -130,8 +130,11 @@ pub fn summary(stack: &Stack, revision: &StackRevision) -> StackRevisionSummary 
 }
 
 /// Returns the commit from which the stack's revision `number` comes.
-pub(crate) fn commit(stack: &Stack, number: u64) -> Option<&GitCommit> {
-    deploy(stack, number)?.commit.as_ref()
+pub(crate) fn commit<'a>(store: &'a Store, stack: &'a Stack, number: u64) -> Option<&'a GitCommit> {
+    match store.stack_revisions(stack.id).find(|revision| revision.id.number == number) {
+        Some(retained) => retained.commit(),
+        None => deploy(stack, number)?.commit.as_ref(),
+    }
 }
 
 fn deploy(stack: &Stack, number: u64) -> Option<&StackMarker> {

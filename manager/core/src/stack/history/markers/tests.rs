@@ -200,6 +200,9 @@ fn deploys_outlive_their_revisions_and_any_number_of_manual_changes() {
     assert_eq!(manual[0].description, "scaled web from 109 to 110");
     let commits = deploys.into_iter().map(|marker| (marker.revision, marker.commit.unwrap()));
     assert!(commits.eq((6..=105).rev().map(|version| (version, git_commit(version)))));
+
+    let db = view::service(&cluster.store, cluster.store.service_by_name("app_db").unwrap());
+    assert_eq!((db.revisions[0].stack_revision, &db.revisions[0].commit), (1, &None));
     assert!(view::stack_summary(&cluster.store, app(&cluster)).stack.unwrap().markers.is_empty());
 }
 
@@ -221,6 +224,10 @@ fn service_revision_leads_to_its_user_and_commit() {
         ("git:app", 3, Some(git_commit(2))),
     ];
     assert_eq!(Vec::from_iter(found), expected);
+
+    (3..=20).for_each(|version| deploy(&mut cluster, version));
+    let db = view::service(&cluster.store, cluster.store.service_by_name("app_db").unwrap());
+    assert_eq!(db.revisions[0].commit, Some(git_commit(1)), "its stack revision has expired");
 }
 
 #[test]
