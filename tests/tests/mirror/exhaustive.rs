@@ -46,8 +46,9 @@ const WEAK_SPOTS: [(Rule, Bounds); 10] = [
 /// Number of those that `make test` tries.
 const CHEAP_WEAK_SPOTS: usize = 5;
 
+/// The first of these needs almost 12 GiB.
 const FULL_BOUNDS: &[Bounds] = &[
-    Bounds { faults: 3, ..ONE_FAULT },
+    Bounds { faults: 3, resyncs: 1, ..ONE_FAULT },
     Bounds { faults: 2, ..IN_RESYNC },
     Bounds { faults: 2, ..COUNTED },
     Bounds { delays: Some(2), ..ONE_FAULT },
