@@ -28,7 +28,7 @@ pub struct Answer {
     pub spec_version: u64,
     /// Whether the task failed the request.
     pub failed: bool,
-    /// A hash of the URL and all headers, if the request is a GET without a body.
+    /// A hash of the URL and the headers, if the request is a GET without a body.
     pub request: Option<u64>,
     /// The client's vote, if the request went to a random task.
     pub ballot: Option<Ballot>,

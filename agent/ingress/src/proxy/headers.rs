@@ -11,12 +11,12 @@ use super::listener::Connection;
 use super::rejection::Rejection;
 use super::{Scheme, State};
 
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(super) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 pub(super) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const CLOUDFRONT_PROTO: HeaderName = HeaderName::from_static("cloudfront-forwarded-proto");
-const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+pub(super) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// Endings of the headers in which proxies and CDNs pass on the client's address, such as
 /// `True-Client-IP`, `CF-Connecting-IP` and `X-Original-Forwarded-For`.

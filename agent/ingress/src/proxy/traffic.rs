@@ -20,6 +20,7 @@ use shoal_rpc::limit::preauth::host_key;
 
 use super::Route;
 use super::body::RequestBody;
+use super::headers::{FORWARDED_FOR, REAL_IP};
 
 /// The origin of the counters' time.
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -122,13 +123,16 @@ fn now() -> Duration {
     STARTED.elapsed()
 }
 
-/// Hashes everything in a request without a body that can influence the response.
+/// Hashes the URL and the headers of a request, except the client's address. Few visitors return
+/// within a trial, so one must be able to repeat the request of another.
 fn hash_request(request: &Request<RequestBody>) -> u64 {
     let mut hasher = HASHER.build_hasher();
     let uri = request.uri();
     (uri.host(), uri.path(), uri.query()).hash(&mut hasher);
-    for header in request.headers() {
-        header.hash(&mut hasher);
+    for (name, value) in request.headers() {
+        if *name != FORWARDED_FOR && *name != REAL_IP {
+            (name, value).hash(&mut hasher);
+        }
     }
     hasher.finish()
 }

@@ -89,8 +89,9 @@ async fn retry_hides_no_broken_answer_and_a_refused_connection_is_none() {
 }
 
 #[tokio::test]
-async fn repeat_has_the_same_url_and_headers() {
+async fn repeat_has_the_same_url_and_headers_but_any_client() {
     let proxy = Fixture::start([route("/")]).await;
+    proxy.trust("127.0.0.1/32");
     has(&proxy.request("GET /second-fails", "Cookie: a\n\n").await, " 200 ");
     proxy.set_versions(&[(SECOND, NEW)]);
     assert_eq!(proxy.traffic(TRIAL).unwrap().trial, TRIAL);
@@ -100,6 +101,7 @@ async fn repeat_has_the_same_url_and_headers() {
         ("GET /second-fails?x", "Cookie: a\n\n", 0),
         ("DELETE /second-fails", "Cookie: a\n\n", 0),
         ("GET /second-fails", "Cookie: a\n\n", 1),
+        ("GET /second-fails", "Cookie: a\nX-Forwarded-For: 192.0.2.1\n\n", 2),
     ] {
         has(&proxy.request(line, rest).await, " 500 ");
         assert_eq!(proxy.version(NEW, TRIAL).repeats_failed, repeats, "{line} {rest}");
