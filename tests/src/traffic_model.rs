@@ -293,12 +293,7 @@ impl Leader {
     fn new(now: Duration) -> Self {
         Self {
             reports: Reports::default(),
-            subject: Subject {
-                spec_version: NEW_VERSION,
-                started_at: None,
-                has_new_task: false,
-                trial: 0,
-            },
+            subject: Subject { spec_version: NEW_VERSION, ..Subject::default() },
             judge: Judge::new(Duration::ZERO, now),
             update: UpdateStatus::default(),
         }
@@ -318,7 +313,7 @@ impl Leader {
         }
 
         self.subject.trial = self.judge.trial();
-        self.reports.watch([(SERVICE, self.subject)]);
+        self.reports.watch([(SERVICE, self.subject.clone())]);
     }
 }
 

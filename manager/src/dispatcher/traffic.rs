@@ -68,8 +68,10 @@ mod tests {
     fn sessions_learn_of_existing_watches_and_of_each_change_once() {
         let relay = TrafficRelay::default();
         let watch = |trial| {
-            let subject = Subject { spec_version: 2, started_at: None, has_new_task: true, trial };
-            relay.with_reports(&mut |reports| reports.watch([(ServiceId::from_bits(1), subject)]));
+            let subject = Subject { spec_version: 2, trial, ..Subject::default() };
+            relay.with_reports(&mut |reports| {
+                reports.watch([(ServiceId::from_bits(1), subject.clone())]);
+            });
         };
         assert!(!relay.subscribe().has_changed().unwrap());
 

@@ -40,7 +40,7 @@ struct Watch {
 impl TrafficWatches {
     /// Returns the watched updates, for [`Reports::watch`].
     pub(crate) fn subjects(&self) -> impl Iterator<Item = (ServiceId, Subject)> {
-        self.services.iter().map(|(id, watch)| (*id, watch.subject))
+        self.services.iter().map(|(id, watch)| (*id, watch.subject.clone()))
     }
 
     /// Takes the evidence for the next judgments from `reports`.
@@ -78,9 +78,10 @@ impl TrafficWatches {
             return None;
         }
 
-        let watch = self.services.entry(service.id).or_insert_with(|| Watch::new(service, uptime));
+        let watch =
+            self.services.entry(service.id).or_insert_with(|| Watch::new(store, service, uptime));
         if !watch.is_about(service) {
-            *watch = Watch::new(service, uptime);
+            *watch = Watch::new(store, service, uptime);
         }
         watch.observe_tasks(store, service, uptime);
         if service.update.hold.is_some() && is_stack_disturbed(store, service) {
@@ -103,12 +104,13 @@ impl TrafficWatches {
 }
 
 impl Watch {
-    fn new(service: &Service, uptime: Duration) -> Self {
+    fn new(store: &Store, service: &Service, uptime: Duration) -> Self {
         let container = service.spec.task.as_ref().and_then(|task| task.container.as_ref());
         let start_period =
             container.and_then(|container| container.healthcheck.as_ref()?.start_period);
         let subject = Subject {
             spec_version: service.spec_version,
+            failed_versions: failed_versions(store, service),
             started_at: started_at(service),
             has_new_task: false,
             trial: 0,
@@ -149,6 +151,19 @@ impl Watch {
         self.new_tasks = new_tasks;
         self.old_tasks = old_tasks;
     }
+}
+
+/// Returns the spec versions whose latest revision has failed, except the current version.
+fn failed_versions(store: &Store, service: &Service) -> BTreeSet<u64> {
+    let mut failed = BTreeSet::new();
+    for revision in store.revisions(service.id) {
+        if revision.failed && revision.spec_version != service.spec_version {
+            failed.insert(revision.spec_version);
+        } else {
+            failed.remove(&revision.spec_version);
+        }
+    }
+    failed
 }
 
 fn started_at(service: &Service) -> Option<SystemTime> {

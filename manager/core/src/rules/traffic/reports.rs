@@ -19,10 +19,12 @@ const LAST_ANSWERS: usize = 3;
 const MIN_LAST_SERVED: usize = 2;
 
 /// The update of a service whose answers the leader watches.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Subject {
-    /// The new version. All other versions count as the old version.
+    /// The new version. The other versions count as the old version, except `failed_versions`.
     pub spec_version: u64,
+    /// The earlier versions that have failed, whose errors must not excuse those of the new version.
+    pub failed_versions: BTreeSet<u64>,
     /// When the update started, which tells it from other updates to the same version.
     pub started_at: Option<SystemTime>,
     /// Whether a task of the new version has begun to serve. Earlier answers of that version belong
@@ -37,7 +39,7 @@ pub struct Subject {
 pub struct Evidence {
     /// The new version's answers in this update.
     pub new: AnswerTotals,
-    /// The old version's answers in the last 10 minutes.
+    /// The old version's answers in the last 10 minutes, or all of them if none is that recent.
     pub old: AnswerTotals,
     /// The old version's answers since the new version began to serve.
     pub old_beside_new: AnswerTotals,
@@ -96,7 +98,7 @@ impl Reports {
         let mut previous = std::mem::take(&mut self.services);
         for (id, subject) in subjects {
             let kept = previous.remove(&id).filter(|service| service.is_about(&subject));
-            let mut service = kept.unwrap_or_else(|| ServiceReports::new(subject));
+            let mut service = kept.unwrap_or_else(|| ServiceReports::new(subject.clone()));
             service.set_subject(subject);
             self.services.insert(id, service);
         }
@@ -159,6 +161,9 @@ impl ServiceReports {
         let is_in_trial = self.subject.trial != 0 && traffic.trial == self.subject.trial;
         let mut report = NodeReport { received_at: uptime, ..NodeReport::default() };
         for version in traffic.versions.iter().take(MAX_VERSIONS) {
+            if self.subject.failed_versions.contains(&version.spec_version) {
+                continue;
+            }
             let is_new = version.spec_version == self.subject.spec_version;
             if is_new {
                 report.new_total = checked(version.total);
@@ -195,15 +200,22 @@ impl ServiceReports {
             ..Evidence::default()
         };
 
+        let mut old_total = AnswerTotals::default();
         let mut old_last = Vec::new();
         for node in self.nodes.values() {
             add(&mut evidence.old, node.old_recent);
+            add(&mut old_total, node.old_total);
             evidence.failed_repeats = evidence.failed_repeats.saturating_add(node.failed_repeats);
             let delay = uptime.saturating_sub(node.received_at);
             let answers = node.old_last.iter();
             old_last.extend(answers.map(|(age, failed)| (age.saturating_add(delay), *failed)));
             keep_last(&mut old_last);
         }
+        // A failed version may have had all requests since the last working version.
+        if evidence.old.requests == 0 {
+            evidence.old = old_total;
+        }
+
         let served = old_last.iter().filter(|(_, failed)| !failed).count();
         Evidence { was_old_working: served >= MIN_LAST_SERVED, ..evidence }
     }

@@ -1,6 +1,7 @@
 //! Tests of the comparison, of single steps of the rule, and of the sums over reports. The error rates
 //! of the rule are in `tests/tests/ingress/simulation.rs`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_proto::api::time::proto_duration;
@@ -17,8 +18,13 @@ use crate::testing::Lcg;
 
 const WEB: ServiceId = ServiceId::from_bits(1);
 const TRIAL: u64 = 7;
-const SUBJECT: Subject =
-    Subject { spec_version: 2, started_at: None, has_new_task: true, trial: TRIAL };
+const SUBJECT: Subject = Subject {
+    spec_version: 2,
+    failed_versions: BTreeSet::new(),
+    started_at: None,
+    has_new_task: true,
+    trial: TRIAL,
+};
 
 fn totals(failed: u64, requests: u64) -> AnswerTotals {
     AnswerTotals { requests, failed }
@@ -234,7 +240,7 @@ fn reports_about_other_updates_are_dropped() {
 
     let next = Subject { spec_version: 3, ..SUBJECT };
     assert_eq!(reports.evidence(WEB, &next, Duration::ZERO), Evidence::default());
-    reports.watch([(WEB, next)]);
+    reports.watch([(WEB, next.clone())]);
     assert_eq!(reports.evidence(WEB, &next, Duration::ZERO).new, totals(0, 0));
 }
 

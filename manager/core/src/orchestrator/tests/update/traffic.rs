@@ -211,6 +211,27 @@ fn automatic_rollback_skips_a_version_with_a_verdict() {
 }
 
 #[test]
+fn failed_release_does_not_excuse_a_broken_fix() {
+    for replicas in [1, 2] {
+        // The counters remember recent answers for 11 minutes.
+        for paused_seconds in [30, 700] {
+            let mut site = Site::new(replicas, config());
+            site.broken.push(3);
+            site.deploy("app:2");
+            site.finish();
+            site.pass(paused_seconds);
+
+            site.deploy("app:3");
+            site.finish();
+            let case = format!("{replicas} replicas, {paused_seconds} s");
+            assert_eq!(site.state(), UpdateState::Paused, "{case}");
+            let verdict = site.script.service().failed_verdict().unwrap();
+            assert_eq!((verdict.spec_version, verdict.old.unwrap().failed), (3, 0), "{case}");
+        }
+    }
+}
+
+#[test]
 fn update_without_traffic_or_suspicion_takes_as_long_as_an_unjudged_update() {
     let duration = |action, rate, broken: &[u64]| {
         let mut site = Site::new(3, with_action(action));
