@@ -22,6 +22,17 @@ impl TrafficVerdict {
         format!("failed requests: new version {}, old version {}", share(self.new), share(self.old))
     }
 
+    /// Describes the failure rates of both versions, which do not reveal how busy the service is.
+    #[must_use]
+    pub fn rates(&self) -> String {
+        let percent = |totals: Option<AnswerTotals>| {
+            let AnswerTotals { requests, failed } = totals.unwrap_or_default();
+            100.0 * failed as f64 / requests.max(1) as f64
+        };
+        let (new, old) = (percent(self.new), percent(self.old));
+        format!("failed requests: new version {new:.0}%, old version {old:.0}%")
+    }
+
     /// Returns whether the update has continued although the suspicion was not cleared.
     #[must_use]
     pub fn is_warning(&self) -> bool {

@@ -1,7 +1,8 @@
 //! Posts a commit status to Gitea, GitHub or GitLab.
 //!
 //! Anyone who can read the repository sees a status, and an error can quote a secret. Descriptions are
-//! therefore fixed texts, and the counts of a traffic verdict.
+//! therefore fixed texts, and the failure rates of a traffic verdict. Its counts would publish the
+//! site's traffic.
 
 mod gitlab;
 #[cfg(test)]
@@ -139,10 +140,10 @@ fn description(status: &CommitStatus) -> String {
     let result = status.result();
     match status.traffic {
         Some(verdict) if verdict.is_failure() => {
-            format!("{} ({})", describe_result(result), verdict.counts())
+            format!("{} ({})", describe_result(result), verdict.rates())
         }
         Some(verdict) if result == CommitResult::Deployed => {
-            format!("Deployed with errors, but no verdict ({})", verdict.counts())
+            format!("Deployed with errors, but no verdict ({})", verdict.rates())
         }
         _ => describe_result(result).to_owned(),
     }

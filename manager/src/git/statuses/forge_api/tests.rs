@@ -69,18 +69,18 @@ async fn every_result_is_accepted_by_every_forge() {
 }
 
 #[test]
-fn description_has_the_counts_of_a_verdict() {
+fn description_has_the_rates_of_a_verdict_but_not_its_counts() {
     use CommitResult::{Deployed, Failed, RolledBack};
     use shoal_proto::v1::{AnswerTotals, TrafficOutcome, TrafficVerdict};
-    let counts = "(failed requests: new version 900000 of 999999, old version 100000 of 9999999)";
+    let rates = "(failed requests: new version 90%, old version 1%)";
 
     for (result, outcome, expected) in [
-        (RolledBack, TrafficOutcome::NeverWorked, format!("Failed and rolled back {counts}")),
-        (Failed, TrafficOutcome::WorseThanOld, format!("Failed {counts}")),
+        (RolledBack, TrafficOutcome::NeverWorked, format!("Failed and rolled back {rates}")),
+        (Failed, TrafficOutcome::WorseThanOld, format!("Failed {rates}")),
         (
             Deployed,
             TrafficOutcome::NoVerdict,
-            format!("Deployed with errors, but no verdict {counts}"),
+            format!("Deployed with errors, but no verdict {rates}"),
         ),
         // The commit has failed for another reason.
         (Failed, TrafficOutcome::NoVerdict, "Failed".to_owned()),
