@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-PYYRHC6P.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-X55DKZRX.js";import"/assets/chunk-F4DM563Q.js";import"/assets/chunk-RMKBI6HE.js";import"/assets/chunk-XFAYBJRJ.js";export{o as CommitDialog};
