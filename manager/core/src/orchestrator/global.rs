@@ -30,9 +30,13 @@ impl<'a> Eligibility<'a> {
         let project = mounts::of_task(task).filter(|mount| !mount.node_id.is_empty());
         let project_nodes = project.map(|mount| Some(store.host(&mount.node_id)?.id)).collect();
         let mut rules = PlacementRules::for_service(service);
-        // An image that suits no node must stall its update, rather than remove every task.
-        if store.nodes().all(|node| rules.violation(node).is_some()) {
+        // An image or a placement that suits no node must stall its update, rather than remove every
+        // task. The new tasks stay pending, because the scheduler applies their own rules.
+        if !suits_any_node(store, &rules) {
             rules = PlacementRules::ignoring_image(service, task);
+            if !suits_any_node(store, &rules) {
+                rules = outdated_rules(store, service).unwrap_or(rules);
+            }
         }
         Self { rules, hosts: ProviderNodes::for_spec(store, task), project_nodes }
     }
@@ -55,6 +59,22 @@ impl<'a> Eligibility<'a> {
         // Unreachable nodes get no new tasks.
         is_up(node) && self.fits(node, false)
     }
+}
+
+fn suits_any_node(store: &Store, rules: &PlacementRules) -> bool {
+    store.nodes().any(|node| rules.violation(node).is_none())
+}
+
+/// Returns the rules of the latest earlier spec that suits a node and whose tasks are still wanted.
+fn outdated_rules(store: &Store, service: &Service) -> Option<PlacementRules> {
+    let specs: BTreeMap<_, _> = store
+        .service_tasks(service.id)
+        .filter(|task| task.spec_version != service.spec_version)
+        .filter(|task| task.desired <= TaskState::Running)
+        .map(|task| (task.spec_version, &task.spec))
+        .collect();
+    let rules = specs.into_values().map(|spec| PlacementRules::ignoring_image(service, spec));
+    rules.rev().find(|rules| suits_any_node(store, rules))
 }
 
 fn is_up(node: &Node) -> bool {

@@ -9,6 +9,7 @@ use shoal_proto::{NodeId, TaskId};
 
 use super::{WEB, newest, reconcile, render_tasks};
 use crate::orchestrator::counts;
+use crate::rules::revision;
 use crate::store::{Change, Meta, Node, Service, Task};
 use crate::testing::{Cluster, node, placed, service, spec_of, task_spec_of};
 
@@ -135,6 +136,45 @@ fn label_change_removes_task() {
         node.spec.labels.insert("web".to_owned(), "no".to_owned());
     });
     assert_eq!(render_tasks(&cluster), "1:running 2:running 3:running/remove");
+}
+
+#[test]
+fn new_constraint_that_no_node_meets_keeps_the_tasks() {
+    let mut cluster = global_cluster();
+    let running_slots = |cluster: &Cluster| {
+        let tasks = cluster.store.tasks();
+        tasks.filter(|task| task.is_live() && task.state() == TaskState::Running).count()
+    };
+
+    for constraint in ["node.labels.typo==yes", "node.labels.edge==yes"] {
+        let old = (**cluster.store.service(WEB).unwrap()).clone();
+        let mut spec = (*old.spec).clone();
+        let placement = spec.task.get_or_insert_default().placement.get_or_insert_default();
+        placement.constraints = vec![constraint.to_owned()];
+        cluster.commit(|store, context, changes| {
+            revision::with_spec(store, &old, spec, "updated", context).put(store, context, changes);
+        });
+        reconcile(&mut cluster);
+        assert_eq!(running_slots(&cluster), 3, "{}", render_tasks(&cluster));
+        assert_eq!(cluster.store.service(WEB).unwrap().update.state(), UpdateState::Updating);
+    }
+
+    // The constraint applies as soon as a node meets it.
+    change(&mut cluster, 2, |node| {
+        node.spec.labels.insert("edge".to_owned(), "yes".to_owned());
+    });
+    assert_eq!(running_slots(&cluster), 1, "{}", render_tasks(&cluster));
+}
+
+#[test]
+fn last_task_is_removed_when_its_node_loses_the_label() {
+    let mut cluster = global_cluster();
+    for number in 1..=3 {
+        change(&mut cluster, number, |node| {
+            node.spec.labels.insert("web".to_owned(), "no".to_owned());
+        });
+    }
+    assert_eq!(render_tasks(&cluster), "1:running/remove 2:running/remove 3:running/remove");
 }
 
 #[test]
