@@ -9,6 +9,7 @@ pub(crate) mod consent;
 pub(crate) mod detail_view;
 mod fit;
 pub(crate) mod hold_clock;
+pub(crate) mod kills;
 pub(crate) mod listing;
 pub(crate) mod natural_sort;
 pub(crate) mod output;

@@ -28,7 +28,7 @@ use crate::client::Client;
 use crate::stream_resume::{RETRY_INTERVAL, should_reconnect, with_retry};
 use crate::ui::hold_clock::HOLD_CLOCK;
 use crate::ui::waits::{self, EXIT_INTERRUPTED};
-use crate::ui::{output, port_conflicts};
+use crate::ui::{kills, output, port_conflicts};
 
 /// How long a blocking reason must persist before it is printed.
 const BLOCKED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -228,7 +228,7 @@ impl Notices {
 
     fn print_kills(&mut self, display: &Display, status: &RolloutStatus) {
         for task in &status.killed_tasks {
-            let line = format!("warning: {task}; handle the stop signal, or raise the period");
+            let line = kills::warning(task);
             if self.printed.insert(line.clone()) {
                 display.print(line);
             }

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use super::time::{std_duration, system_time};
+use super::time::{proto_duration, std_duration, system_time};
 use crate::ProtoDuration;
 use crate::units::duration;
-use crate::v1::{KilledTask, ServiceProgress, TaskStatus};
+use crate::v1::{HistoryEntry, KilledTask, ServiceProgress, TaskStatus};
 
 impl ServiceProgress {
     /// Describes the progress, as in `1/4 updated, 4/4 running; the next starts in 59m`.
@@ -41,6 +41,25 @@ impl TaskStatus {
     #[must_use]
     pub fn describe_kill(&self) -> Option<String> {
         self.killed_after.as_ref().map(describe_kill)
+    }
+}
+
+impl HistoryEntry {
+    /// Name of the attribute with the grace period after which a task was killed.
+    pub const KILLED_AFTER: &'static str = "killedAfter";
+
+    /// Returns the value of the attribute `name`.
+    #[must_use]
+    pub fn attribute(&self, name: &str) -> Option<&str> {
+        let found = self.attributes.iter().find(|attribute| attribute.name == name)?;
+        Some(&found.value)
+    }
+
+    /// Returns the task if this event reports that it was killed after its grace period.
+    #[must_use]
+    pub fn killed_task(&self) -> Option<KilledTask> {
+        let period = duration::parse(self.attribute(Self::KILLED_AFTER)?).ok()?;
+        Some(KilledTask { name: self.name.clone(), grace_period: Some(proto_duration(period)) })
     }
 }
 

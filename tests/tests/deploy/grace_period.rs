@@ -46,4 +46,15 @@ fn every_stop_reports_a_kill_after_the_deployed_period() {
         || agent.ctl(&["stack", "ps", "--no-trunc", "shop"]).stdout,
         |tasks| tasks.lines().any(|line| line.contains("host shutdown") && line.contains(KILLED)),
     );
+
+    // These commands follow no rollout.
+    for removal in [["service", "rm", "shop_worker"], ["stack", "rm", "shop"]] {
+        agent.must(&["stack", "deploy", "-f", &second, "shop"]);
+        assert_eq!(count_kills(&agent, &removal), 2, "{removal:?}");
+    }
+    let global =
+        "service create --name each --mode global --stop-grace-period 200ms busybox sleep 999";
+    agent.must(&Vec::from_iter(global.split(' ')));
+    let node = agent.must(&["node", "ls", "-q"]);
+    assert_eq!(count_kills(&agent, &["node", "drain", "--force", node.trim()]), 1);
 }

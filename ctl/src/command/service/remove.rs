@@ -1,6 +1,7 @@
 //! Implements `ctl service rm`.
 
 use std::process::ExitCode;
+use std::time::SystemTime;
 
 use clap::Args;
 use shoal_proto::v1::{ConsequenceKind, PlanShutdownRequest, RemoveServiceRequest, WatchRequest};
@@ -10,6 +11,7 @@ use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
 use crate::ui::consent::{ShutdownPlan, with_consent};
+use crate::ui::kills::{self, Stopped};
 use crate::ui::output;
 use crate::ui::rollout_progress::wait_for_removal;
 
@@ -41,6 +43,7 @@ pub(super) async fn run(client: &mut Client, args: Remove) -> anyhow::Result<Exi
         consent = ShutdownPlan::fetch(client, request, consent).await?.confirm()?;
     }
 
+    let started_at = SystemTime::now();
     let mut outcome = Batch::new();
     let mut removing = Vec::new();
     for service in &args.services {
@@ -66,5 +69,6 @@ pub(super) async fn run(client: &mut Client, args: Remove) -> anyhow::Result<Exi
             return Ok(code);
         }
     }
+    kills::report(client, Stopped::Services(&args.services), started_at).await;
     Ok(outcome.code)
 }

@@ -1,6 +1,7 @@
 //! Implements `ctl stack rm`.
 
 use std::process::ExitCode;
+use std::time::SystemTime;
 
 use clap::Args;
 use shoal_proto::api::consequence::Consent;
@@ -17,6 +18,7 @@ use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
 use crate::ui::consent::{ShutdownPlan, with_consent};
+use crate::ui::kills::{self, Stopped};
 use crate::ui::rollout_progress::wait_for_removal;
 use crate::ui::{confirm, output};
 
@@ -58,6 +60,7 @@ impl Remove {
                 false => None,
             };
 
+            let started_at = SystemTime::now();
             let request = RemoveStackRequest { stack: stack.clone() };
             let removed = with_consent(client, &mut consent, async |client| {
                 client.control.remove_stack(request.clone()).await
@@ -71,6 +74,7 @@ impl Remove {
                 removed => removed,
             };
             let Some(removed) = outcome.value(removed) else { continue };
+            let services = removed.get_ref().services.clone();
             print_removed(stack, removed.into_inner())?;
 
             if !self.detach {
@@ -79,6 +83,7 @@ impl Remove {
                 if code != ExitCode::SUCCESS {
                     return Ok(code);
                 }
+                kills::report(client, Stopped::Services(&services), started_at).await;
             }
             if let Some(volumes) = volumes
                 && volumes.remove(client).await? != ExitCode::SUCCESS

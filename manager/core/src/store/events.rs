@@ -159,7 +159,7 @@ impl History {
 fn is_task_failure(entry: &HistoryEntry) -> bool {
     let has_failed = |attribute: &HistoryAttribute| match attribute.name.as_str() {
         "state" => matches!(attribute.value.as_str(), "failed" | "rejected"),
-        name => name == kills::KILLED_AFTER,
+        name => name == HistoryEntry::KILLED_AFTER,
     };
     let is_failure = matches!(entry.action.as_str(), "health_status: unhealthy" | "oom");
     entry.kind == "task" && (is_failure || entry.attributes.iter().any(has_failed))

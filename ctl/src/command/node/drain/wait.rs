@@ -1,7 +1,7 @@
 //! Waits until the tasks of a drained node have stopped and their replacements run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::bail;
 use shoal_proto::v1::{
@@ -12,6 +12,7 @@ use tonic::{Code, Status};
 use crate::client::Client;
 use crate::command::node::impact;
 use crate::stream_resume::with_retry;
+use crate::ui::kills::{self, Stopped};
 use crate::ui::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,6 +66,7 @@ impl Evacuation {
         timeout: Duration,
     ) -> anyhow::Result<()> {
         let started_at = Instant::now();
+        let drained_at = SystemTime::now();
         let mut printed = BTreeSet::new();
         let mut was_done = false;
         loop {
@@ -76,10 +78,12 @@ impl Evacuation {
 
             // Check twice, so that a replacement that exits at once does not count.
             if remaining.is_empty() && (was_done || self.slots.is_empty()) {
+                kills::report(client, Stopped::Node(name), drained_at).await;
                 return Ok(());
             }
             was_done = remaining.is_empty();
             if !was_done && !timeout.is_zero() && started_at.elapsed() >= timeout {
+                kills::report(client, Stopped::Node(name), drained_at).await;
                 bail!(
                     "timed out after {timeout:?} draining node {name}\n  {}\nThe node stays drained. \
                      To undo that, run \"ctl node update --availability active {}\"",

@@ -3,15 +3,12 @@
 
 use std::time::SystemTime;
 
-use shoal_proto::api::time::{proto_duration, std_duration, system_time};
+use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::units::duration;
 use shoal_proto::v1::{HistoryEntry, KilledTask};
 
 use super::EntryBuilder;
 use crate::store::{Store, Task};
-
-/// Name of the attribute with the grace period.
-pub(super) const KILLED_AFTER: &str = "killedAfter";
 
 /// Adds a newly reported kill to the event of a task's change. A manual stop has had its event by
 /// then, so that kill gets its own.
@@ -25,7 +22,7 @@ pub(super) fn add_to(
         return event;
     };
     let event = event.unwrap_or_else(|| super::task(store, "kill", new));
-    Some(event.with(KILLED_AFTER, duration::format(std_duration(&period))))
+    Some(event.with(HistoryEntry::KILLED_AFTER, duration::format(std_duration(&period))))
 }
 
 impl Store {
@@ -38,16 +35,6 @@ impl Store {
         let newest_first = self.history.task_failures.iter().rev();
         newest_first
             .take_while(move |entry| entry.time.is_some_and(|time| system_time(&time) >= since))
-            .filter_map(|entry| {
-                let period = duration::parse(attribute(entry, KILLED_AFTER)?).ok()?;
-                let grace_period = Some(proto_duration(period));
-                let task = KilledTask { name: entry.name.clone(), grace_period };
-                Some((attribute(entry, "service")?, task))
-            })
+            .filter_map(|entry| Some((entry.attribute("service")?, entry.killed_task()?)))
     }
-}
-
-fn attribute<'a>(entry: &'a HistoryEntry, name: &str) -> Option<&'a str> {
-    let found = entry.attributes.iter().find(|attribute| attribute.name == name)?;
-    Some(&found.value)
 }
