@@ -175,4 +175,10 @@ fn pushed_commit_that_exits_without_listening_is_rolled_back() {
     };
     until("the sync fails", stacks, |stacks| stacks.contains("failed"));
     assert_eq!(request(agent), "first");
+
+    // The wait for a port is not reported once it is over.
+    push("slow", &format!("sleep 2; {SERVE}"));
+    let progress = agent.expect_exit(0, &["stack", "sync", "rb"]).stderr;
+    let (_, rest) = progress.rsplit_once(" running").expect("the progress is printed");
+    assert!(!rest.contains("needs port"), "{progress}");
 }

@@ -53,7 +53,8 @@ pub(crate) struct Update {
     /// Exit immediately instead of waiting for the services [default without a terminal]
     #[arg(short, long)]
     detach: bool,
-    /// Maximum time to wait; 0 waits indefinitely. Implies --wait [default: 5m]
+    /// Maximum time to wait, without holds and the grace periods of replaced tasks; 0 waits
+    /// indefinitely. Implies --wait [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     timeout: Option<Duration>,
 }

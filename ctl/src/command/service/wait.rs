@@ -20,7 +20,8 @@ pub(super) struct Wait {
     /// Exit immediately instead of waiting for the service to converge
     #[arg(short, long)]
     detach: bool,
-    /// Maximum time to wait; 0 waits indefinitely
+    /// Maximum time to wait, without holds and the grace periods of replaced tasks; 0 waits
+    /// indefinitely
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration::parse)]
     timeout: Duration,
     /// Suppress progress output

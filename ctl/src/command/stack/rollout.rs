@@ -43,7 +43,8 @@ pub(super) struct WaitArgs {
     #[arg(short, long)]
     pub(super) quiet: bool,
 
-    /// Maximum time to wait; 0 waits indefinitely [default: 5m]
+    /// Maximum time to wait, without holds and the grace periods of replaced tasks; 0 waits
+    /// indefinitely [default: 5m]
     #[arg(long, value_parser = duration::parse)]
     timeout: Option<Duration>,
 
