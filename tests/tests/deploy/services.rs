@@ -239,6 +239,8 @@ fn jobs_complete_and_rerun() {
     ]);
     assert!(failed.code == 1 && failed.stderr.contains("exit code 1"), "{failed:#?}");
     create(&agent, &["--name", "tick", "--schedule", "* * * * *"], &["busybox", "true"]);
+    let condition = "{{.Spec.TaskTemplate.RestartPolicy.Condition}}";
+    assert_eq!(agent.must(&["service", "inspect", "--format", condition, "tick"]).trim(), "none");
     // The schedule fires within a minute.
     let deadline = Instant::now() + Duration::from_secs(75);
     while in_state(&agent, "tick", "COMPLETE") == 0 {

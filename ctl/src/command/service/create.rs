@@ -86,7 +86,8 @@ pub(super) async fn run(client: &mut Client, args: Create) -> anyhow::Result<Exi
         mode: Some(ServiceMode { mode: Some(mode) }),
         task: Some(TaskSpec {
             container: Some(container),
-            restart: Some(RestartPolicy::default()),
+            // The managers choose the policy of a scheduled job that names none.
+            restart: (!args.options.has_schedule()).then(RestartPolicy::default),
             reservations: Some(Resources::default()),
             ..TaskSpec::default()
         }),
