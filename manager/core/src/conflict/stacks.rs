@@ -269,13 +269,24 @@ fn has_task_in_trouble(store: &Store, service: &Service, now: SystemTime) -> boo
 }
 
 /// Returns whether a task of the rollout has awaited its ports, its health or a dependency for so
-/// long that the next deploy may be its fix, or whether an update is held on suspicion.
+/// long that the next deploy may be its fix. That is so at once if a task listens on the wrong port,
+/// or if an update is held on suspicion.
 pub(super) fn is_slow(store: &Store, rollout: &StackRollout, now: SystemTime) -> bool {
-    if awaited_services(store, rollout).any(is_suspected) {
+    let needs_fix = |service: &Service| is_suspected(service) || listens_elsewhere(store, service);
+    if awaited_services(store, rollout).any(needs_fix) {
         return true;
     }
     !is_within(rollout.started_at, READINESS_WAIT_TIMEOUT, now)
         && awaited_services(store, rollout).any(|service| has_slow_task(store, service, now))
+}
+
+/// Returns whether a new task waits for a routed port, and listens on another port or address.
+fn listens_elsewhere(store: &Store, service: &Service) -> bool {
+    store
+        .service_tasks(service.id)
+        .filter(|task| task.is_live() && service.is_current(task) && task.status.awaits_ports())
+        .filter_map(|task| task.status.missing_port())
+        .any(|port| port.loopback_only || !port.other_ports.is_empty())
 }
 
 fn has_slow_task(store: &Store, service: &Service, now: SystemTime) -> bool {

@@ -122,7 +122,7 @@ pub enum Stage {
     /// The services of a deploy, rollback or image update converge.
     Rollout,
     /// A rollout has a task that has awaited its ports, its health or a dependency for 20 seconds,
-    /// or an update that is held on suspicion.
+    /// a task that listens on the wrong port, or an update that is held on suspicion.
     SlowRollout,
     /// A rollout has a task that has failed or has no node, or has lasted for 10 minutes.
     FailingRollout,

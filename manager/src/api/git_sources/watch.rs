@@ -78,6 +78,8 @@ impl Cursor {
             let mut tasks = store.service_tasks(service.id);
             if let Some(task) = tasks.find(|task| task.is_live() && task.status.awaits_ports())
                 && let Some(port) = task.status.missing_port()
+                // The task's report can predate a correction of the route.
+                && service.routes().iter().any(|route| route.port == port.port)
                 && self.services_awaiting_ports.insert(name.clone())
             {
                 lines.push(format!("{name} needs port {} to open before it is ready\n", port.port));

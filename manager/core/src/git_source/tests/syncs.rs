@@ -1,6 +1,6 @@
 //! Polls, failures, leader changes and stopped stacks.
 
-use shoal_proto::v1::{RunState, UpdateFailureAction};
+use shoal_proto::v1::{RoutedPort, RunState, TaskActivity, UpdateFailureAction};
 
 use super::*;
 
@@ -257,6 +257,27 @@ fn new_settings_supersede_a_rollout_whose_task_does_not_become_ready() {
     let set_variables = [("PORT".to_owned(), "8000".to_owned())].into();
     site.set(ADMIN, &SetGitSourceRequest { set_variables, ..with_url(URL) }).unwrap();
     assert_eq!(site.push("first", &app("1")), Synced);
+}
+
+#[test]
+fn commit_supersedes_a_rollout_as_soon_as_its_task_listens_on_the_wrong_port() {
+    let mut site = Site::new();
+    site.poll("first");
+    site.submit(site.request(&app("1"))).unwrap();
+    let store = site.cluster.store.clone();
+    let web = store.service_by_name("app_web").unwrap();
+    let mut task = crate::testing::placed(crate::testing::task(1, web, 1), 1, TaskState::Starting);
+    task.status.since = Some(shoal_proto::api::time::timestamp(site.cluster.now));
+    task.status.set_activity(TaskActivity::AwaitingPorts);
+    task.status.routed_ports =
+        vec![RoutedPort { port: 3000, expected: true, ..Default::default() }];
+    site.cluster.put(task.clone());
+    assert_eq!(site.poll("second"), Deploying);
+
+    let mut status = task.status.clone();
+    status.routed_ports[0].other_ports = vec![8000];
+    site.cluster.apply(vec![Change::Report { task: task.id, status }]);
+    assert_eq!(site.push("second", &app("2")), Synced);
 }
 
 #[test]
