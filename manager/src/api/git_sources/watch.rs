@@ -50,22 +50,28 @@ impl Cursor {
             self.log_offset = 0;
             self.services_awaiting_ports.clear();
         }
-        let mut log = match api.git()?.log(source) {
+        let log = match api.git()?.log(source) {
             _ if request.follow && !source.has_current_sync() => String::new(),
             Some(log) => log.read(&mut self.log_offset),
             None if is_new => source.log.clone(),
             None => String::new(),
         };
 
-        if source.state() == Deploying {
-            log.push_str(&self.describe_awaited_ports(&store, &request.stack));
-        }
+        let waits = match source.state() {
+            Deploying => self.describe_awaited_ports(&store, &request.stack),
+            _ => String::new(),
+        };
 
         let is_active = matches!(source.state(), Pending | Building | Deploying);
         self.is_over = !request.follow || !is_active || store.is_paused();
-        let is_changed = self.version != source.meta.version || !log.is_empty();
+        let is_changed =
+            self.version != source.meta.version || !log.is_empty() || !waits.is_empty();
         self.version = source.meta.version;
-        Ok(is_changed.then(|| WatchGitSyncResponse { source: Some((&**source).into()), log }))
+        Ok(is_changed.then(|| WatchGitSyncResponse {
+            source: Some((&**source).into()),
+            log,
+            waits,
+        }))
     }
 
     /// Returns a line for each service of the stack that has begun to wait for a routed port.

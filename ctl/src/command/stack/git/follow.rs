@@ -62,11 +62,10 @@ impl FollowArgs {
         let mut previous = None;
         // The number of a sync whose rollout has failed, and the error that says how that ended.
         let mut failed_rollout = None;
-        // The sync and the attempt whose rollout has been displayed.
-        let mut shown_attempt = None;
 
         loop {
-            let (source, log) = reports.next(client).await?;
+            // The rollout's display shows the waits. Those that queue up behind it are over.
+            let Report { source, log, .. } = reports.next(client).await?;
             let state = source.state();
             let sync = source.sync.clone().unwrap_or_default();
             // Whether the state or the sync has changed since the previous report.
@@ -74,12 +73,8 @@ impl FollowArgs {
             let rollout_error =
                 failed_rollout.as_ref().filter(|(number, _)| *number == sync.number);
 
-            // Lines that have queued up behind the rollout's display describe waits that are over.
-            let attempt = Some((sync.number, sync.attempts));
-            let is_log_stale = shown_attempt == attempt || rollout_error.is_some();
-
             // In other states, the log belongs to an earlier sync.
-            if !self.quiet && state == sync.state() && !is_log_stale {
+            if !self.quiet && state == sync.state() && rollout_error.is_none() {
                 // An attempt's log ends with its error, which is reported with the state.
                 let lines = log.lines().take_while(|line| !line.starts_with("error: "));
                 lines.map(output::plain).for_each(output::note);
@@ -87,7 +82,6 @@ impl FollowArgs {
 
             match (state, rollout_error) {
                 (GitSourceState::Deploying, _) if is_new => {
-                    shown_attempt = attempt;
                     match show_rollout(client, &sync, self.quiet).await {
                         Ok(code) if code != ExitCode::SUCCESS => return Ok(code),
                         Err(error) if error.is::<RolloutFailed>() => {
@@ -202,8 +196,8 @@ async fn report(
 pub(super) async fn print_log(client: &Client, stack: String, follow: bool) -> anyhow::Result<()> {
     let mut reports = Reports::new(stack, follow);
     loop {
-        let (source, log) = reports.next(client).await?;
-        log.lines().map(output::plain).try_for_each(output::line)?;
+        let Report { source, log, waits } = reports.next(client).await?;
+        log.lines().chain(waits.lines()).map(output::plain).try_for_each(output::line)?;
         if !follow || !is_active(source.state()) {
             // A failure before the rollout is already in the log. The log ends before the rollout,
             // so print any other result from the source.
@@ -218,6 +212,13 @@ pub(super) async fn print_log(client: &Client, stack: String, follow: bool) -> a
             return Ok(());
         }
     }
+}
+
+/// A source's state, and the lines that are new since the previous report.
+struct Report {
+    source: GitSource,
+    log: String,
+    waits: String,
 }
 
 /// A stream of a source's states that reconnects, and then skips the log that it has returned.
@@ -236,7 +237,7 @@ impl Reports {
         Self { request, open: None, sync: 0, returned: String::new() }
     }
 
-    async fn next(&mut self, client: &Client) -> Result<(GitSource, String), Status> {
+    async fn next(&mut self, client: &Client) -> Result<Report, Status> {
         loop {
             let is_replay = self.open.is_none();
             let stream = match &mut self.open {
@@ -257,11 +258,7 @@ impl Reports {
 
     /// Returns the source and the new part of its log. The first response of a stream (`is_replay`)
     /// repeats the log that was already returned.
-    fn skip_replay(
-        &mut self,
-        response: WatchGitSyncResponse,
-        is_replay: bool,
-    ) -> (GitSource, String) {
+    fn skip_replay(&mut self, response: WatchGitSyncResponse, is_replay: bool) -> Report {
         let (source, mut log) = (response.source.unwrap_or_default(), response.log);
         let number = source.sync.as_ref().map_or(0, |sync| sync.number);
         if std::mem::replace(&mut self.sync, number) != number {
@@ -274,7 +271,7 @@ impl Reports {
             log = rest.unwrap_or_default().to_owned();
         }
         self.returned += &log;
-        (source, log)
+        Report { source, log, waits: response.waits }
     }
 }
 
@@ -294,8 +291,9 @@ mod tests {
         ] {
             let sync = Some(GitSync { number, ..GitSync::default() });
             let source = Some(GitSource { sync, ..GitSource::default() });
-            let response = WatchGitSyncResponse { source, log: log.to_owned() };
-            assert_eq!(reports.skip_replay(response, is_replay).1, shown);
+            let response =
+                WatchGitSyncResponse { source, log: log.to_owned(), waits: String::new() };
+            assert_eq!(reports.skip_replay(response, is_replay).log, shown);
         }
     }
 }

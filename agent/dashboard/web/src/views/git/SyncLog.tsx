@@ -21,7 +21,7 @@ export function SyncLog({ source: { stack, sync, state } }: { source: GitSource 
       const read = () => {
         let text = "";
         const onMessage = (response: WatchGitSyncResponse) => {
-          text += response.log;
+          text += response.log + response.waits;
           setLog(text);
           setError("");
         };
