@@ -5596,7 +5596,7 @@ pub enum AlertCondition {
     DiskNearlyFull = 4,
     /// A replica of a service exits repeatedly. The alert lasts through its short runs.
     CrashLoop = 5,
-    /// A task of a service was recently killed for lack of memory.
+    /// A process of a task or standalone container was recently killed for lack of memory.
     OomKill = 6,
     /// A replica of a service fails its health check, or has exited and is not restarted.
     ServiceUnhealthy = 7,
@@ -6135,7 +6135,7 @@ pub mod alerts_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
-        /// Lists the active alerts, and those that were resolved in the last seven days.
+        /// Lists the active alerts, and those that were resolved in the last 30 days.
         pub fn list_alerts(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAlertsRequest>,
@@ -6237,7 +6237,7 @@ pub mod alerts_server {
             tonic::Response<super::RemoveSilenceResponse>,
             tonic::Status,
         >;
-        /// Lists the active alerts, and those that were resolved in the last seven days.
+        /// Lists the active alerts, and those that were resolved in the last 30 days.
         async fn list_alerts(
             &self,
             request: tonic::Request<super::ListAlertsRequest>,
@@ -9310,6 +9310,35 @@ impl ::prost::Name for Container {
         "/shoal.v1.Container".into()
     }
 }
+/// The processes of a container that the kernel has killed for lack of memory since its last start.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OomKills {
+    /// Number of killed processes.
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    /// When the node noticed the last kill.
+    #[prost(message, optional, tag = "2")]
+    pub last_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The container's memory limit at that time, or 0 if it had none.
+    #[prost(uint64, tag = "3")]
+    pub memory_limit_bytes: u64,
+    /// Whether the container has reached that limit. If not, its node ran out of memory.
+    #[prost(bool, tag = "4")]
+    pub reached_limit: bool,
+    /// Whether the last kill ended the container.
+    #[prost(bool, tag = "5")]
+    pub caused_exit: bool,
+}
+impl ::prost::Name for OomKills {
+    const NAME: &'static str = "OomKills";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OomKills".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OomKills".into()
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PortSpec {
     #[prost(enumeration = "PortProtocol", tag = "1")]
@@ -9882,6 +9911,7 @@ pub struct TaskStatus {
     pub pid: u32,
     #[prost(enumeration = "Health", tag = "8")]
     pub health: i32,
+    /// Whether an OOM kill ended the container. Nodes of protocol 11 set it after any kill.
     #[prost(bool, tag = "9")]
     pub oom_killed: bool,
     /// Host-mode ports that the node assigned dynamically. They are reserved for this task until it
@@ -9941,6 +9971,9 @@ pub struct TaskStatus {
     /// The stop grace period, if the node killed the container because it outlasted that period.
     #[prost(message, optional, tag = "471")]
     pub killed_after: ::core::option::Option<::prost_types::Duration>,
+    /// Unset if there were none. The node reports new kills at most every 20 seconds.
+    #[prost(message, optional, tag = "480")]
+    pub oom_kills: ::core::option::Option<OomKills>,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";
@@ -15875,6 +15908,13 @@ pub struct NodeWarnings {
     /// What fills the disk. Unset if the disk has room, or if it has not been measured yet.
     #[prost(message, optional, tag = "8")]
     pub disk_report: ::core::option::Option<DiskReport>,
+    /// The latest OOM kills of up to 10 standalone containers, by name. An entry changes at most once a
+    /// minute.
+    #[prost(btree_map = "string, message", tag = "9")]
+    pub oom_kills: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        OomKills,
+    >,
 }
 impl ::prost::Name for NodeWarnings {
     const NAME: &'static str = "NodeWarnings";
@@ -18873,6 +18913,72 @@ impl GitSettingKind {
         }
     }
 }
+/// Selects requests. The nodes keep those with status 5xx or a latency above 1 s, and all requests
+/// of routes with `access_log`.
+///
+/// A request is a line of JSON with `request_id`, `method`, `host`, `path`, `status` and
+/// `latency_ms`, and if known `task_id`, `slot`, `stack_revision`, `service_revision` and `error`. A
+/// line with only `dropped` counts requests that exceeded the limit, and any other line is a notice.
+/// The source of a line has only the service and the node at which the request has entered.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestFilter {
+    /// Status codes such as "404", or classes such as "5xx". Empty selects all.
+    #[prost(string, repeated, tag = "1")]
+    pub statuses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Selects the requests whose response headers took longer than this.
+    #[prost(message, optional, tag = "2")]
+    pub slower_than: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for RequestFilter {
+    const NAME: &'static str = "RequestFilter";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RequestFilter".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RequestFilter".into()
+    }
+}
+/// The latest revisions that have one spec version of a service. 0 stands for none.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionNumbers {
+    /// The number in the service's history.
+    #[prost(uint64, tag = "1")]
+    pub service: u64,
+    /// The number in the stack's history, if a revision of the stack has created the service's revision.
+    #[prost(uint64, tag = "2")]
+    pub stack: u64,
+}
+impl ::prost::Name for RevisionNumbers {
+    const NAME: &'static str = "RevisionNumbers";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RevisionNumbers".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RevisionNumbers".into()
+    }
+}
+/// What the request log records about a task.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServingTask {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub slot: u64,
+    #[prost(message, optional, tag = "3")]
+    pub revision: ::core::option::Option<RevisionNumbers>,
+}
+impl ::prost::Name for ServingTask {
+    const NAME: &'static str = "ServingTask";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ServingTask".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ServingTask".into()
+    }
+}
 /// Settings for a rolling update or rollback.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct UpdateConfig {
@@ -18976,6 +19082,15 @@ pub struct ServiceRevision {
     /// Cause of the revision, such as "created", "updated" or "rolled back to revision 3".
     #[prost(string, tag = "5")]
     pub origin: ::prost::alloc::string::String,
+    /// The requesting user, in the form of Author.user. Empty if automatic or unknown.
+    #[prost(string, tag = "6")]
+    pub user: ::prost::alloc::string::String,
+    /// The revision of the service's stack that created this revision, or 0 if no deploy did.
+    #[prost(uint64, tag = "7")]
+    pub stack_revision: u64,
+    /// The commit from which `stack_revision` comes, if the stack still has its marker.
+    #[prost(message, optional, tag = "8")]
+    pub commit: ::core::option::Option<GitCommit>,
 }
 impl ::prost::Name for ServiceRevision {
     const NAME: &'static str = "ServiceRevision";
@@ -19900,6 +20015,42 @@ impl ::prost::Name for SetMaintenanceResponse {
         "/shoal.v1.SetMaintenanceResponse".into()
     }
 }
+/// A new revision of a stack, or a manual change between two revisions. It reveals no values. A stack
+/// keeps 100 markers of each kind, so they outlive its revisions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackMarker {
+    /// When the change was made.
+    #[prost(message, optional, tag = "1")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The revision that the change created. For a manual change, the latest revision at that time.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// Whether a user changed a service, secret or config without a deploy.
+    #[prost(bool, tag = "3")]
+    pub manual: bool,
+    /// The requesting user, in the form of Author.user. Empty for an automatic change.
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    /// The cause, such as "deployed", "rolled back to revision 3" or "changed by hand".
+    #[prost(string, tag = "5")]
+    pub origin: ::prost::alloc::string::String,
+    /// The changes in one line, such as "updated web" or "scaled web from 2 to 4".
+    #[prost(string, tag = "6")]
+    pub description: ::prost::alloc::string::String,
+    /// The commit from which the revision comes. Unset for a manual change.
+    #[prost(message, optional, tag = "7")]
+    pub commit: ::core::option::Option<GitCommit>,
+}
+impl ::prost::Name for StackMarker {
+    const NAME: &'static str = "StackMarker";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackMarker".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackMarker".into()
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackService {
     /// Name in the compose file.
@@ -20067,6 +20218,9 @@ pub struct Stack {
     /// The maintenance pages of the stack's routes, ordered by host. Deploys do not change them.
     #[prost(message, repeated, tag = "116")]
     pub maintenance: ::prost::alloc::vec::Vec<Maintenance>,
+    /// Oldest first. Only stored; the API returns them from Stacks.ListStackRevisions.
+    #[prost(message, repeated, tag = "500")]
+    pub markers: ::prost::alloc::vec::Vec<StackMarker>,
 }
 impl ::prost::Name for Stack {
     const NAME: &'static str = "Stack";
@@ -22743,7 +22897,9 @@ pub struct RolloutStatus {
     /// The leader's record, without `services`, if the request selects a stack's rollout.
     #[prost(message, optional, tag = "15")]
     pub rollout: ::core::option::Option<StackRollout>,
-    /// Whether an update of the rollout is held. That time counts toward no timeout.
+    /// Whether the rollout waits only for Shoal: for a canary, a traffic verdict, a grace period or a
+    /// volume operation, or for a monitor period or a delay if the rollout has a timeout of its own.
+    /// That time counts toward no timeout.
     #[prost(bool, tag = "430")]
     pub held: bool,
     /// Set if the rollout makes no more progress until a user approves its canary.
@@ -22871,6 +23027,11 @@ pub struct LogOptions {
     /// single lines.
     #[prost(bool, tag = "6")]
     pub batched: bool,
+    /// Reads the requests of a service or a stack instead of its output. `tail` counts per service and
+    /// node, and `grep` matches a request as `ctl` prints it. Fails with FAILED_PRECONDITION if no
+    /// service has routes, and until all nodes support it.
+    #[prost(message, optional, tag = "7")]
+    pub requests: ::core::option::Option<RequestFilter>,
 }
 impl ::prost::Name for LogOptions {
     const NAME: &'static str = "LogOptions";
@@ -28104,6 +28265,7 @@ pub struct ContainerStateInfo {
     pub pid: u32,
     #[prost(int32, tag = "3")]
     pub exit_code: i32,
+    /// Whether the kernel has killed any process since the last start for lack of memory, as in Docker.
     #[prost(bool, tag = "4")]
     pub oom_killed: bool,
     /// Human-readable reason why the container failed to start or exited.
@@ -28120,6 +28282,9 @@ pub struct ContainerStateInfo {
     pub health_output: ::prost::alloc::string::String,
     #[prost(uint32, tag = "10")]
     pub restart_count: u32,
+    /// The details of `oom_killed`. Unset for an exit that release 0.3 has recorded.
+    #[prost(message, optional, tag = "11")]
+    pub oom_kills: ::core::option::Option<OomKills>,
 }
 impl ::prost::Name for ContainerStateInfo {
     const NAME: &'static str = "ContainerStateInfo";
@@ -31508,6 +31673,9 @@ pub struct ServiceFrontend {
     /// not count its answers.
     #[prost(string, tag = "118")]
     pub health_path: ::prost::alloc::string::String,
+    /// The revisions of a service with routes, by spec version.
+    #[prost(btree_map = "uint64, message", tag = "119")]
+    pub revisions: ::prost::alloc::collections::BTreeMap<u64, RevisionNumbers>,
 }
 impl ::prost::Name for ServiceFrontend {
     const NAME: &'static str = "ServiceFrontend";
@@ -32391,6 +32559,10 @@ pub struct ListStackRevisionsResponse {
     /// The revisions, newest first.
     #[prost(message, repeated, tag = "1")]
     pub revisions: ::prost::alloc::vec::Vec<StackRevisionSummary>,
+    /// The stack's deploys and manual changes, newest first, including those whose revisions are no
+    /// longer retained. Empty unless the request names a stack. `limit` does not apply.
+    #[prost(message, repeated, tag = "2")]
+    pub markers: ::prost::alloc::vec::Vec<StackMarker>,
 }
 impl ::prost::Name for ListStackRevisionsResponse {
     const NAME: &'static str = "ListStackRevisionsResponse";
@@ -32435,6 +32607,13 @@ pub struct StackRevisionSummary {
     /// The commit from which the revision comes, if a Git source deployed it.
     #[prost(message, optional, tag = "151")]
     pub commit: ::core::option::Option<GitCommit>,
+    /// When the stack reached this state. It is `created_at`, except for a revision that saves the
+    /// changes between two deploys, where it is the time of the last manual change.
+    #[prost(message, optional, tag = "500")]
+    pub changed_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The user who deployed the revision, or the users who made the manual changes that it saves.
+    #[prost(string, repeated, tag = "501")]
+    pub changed_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for StackRevisionSummary {
     const NAME: &'static str = "StackRevisionSummary";
@@ -32487,6 +32666,9 @@ pub struct GetStackRevisionResponse {
     /// The revision that was compared with, or 0 for an empty stack.
     #[prost(uint64, tag = "4")]
     pub compared_to: u64,
+    /// The manual changes that the revision saves, oldest first.
+    #[prost(message, repeated, tag = "5")]
+    pub manual_changes: ::prost::alloc::vec::Vec<StackMarker>,
 }
 impl ::prost::Name for GetStackRevisionResponse {
     const NAME: &'static str = "GetStackRevisionResponse";
@@ -34547,6 +34729,9 @@ pub struct WatchGitSyncResponse {
     /// while another is due.
     #[prost(string, tag = "2")]
     pub log: ::prost::alloc::string::String,
+    /// Further lines about what the rollout waits for, for clients that do not display the rollout.
+    #[prost(string, tag = "420")]
+    pub waits: ::prost::alloc::string::String,
 }
 impl ::prost::Name for WatchGitSyncResponse {
     const NAME: &'static str = "WatchGitSyncResponse";
@@ -36568,13 +36753,16 @@ impl ::prost::Name for ProxyRoutes {
     }
 }
 /// The addresses of a service's healthy tasks.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxyEndpoints {
     #[prost(string, repeated, tag = "1")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The spec version of the task at each address.
     #[prost(uint64, repeated, tag = "2")]
     pub spec_versions: ::prost::alloc::vec::Vec<u64>,
+    /// The task at each address.
+    #[prost(message, repeated, tag = "3")]
+    pub tasks: ::prost::alloc::vec::Vec<ServingTask>,
 }
 impl ::prost::Name for ProxyEndpoints {
     const NAME: &'static str = "ProxyEndpoints";
@@ -38339,7 +38527,7 @@ pub struct Inventory {
     /// See NodeStatus.
     #[prost(string, repeated, tag = "7")]
     pub host_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// See NodeStatus.logged_services.
+    /// See NodeStatus.logged_services. Includes the services whose requests the node has logged.
     #[prost(string, repeated, tag = "12")]
     pub log_service_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// See NodeStatus.
@@ -39222,7 +39410,7 @@ impl ::prost::Name for ReportRemovedImagesResponse {
         "/shoal.v1.ReportRemovedImagesResponse".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogSubscription {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -39240,6 +39428,13 @@ pub struct LogSubscription {
     /// Tasks of those services to skip, because another subscription reads them.
     #[prost(string, repeated, tag = "6")]
     pub excluded_task_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The names of the services whose requests to read, by ID. The node puts that ID into the
+    /// `task_id` of their lines.
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub request_services: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for LogSubscription {
     const NAME: &'static str = "LogSubscription";
@@ -41146,6 +41341,11 @@ pub struct Revision {
     /// 12.
     #[prost(uint64, optional, tag = "9")]
     pub restored_revision: ::core::option::Option<u64>,
+    /// As in ServiceRevision.
+    #[prost(string, tag = "10")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "11")]
+    pub stack_revision: u64,
 }
 impl ::prost::Name for Revision {
     const NAME: &'static str = "Revision";
@@ -41622,6 +41822,9 @@ pub struct DeployNotice {
     pub author: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "7")]
     pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The commit that was deployed or restored. Its subject and author are untrusted.
+    #[prost(message, optional, tag = "8")]
+    pub commit: ::core::option::Option<GitCommit>,
 }
 impl ::prost::Name for DeployNotice {
     const NAME: &'static str = "DeployNotice";
