@@ -15,6 +15,7 @@ import {
   NodeCondition,
   NodeRole,
   NodeState,
+  type OomKills,
   RunState,
   type Service,
   type Stack,
@@ -29,6 +30,7 @@ import {
   VolumeState,
 } from "@/generated";
 import { plural, sentenceCase } from "@/model/format";
+import { describeOomKills } from "@/model/oomKills";
 import { describeKill } from "@/model/progress";
 import {
   alertsAbout,
@@ -42,6 +44,7 @@ import { now } from "./page";
 
 /** How long a task must run after a failure before it is shown as healthy. */
 const RECOVERY_PERIOD_MS = 60_000;
+const OOM_ALERT_PERIOD_MS = 600_000;
 const MIN_CRASH_LOOP_FAILURES = 2;
 const TONES_BY_URGENCY = ["bad", "warning", "busy", "good", "neutral"] as const;
 
@@ -104,6 +107,11 @@ function isRecovering(task: Task): boolean {
   return !isRunning(task) || !since || now.value - timestampMs(since) < RECOVERY_PERIOD_MS;
 }
 
+/** Returns whether the kernel has killed a process as recently as the `oom_kill` alert reports. */
+export function hasRecentOomKill(kills?: OomKills): boolean {
+  return !!kills?.lastAt && now.value - timestampMs(kills.lastAt) < OOM_ALERT_PERIOD_MS;
+}
+
 export function taskStatus(task: Task): Status {
   const state = task.status?.state ?? TaskState.NEW;
   if (hasFailed(task)) return status("bad", task.status?.oomKilled ? "Out of memory" : "Failed");
@@ -120,6 +128,7 @@ export function taskStatus(task: Task): Status {
       ? status("bad", "Crash loop")
       : status("warning", "Restarted");
   }
+  if (hasRecentOomKill(task.status?.oomKills)) return status("warning", "OOM kill");
   if (task.status?.activity === TaskActivity.AWAITING_PORTS) return status("busy", "Starting");
   if (state === TaskState.RUNNING) return status("good", "Running");
   if (task.waitingFor) return status("warning", "Waiting");
@@ -128,9 +137,9 @@ export function taskStatus(task: Task): Status {
 
 /** Explains a task's state. Empty if the task runs normally. */
 export function taskReason(task: Task): string {
-  const cause = stateCause(task);
-  const period = task.status?.killedAfter;
-  return period ? [cause, describeKill(period)].filter(Boolean).join("; ") : cause;
+  const { killedAfter, oomKills } = task.status ?? {};
+  const kills = [killedAfter && describeKill(killedAfter), oomKills && describeOomKills(oomKills)];
+  return [stateCause(task), ...kills].filter(Boolean).join("; ");
 }
 
 function stateCause(task: Task): string {

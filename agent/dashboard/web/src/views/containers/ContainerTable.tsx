@@ -3,7 +3,7 @@ import { Link } from "wouter-preact";
 import { ContainerStatus, type ContainerSummary, Health } from "@/generated";
 import { formatPort, sentenceCase, shortenDigests, shortImage } from "@/model/format";
 import { paths } from "@/model/paths";
-import type { Status } from "@/state/status";
+import { hasRecentOomKill, type Status } from "@/state/status";
 import { Badge, Tags } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { Empty, Loaded, MissingNodes } from "@/ui/states";
@@ -15,13 +15,15 @@ export function containerStatus({ state }: ContainerSummary): Status {
   const label = sentenceCase(state && ContainerStatus[state.status]);
   switch (state?.status) {
     case ContainerStatus.RUNNING:
-      return state.health === Health.UNHEALTHY
-        ? { tone: "bad", label: "Unhealthy" }
+      if (state.health === Health.UNHEALTHY) return { tone: "bad", label: "Unhealthy" };
+      return hasRecentOomKill(state.oomKills)
+        ? { tone: "warning", label: "OOM kill" }
         : { tone: "good", label };
     case ContainerStatus.RESTARTING:
       return { tone: "warning", label };
     case ContainerStatus.EXITED:
-      return state.oomKilled
+      // Release 0.3 has recorded only the flag.
+      return (state.oomKills?.causedExit ?? state.oomKilled)
         ? { tone: "bad", label: "Out of memory" }
         : { tone: state.exitCode ? "warning" : "neutral", label: `${label} (${state.exitCode})` };
     default:

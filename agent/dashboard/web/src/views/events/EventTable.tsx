@@ -15,7 +15,7 @@ import { LEAD_TIME_MS, LogsButton } from "@/views/logs/LogsButton";
 import { MAX_EVENTS, useEvents } from "./useEvents";
 
 const SEARCH_DELAY_MS = 300;
-const FAILURE_ACTIONS = ["raise", "fail", "health_status: unhealthy"];
+const FAILURE_ACTIONS = ["raise", "fail", "oom", "health_status: unhealthy"];
 const FAILURE_STATES = ["failed", "rejected", "down"];
 
 function attribute({ attributes }: HistoryEntry, wanted: string): string {
