@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-K4Y2LIFQ.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-YHOBDALE.js";import"/assets/chunk-XUZ2OSTY.js";import"/assets/chunk-P63NSJ2A.js";import"/assets/chunk-35JMBPZM.js";export{o as CommitDialog};
