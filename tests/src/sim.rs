@@ -100,7 +100,7 @@ enum Event {
     /// A session message arrives at the manager.
     ToManager { session: u64, message: Box<AgentMessage> },
     /// A session message arrives at the agent.
-    ToAgent { session: u64, message: ManagerMessage },
+    ToAgent { session: u64, message: Box<ManagerMessage> },
     /// An agent advances its tasks and maintains its session.
     Agent(HostId),
     /// A fault is injected or healed.
@@ -189,7 +189,7 @@ impl World {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.last_down = time;
         }
-        self.at(time, Event::ToAgent { session: id, message });
+        self.at(time, Event::ToAgent { session: id, message: Box::new(message) });
     }
 }
 
@@ -400,7 +400,7 @@ impl Sim {
                     return;
                 };
                 if let Some(agent) = self.agents.get_mut(&to) {
-                    agent.handle_message(&mut self.world, session, message);
+                    agent.handle_message(&mut self.world, session, *message);
                 }
             }
             Event::Agent(host) => {
