@@ -124,7 +124,7 @@ impl UsageMonitor {
     /// Adds `reading` to the history, with the requests and kills since the last call.
     async fn record_reading(&self, time: i64, mut reading: Reading) {
         let routes = self.route_counters().await;
-        reading.set_kills(self.0.standalone.node().kill_tally.take());
+        reading.add_kills(self.0.standalone.node().kill_tally.take());
 
         let mut history = self.0.history.lock();
         if let Some(routes) = routes {

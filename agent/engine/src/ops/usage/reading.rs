@@ -53,10 +53,10 @@ impl Reading {
         }
     }
 
-    /// Sets the OOM kills of services, by ID.
-    pub(super) fn set_kills(&mut self, kills: BTreeMap<String, u32>) {
-        for (id, count) in kills {
-            self.services.entry(id).or_default().point.oom_kills = count;
+    /// Adds the OOM kills of services and their peak memory, by ID.
+    pub(super) fn add_kills(&mut self, kills: BTreeMap<String, UsagePoint>) {
+        for (id, point) in kills {
+            self.services.entry(id).or_default().point.add_activity(&point);
         }
     }
 }

@@ -92,7 +92,7 @@ impl Worker {
     fn set_oom_kills(&mut self, kills: OomKills) {
         let added = kills.added_since(self.status.oom_kills.replace(kills));
         if added > 0 {
-            self.node.kill_tally.add(&self.task.service_id, added);
+            self.node.kill_tally.add(&self.task.service_id, kills, added);
         }
     }
 }

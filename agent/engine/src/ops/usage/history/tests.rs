@@ -163,13 +163,15 @@ fn requests_count_on_a_node_without_tasks() {
     let node = Node::new();
     let mut reading = Reading::default();
     reading.set_requests([("web".to_owned(), requests(3, 1, &[3]).unwrap())].into());
-    reading.set_kills([("web".to_owned(), 2)].into());
+    let kills = UsagePoint { oom_kills: 2, peak_memory_bytes: 16, ..UsagePoint::default() };
+    reading.add_kills([("web".to_owned(), kills)].into());
     node.history.lock().record(7, reading);
     node.restart(HOUR);
 
     for range in [HOUR, DAY, 7 * DAY] {
         let [point] = &node.read(select(&["web"], 0), HOUR, range)[..] else { panic!("{range}") };
         assert_eq!((&point.requests, point.oom_kills), (&requests(3, 1, &[3]), 2));
+        assert_eq!(point.peak_memory_bytes, 16);
     }
 }
 
