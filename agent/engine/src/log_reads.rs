@@ -3,6 +3,9 @@
 //! Any number of clients may each ask for a scan of a large log. Reads therefore run on blocking
 //! threads in short turns, first come first served, and only as many at once as there are CPUs. A
 //! waiting reader occupies no thread, and a reader that is dropped causes no more work.
+//!
+//! A client's pattern can make one turn last for seconds. Searches therefore have turns of their
+//! own, and delay neither other reads nor log shipping.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,6 +28,7 @@ const MAX_BATCH_BYTES: usize = 128 << 10;
 const MIN_TURNS: usize = 2;
 
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(concurrent_turns()));
+static SEARCH_TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(concurrent_turns()));
 
 fn concurrent_turns() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get).max(MIN_TURNS)
@@ -39,10 +43,18 @@ fn concurrent_turns() -> usize {
 pub(crate) async fn in_turn<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
+    in_turn_of(&TURNS, read).await
+}
+
+/// Implements [`in_turn`] for one of `turns`.
+async fn in_turn_of<T: Send + 'static>(
+    turns: &'static Semaphore,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
     // The semaphore assigns turns to its waiters, polled or not. A stream whose client has stalled
     // is not polled, so it would keep its turn unless a separate task did the waiting.
-    let task = shoal_spawn::task(catch_future(async {
-        let turn = TURNS.acquire().await.map_err(io::Error::other)?;
+    let task = shoal_spawn::task(catch_future(async move {
+        let turn = turns.acquire().await.map_err(io::Error::other)?;
         let output = shoal_spawn::blocking(move || {
             // The turn lasts until the read ends, even if the caller is canceled.
             let _turn = turn;
@@ -97,6 +109,7 @@ pub struct AsyncLogReader {
     /// `None` during a turn, and after a turn that failed or was canceled.
     reader: Option<LogReader>,
     batch: Batch,
+    turns: &'static Semaphore,
 }
 
 /// The result of one turn.
@@ -115,8 +128,9 @@ impl AsyncLogReader {
     ///
     /// Fails if an existing log file cannot be opened.
     pub async fn open(path: PathBuf, query: LogQuery) -> io::Result<Self> {
+        let turns = if query.filter.is_some() { &*SEARCH_TURNS } else { &*TURNS };
         let reader = in_turn(move || LogReader::open(&path, query)).await??;
-        Ok(Self { reader: Some(reader), batch: Batch::default() })
+        Ok(Self { reader: Some(reader), batch: Batch::default(), turns })
     }
 
     /// Returns the next entry, or `None` if the log has no more at the time of this call.
@@ -141,7 +155,8 @@ impl AsyncLogReader {
             }
 
             let mut reader = self.reader.take().ok_or(io::ErrorKind::Interrupted)?;
-            let (batch, reader) = in_turn(move || (read_batch(&mut reader), reader)).await?;
+            let read = move || (read_batch(&mut reader), reader);
+            let (batch, reader) = in_turn_of(self.turns, read).await?;
             self.batch = batch;
             self.reader = Some(reader);
         }
@@ -234,6 +249,24 @@ mod tests {
             assert_eq!(lines.await, expected_lines, "{query:?}");
             assert!(polls >= 12, "{query:?} read 4 MiB in {polls} polls");
         }
+    }
+
+    #[tokio::test]
+    async fn slow_searches_delay_only_other_searches() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = large_log(&dir);
+        let turns = concurrent_turns().try_into().unwrap();
+        let slow_searches = SEARCH_TURNS.acquire_many(turns).await.unwrap();
+
+        let query = log_query(&LogOptions { grep: "x".to_owned(), ..LogOptions::default() });
+        let mut search = AsyncLogReader::open(path.clone(), query.unwrap()).await.unwrap();
+        let found = shoal_spawn::task(async move { search.next_ready().await.unwrap() });
+        let mut plain = AsyncLogReader::open(path, LogQuery::default()).await.unwrap();
+        while plain.next_ready().await.unwrap().is_some() {}
+        assert!(!found.is_finished());
+
+        drop(slow_searches);
+        assert!(found.await.unwrap().is_some());
     }
 
     #[test]
