@@ -63,10 +63,12 @@ impl LogPattern {
         Ok(Self { line, encoded })
     }
 
-    /// Returns whether `line` contains a match.
+    /// Returns whether `line` contains a match, with or without a final carriage return. Every line
+    /// of a container with a terminal ends in one, which `$` would otherwise have to skip.
     #[must_use]
     pub fn is_match(&self, line: &[u8]) -> bool {
-        self.line.is_match(line)
+        line.strip_suffix(b"\r").is_some_and(|text| self.line.is_match(text))
+            || self.line.is_match(line)
     }
 
     /// Returns an offset in the first of the JSON `records` whose line may contain a match.
@@ -128,6 +130,8 @@ mod tests {
             (r#""level":"error""#, r#"{"level":"error"}"#, true),
             (r"C:\\temp\tfile", "C:\\temp\tfile", true),
             ("größe", "größe", true),
+            ("refused$", "refused\r", true),
+            (r"refused\r$", "refused\r", true),
             ("panic|\"", "\"", false),
             ("(panic)?", "", false),
             ("^$", "", false),
