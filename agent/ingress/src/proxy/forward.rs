@@ -88,7 +88,6 @@ impl Destination<'_> {
         // With a sticky cookie, the client would choose the version that it votes on.
         let voter = self.cookie.is_none().then_some(self.client);
         let mut tally = self.balancer.traffic.start(&request, self.route, voter);
-        // The tally has hashed the headers. With a generated ID, no request would be a repeat.
         request.headers_mut().insert(REQUEST_ID, self.request_id.clone());
 
         let mut max_idle = if is_repeatable { POOL_TIMEOUT } else { SHORT_POOL_TIMEOUT };

@@ -21,6 +21,7 @@ use shoal_rpc::limit::preauth::host_key;
 use super::Route;
 use super::body::RequestBody;
 use super::headers::{FORWARDED_FOR, REAL_IP};
+use super::request_id::REQUEST_ID;
 
 /// The origin of the counters' time.
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -123,14 +124,14 @@ fn now() -> Duration {
     STARTED.elapsed()
 }
 
-/// Hashes the URL and the headers of a request, except the client's address. Few visitors return
-/// within a trial, so one must be able to repeat the request of another.
+/// Hashes the URL and the headers of a request, except its ID and the client's address. Few visitors
+/// return within a trial, so one must be able to repeat the request of another.
 fn hash_request(request: &Request<RequestBody>) -> u64 {
     let mut hasher = HASHER.build_hasher();
     let uri = request.uri();
     (uri.host(), uri.path(), uri.query()).hash(&mut hasher);
     for (name, value) in request.headers() {
-        if *name != FORWARDED_FOR && *name != REAL_IP {
+        if *name != FORWARDED_FOR && *name != REAL_IP && *name != REQUEST_ID {
             (name, value).hash(&mut hasher);
         }
     }

@@ -102,6 +102,7 @@ async fn repeat_has_the_same_url_and_headers_but_any_client() {
         ("DELETE /second-fails", "Cookie: a\n\n", 0),
         ("GET /second-fails", "Cookie: a\n\n", 1),
         ("GET /second-fails", "Cookie: a\nX-Forwarded-For: 192.0.2.1\n\n", 2),
+        ("GET /second-fails", "Cookie: a\nX-Request-Id: from-the-proxy\n\n", 3),
     ] {
         has(&proxy.request(line, rest).await, " 500 ");
         assert_eq!(proxy.version(NEW, TRIAL).repeats_failed, repeats, "{line} {rest}");
