@@ -21,7 +21,7 @@ use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
 
 use self::printer::{Layout, Printer, TaskLabel};
-use self::requests::{NO_REQUESTS, RequestArgs};
+use self::requests::{KEPT_REQUESTS, RequestArgs};
 use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::stream_resume::{EntryPosition, GAP_NOTICE, LogCursor, is_connection_error, with_retry};
@@ -162,6 +162,11 @@ pub(super) async fn show(
     let (label, has_color) = (args.task_label(), args.has_color());
 
     let mut entries = open(client, &request, &options).await?;
+    let may_be_incomplete = args.request_filter.needs_access_log();
+    if follow && may_be_incomplete {
+        output::note(KEPT_REQUESTS);
+    }
+
     let mut cursor = LogCursor::new((args.tail >= 0).then(|| timestamp(SystemTime::now())));
     let mut code = ExitCode::SUCCESS;
     let mut has_lines = false;
@@ -197,7 +202,9 @@ pub(super) async fn show(
             }
             Ok(None) if !follow => {
                 if shows_requests && !has_lines {
-                    output::note(NO_REQUESTS);
+                    output::note(format!("no requests found; {KEPT_REQUESTS}"));
+                } else if may_be_incomplete {
+                    output::note(KEPT_REQUESTS);
                 }
                 return Ok(code);
             }

@@ -6,7 +6,9 @@ use clap::Args;
 use serde::Serialize;
 use shoal_docker::text::sanitize_json;
 use shoal_proto::api::log_batch::LogLine;
-use shoal_proto::api::request_log::{RequestLine, StatusError, parse_status};
+use shoal_proto::api::request_log::{
+    RequestClass, RequestLine, RequestSelector, StatusError, parse_status,
+};
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{LogSource, RequestFilter};
@@ -14,9 +16,9 @@ use shoal_proto::v1::{LogSource, RequestFilter};
 use super::printer::{TaskLabel, task_label};
 use crate::ui::{output, time};
 
-/// The note for a read that has found nothing.
-pub(super) const NO_REQUESTS: &str = "no requests found; unless a route has access_log, only those \
-                                      with status 5xx or slower than 1s are kept";
+/// The note for a read that has found nothing, or that asks for requests which may not be logged.
+pub(super) const KEPT_REQUESTS: &str =
+    "unless a route has access_log, only requests with status 5xx or slower than 1s are kept";
 
 /// The options that select requests.
 #[derive(Debug, Args)]
@@ -39,6 +41,13 @@ impl RequestArgs {
         let slower_than = self.slower.map(proto_duration);
         let filter = RequestFilter { statuses: self.status.clone(), slower_than };
         (self.requests || filter != RequestFilter::default()).then_some(filter)
+    }
+
+    /// Returns whether `--status` or `--slower` selects requests that are not kept by default.
+    pub(super) fn needs_access_log(&self) -> bool {
+        let filter = self.filter().filter(|filter| *filter != RequestFilter::default());
+        let selector = filter.and_then(|filter| RequestSelector::new(&filter).ok());
+        selector.is_some_and(|selector| selector.includes(RequestClass::Other))
     }
 }
 
@@ -113,6 +122,24 @@ mod tests {
 
     fn source() -> LogSource {
         LogSource { service_name: "web".to_owned(), node_id: "n".to_owned(), ..Default::default() }
+    }
+
+    #[test]
+    fn filter_beyond_errors_and_slow_requests_needs_the_access_log() {
+        for (status, millis, expected) in [
+            (None, None, false),
+            (Some("5xx"), Some(200), false),
+            (Some("404"), Some(1000), false),
+            (Some("404"), None, true),
+            (None, Some(200), true),
+        ] {
+            let args = RequestArgs {
+                requests: true,
+                status: Vec::from_iter(status.map(str::to_owned)),
+                slower: millis.map(Duration::from_millis),
+            };
+            assert_eq!(args.needs_access_log(), expected, "{args:?}");
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ import { Card } from "@/ui/Card";
 import { Select, useUrlState } from "@/ui/fields";
 import { Empty, Loaded, Loading } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
+import { Message } from "@/ui/text";
 import { MarkerSummary, useMarkers } from "@/views/stacks/markers";
 import { type LogQuery, useLogs } from "./query";
 import { ReadProgress } from "./ReadProgress";
@@ -19,6 +20,9 @@ import { ReadProgress } from "./ReadProgress";
 const PAGE_SIZE = 10;
 const MAX_NOTICES = 5;
 const STATUS_CLASSES = ["5xx", "4xx", "3xx", "2xx"];
+const KEPT_REQUESTS =
+  "Only 5xx responses and requests slower than a second are recorded, unless the route has " +
+  "`access_log`.";
 
 function taskCell({ service, slot, taskId }: LoggedRequest) {
   if (!taskId) return <small>No task of {service}</small>;
@@ -121,8 +125,7 @@ export function RequestLog({ stack, selection }: { stack: string; selection: Log
   );
   const empty = (
     <Empty icon={GlobeIcon} title="No matching requests">
-      Only 5xx responses and requests slower than a second are recorded, unless the route has
-      `access_log`.
+      {KEPT_REQUESTS}
     </Empty>
   );
   return (
@@ -150,6 +153,11 @@ export function RequestLog({ stack, selection }: { stack: string; selection: Log
               {" · "}
               <ReadProgress query={query} result={data} />
             </p>
+            {requests.length > 0 && status !== "5xx" && Number(slower) < 1 && (
+              <p class="footnote">
+                <Message text={KEPT_REQUESTS} />
+              </p>
+            )}
           </>
         )}
       </Loaded>
