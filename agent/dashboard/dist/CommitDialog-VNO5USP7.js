@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-VMA7MODI.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-NQIPFD3M.js";import"/assets/chunk-ONOBZ5P4.js";import"/assets/chunk-3VGAU3KE.js";import"/assets/chunk-HO2TDIFV.js";export{o as CommitDialog};
