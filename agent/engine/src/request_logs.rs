@@ -177,6 +177,10 @@ impl LineFilter for Filter {
                 .as_ref()
                 .is_none_or(|search| search.matches(request.to_string().as_bytes()))
     }
+
+    fn is_note(&self, line: &[u8]) -> bool {
+        !matches!(RequestLine::parse(line), RequestLine::Request(_))
+    }
 }
 
 fn file_name(class: RequestClass) -> &'static str {

@@ -23,9 +23,19 @@ fn record(service: ServiceId, status: u16, path: &str) -> RequestRecord {
 
 /// Returns the paths of the selected requests, and the counts of dropped requests.
 async fn read(logs: &RequestLogs, service: ServiceId, statuses: &str, grep: &str) -> Vec<String> {
+    let options = LogOptions { grep: grep.to_owned(), ..LogOptions::default() };
+    read_with(logs, service, statuses, &options).await
+}
+
+async fn read_with(
+    logs: &RequestLogs,
+    service: ServiceId,
+    statuses: &str,
+    options: &LogOptions,
+) -> Vec<String> {
     let statuses = statuses.split_whitespace().map(str::to_owned).collect();
     let selector = RequestSelector::new(&RequestFilter { statuses, slower_than: None }).unwrap();
-    let query = log_query(&LogOptions { grep: grep.to_owned(), ..LogOptions::default() }).unwrap();
+    let query = log_query(options).unwrap();
     let mut lines = Vec::new();
     for (path, query) in logs.select(service, &selector, &query) {
         let mut reader = AsyncLogReader::open(path, query).await.unwrap();
@@ -63,6 +73,10 @@ async fn filters_select_requests_and_hide_no_count_that_concerns_them() {
     ] {
         assert_eq!(read(&logs, WEB, statuses, grep).await, expected, "{statuses} {grep}");
     }
+
+    // A tail counts only requests.
+    let last = LogOptions { tail: Some(1), ..LogOptions::default() };
+    assert_eq!(read_with(&logs, WEB, "5xx", &last).await, ["/b", "7 dropped"]);
 }
 
 #[tokio::test]

@@ -22,6 +22,11 @@ pub trait LineFilter: Debug + Send + Sync {
     fn find_candidate(&self, _records: &[u8]) -> Option<usize> {
         Some(0)
     }
+
+    /// Returns whether a selected `line` only tells of missing lines. A tail does not count it.
+    fn is_note(&self, _line: &[u8]) -> bool {
+        false
+    }
 }
 
 /// Filters for reading a log.
@@ -40,6 +45,12 @@ pub struct LogQuery {
 }
 
 impl LogQuery {
+    /// Returns whether a selected `entry` is one of the lines that [`Self::tail`] counts.
+    #[must_use]
+    pub fn counts_toward_tail(&self, entry: &LogEntry) -> bool {
+        self.filter.as_ref().is_none_or(|filter| !filter.is_note(&entry.line))
+    }
+
     /// Calls `on_entry` with the offset and the entry of each selected record in `block`. Returns
     /// the work done, as the number of bytes that could have been decoded instead.
     pub(super) fn select(&self, block: &[u8], mut on_entry: impl FnMut(usize, LogEntry)) -> usize {

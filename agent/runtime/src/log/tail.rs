@@ -41,7 +41,11 @@ impl TailSearch {
 
         let (start, block) = blocks::last(self.file.file(), floor.min(offset)..offset)?;
         let mut found = Vec::new();
-        *work += query.select(&block, |at, _| found.push(at));
+        *work += query.select(&block, |at, entry| {
+            if query.counts_toward_tail(&entry) {
+                found.push(at);
+            }
+        });
         if let Some(surplus) = found.len().checked_sub(self.missing) {
             // A tail of no lines starts after the last complete record.
             let first = found.get(surplus).copied().unwrap_or(block.len());

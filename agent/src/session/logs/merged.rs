@@ -49,6 +49,7 @@ pub(super) async fn share_tail(sources: &mut Vec<Source>, lines: usize) {
     // The newest `lines` lines so far, as time and source index. The oldest is on top.
     let mut newest = BinaryHeap::new();
     let mut counts = vec![0; sources.len()];
+    let mut has_entries = vec![false; sources.len()];
 
     for (index, source) in sources.iter().enumerate() {
         // Stop once the remaining logs end before the oldest of those lines.
@@ -63,14 +64,27 @@ pub(super) async fn share_tail(sources: &mut Vec<Source>, lines: usize) {
             continue;
         };
         while let Ok(Some(entry)) = reader.next_ready().await {
-            newest.push(Reverse((entry.time, index)));
+            has_entries[index] = true;
+            if source.query.counts_toward_tail(&entry) {
+                newest.push(Reverse((entry.time, index)));
+            }
             if newest.len() > lines {
                 newest.pop();
             }
         }
     }
 
-    newest.into_iter().for_each(|Reverse((_, index))| counts[index] += 1);
+    if newest.len() < lines {
+        // Every line is wanted. With an exact count, a line that is written before the log is
+        // opened again would displace the oldest.
+        for (index, source) in sources.iter().enumerate() {
+            if has_entries[index] || !source.query.until_now {
+                counts[index] = lines;
+            }
+        }
+    } else {
+        newest.into_iter().for_each(|Reverse((_, index))| counts[index] += 1);
+    }
     sources.iter_mut().zip(counts).for_each(|(source, count)| source.query.tail = Some(count));
     // A followed log may gain lines.
     sources.retain(|source| source.query.tail != Some(0) || !source.query.until_now);
@@ -248,6 +262,12 @@ mod tests {
         let mut last = sources();
         share_tail(&mut last, 3).await;
         assert_eq!(read(last).await, [4, 5, 6]);
+
+        // A log gains a line after its lines have been counted.
+        let mut all = sources();
+        share_tail(&mut all, 10).await;
+        source(dir.path(), &[4, 6, 7]);
+        assert_eq!(read(all).await, [1, 2, 3, 4, 5, 6, 7]);
     }
 
     #[tokio::test]
