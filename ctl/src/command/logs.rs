@@ -170,6 +170,7 @@ pub(super) async fn show(
     let mut cursor = LogCursor::new((args.tail >= 0).then(|| timestamp(SystemTime::now())));
     let mut code = ExitCode::SUCCESS;
     let mut has_lines = false;
+    let mut is_caught_up = false;
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
 
     loop {
@@ -184,7 +185,10 @@ pub(super) async fn show(
                 output::note(format!("error: {}", entry.error));
                 code = ExitCode::FAILURE;
             }
-            Ok(Some(LogEntry { status: Some(status), .. })) => cursor.mark_caught_up(&status),
+            Ok(Some(LogEntry { status: Some(status), .. })) => {
+                cursor.mark_caught_up(&status);
+                is_caught_up = true;
+            }
             Ok(Some(entry)) => {
                 for line in entry.into_batch().lines() {
                     has_lines = true;
@@ -221,6 +225,9 @@ pub(super) async fn show(
                     _ = &mut interrupted => return Ok(ExitCode::from(130)),
                 };
             }
+        }
+        if is_caught_up {
+            printer.take_drop_notes().into_iter().for_each(output::note);
         }
     }
 }

@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal, Write};
 
 use serde::Serialize;
 use shoal_docker::text::sanitize_json;
+use shoal_proto::Timestamp;
 use shoal_proto::api::log_batch::LogLine;
 use shoal_proto::v1::{LogSource, LogStream};
 
@@ -69,6 +70,8 @@ pub(in crate::command) struct Printer {
     /// The stream whose last printed line has no newline yet, and whether its next entry continues
     /// that line.
     open: Option<(LogStream, bool)>,
+    /// By service name, the unreported number of dropped requests and the time of the last count.
+    dropped: BTreeMap<String, (u64, Timestamp)>,
 }
 
 impl Printer {
@@ -80,6 +83,7 @@ impl Printer {
             stream: LogStream::Stdout,
             label: Default::default(),
             open: None,
+            dropped: BTreeMap::new(),
         }
     }
 
@@ -158,7 +162,22 @@ impl Printer {
         match formatted {
             Formatted::Output(text) => writeln!(self.buffer, "{text}"),
             Formatted::Note(text) => self.note(&text),
+            Formatted::Dropped(count) => {
+                let total = self.dropped.entry(line.source.service_name.clone()).or_default();
+                *total = (total.0.saturating_add(count), line.timestamp());
+                Ok(())
+            }
         }
+    }
+
+    /// Returns a note for each service about the requests dropped since the last call. A flood
+    /// leaves a count every ten seconds, which would bury the selected requests.
+    pub(super) fn take_drop_notes(&mut self) -> Vec<String> {
+        let describe = |(service, (count, at)): (String, (u64, Timestamp))| {
+            let at = time::rfc3339_fixed(&at);
+            format!("{service}: {count} more requests were not logged, the last before {at}")
+        };
+        std::mem::take(&mut self.dropped).into_iter().map(describe).collect()
     }
 
     /// Writes the buffered lines to the stream that the container wrote them to.
@@ -299,6 +318,22 @@ mod tests {
         let line = LogLine { source: &source(), time: 0, text: b"a\nb" };
         printer.task_line(line, TaskLabel::Name, false).unwrap();
         assert_eq!(printer.buffer, b"web.2 | a\nweb.2 | b\n");
+    }
+
+    #[test]
+    fn counts_of_dropped_requests_are_added_up() {
+        let mut printer = printer(Layout::default());
+        for time in [1, 2] {
+            let line = LogLine { source: &source(), time, text: br#"{"dropped":5}"# };
+            printer.request_line(line, TaskLabel::Name, false).unwrap();
+        }
+        assert_eq!(
+            printer.take_drop_notes(),
+            [
+                "web: 10 more requests were not logged, the last before 1970-01-01T00:00:00.000000002Z"
+            ]
+        );
+        assert!(printer.take_drop_notes().is_empty());
     }
 
     #[test]

@@ -61,6 +61,8 @@ pub(super) enum Formatted {
     Output(String),
     /// A line for stderr.
     Note(String),
+    /// The number of requests that were not logged.
+    Dropped(u64),
 }
 
 #[derive(Serialize)]
@@ -92,9 +94,7 @@ pub(super) fn text(line: LogLine<'_>, label: TaskLabel, has_color: bool) -> Form
     };
     let request = match RequestLine::parse(line.text) {
         RequestLine::Request(request) => request,
-        RequestLine::Dropped { dropped } => {
-            return note(&format!("{dropped} more requests were not logged"));
-        }
+        RequestLine::Dropped { dropped } => return Formatted::Dropped(dropped),
         RequestLine::Notice { notice } => return note(&notice),
     };
 
@@ -153,10 +153,7 @@ mod tests {
                 format!(r#"{{{REQUEST},"path":"/\u001b[31m\n","latency_ms":2.0}}"#),
                 Output(format!(r"web | {TIME} 503 GET shop.lan/\u{{1b}}[31m\n 2ms id=a1")),
             ),
-            (
-                r#"{"dropped":5}"#.to_owned(),
-                Note(format!("web: {TIME} 5 more requests were not logged")),
-            ),
+            (r#"{"dropped":5}"#.to_owned(), Formatted::Dropped(5)),
             ("lost\x07".to_owned(), Note(format!(r"web: {TIME} lost\u{{7}}"))),
         ] {
             let line = LogLine { source: &source(), time: 0, text: stored.as_bytes() };
