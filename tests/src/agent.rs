@@ -12,7 +12,9 @@ use parking_lot::Mutex;
 use crate::api_client::running_tasks;
 use crate::disk::Disk;
 use crate::private_files::PrivateFiles;
-use crate::{Host, Relay, binary, busybox_root, hello_tar, teardown, test_artifact, until};
+use crate::{
+    BackgroundProcess, Host, Relay, binary, busybox_root, hello_tar, teardown, test_artifact, until,
+};
 
 /// Maps each image name to the socket of an agent that has imported the image.
 static IMPORTED: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
@@ -317,6 +319,14 @@ impl Agent {
     #[must_use]
     pub fn ctl(&self, args: &[&str]) -> Output {
         self.ctl_at(&self.socket(), args)
+    }
+
+    /// Starts `ctl`, with its stdout in the file `output`.
+    #[must_use]
+    pub fn start_ctl(&self, args: &[&str], output: &Path) -> BackgroundProcess {
+        let mut command = Command::new(&self.ctl);
+        command.arg("--host").arg(format!("unix://{}", self.socket().display())).args(args);
+        BackgroundProcess(command.stdout(File::create(output).unwrap()).spawn().unwrap())
     }
 
     fn ctl_at(&self, socket: &Path, args: &[&str]) -> Output {

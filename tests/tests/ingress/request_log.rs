@@ -51,6 +51,11 @@ fn request_at_a_node_without_tasks_is_found_after_restarts() {
     let access_log = || fs::read_to_string(worker.dir().join("data/ingress-access.log")).unwrap();
     until("the access log has the ID", access_log, |log| log.contains(&served));
 
+    let path = manager.dir().join("followed");
+    let follower = manager.start_ctl(&["stack", "logs", "-f", "--requests", "shop"], &path);
+    let followed = || fs::read_to_string(&path).unwrap();
+    until("the stored request is shown", followed, |text| text.contains(&served));
+
     // The proxy keeps what it logs while its agent is stopped.
     worker.kill("-9");
     let failed = request(worker, "/slow", "HTTP/1.1 504");
@@ -63,6 +68,10 @@ fn request_at_a_node_without_tasks_is_found_after_restarts() {
     find(manager, &["--requests"], &served);
     let text = manager.must(&["service", "logs", "--status", "504", "-n1", "shop_web"]);
     assert!(text.starts_with("shop_web.1 | ") && text.contains(&failed), "{text}");
+
+    let text = until("the new request is shown", followed, |text| text.contains(&failed));
+    assert_eq!([&served, &failed].map(|id| text.matches(id.as_str()).count()), [1, 1], "{text}");
+    drop(follower);
 
     manager.must(&["stack", "rm", "shop"]);
     let stored = || fs::read_dir(worker.dir().join("data/requests")).unwrap().count();

@@ -2,13 +2,12 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::fs::{self, File};
-use std::process::{Child, Command};
+use std::fs;
 
 use serde_json::Value;
 use shoal_proto::v1::{LogEntry, LogOptions, LogsRequest};
 use shoal_tests::api_client::connect;
-use shoal_tests::{Agent, TestCluster, binary, serial_guard, skip, until};
+use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 const STACK: &str = "services:
   web:
@@ -17,15 +16,6 @@ const STACK: &str = "services:
     stop_grace_period: 0s
     deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}
 ";
-
-struct Follower(Child);
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Returns the entries of a search of the stack, as an API client gets them.
 fn search(manager: &Agent, batched: bool) -> Vec<LogEntry> {
@@ -67,10 +57,8 @@ fn search_finds_each_line_once_and_names_a_missing_node() {
 
     // Without the leader, a task gains more matches than the tail.
     let path = manager.dir().join("followed");
-    let mut command = Command::new(binary("ctl"));
-    command.arg("--host").arg(format!("unix://{}", manager.socket().display()));
-    command.args(["stack", "logs", "-f", "--raw", "-n1", "--grep", "^3000$|late", "shop"]);
-    let _follower = Follower(command.stdout(File::create(&path).unwrap()).spawn().unwrap());
+    let args = ["stack", "logs", "-f", "--raw", "-n1", "--grep", "^3000$|late", "shop"];
+    let _follower = manager.start_ctl(&args, &path);
     let followed = || fs::read_to_string(&path).unwrap();
     until("the stored matches are shown", followed, |text| text == "3000\n3000\n");
     manager.kill("-9");
