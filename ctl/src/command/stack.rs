@@ -341,7 +341,7 @@ fn state(summary: &StackSummary) -> String {
         Some(StackRolloutState::RollingBack) => " (rolling back)",
         Some(StackRolloutState::RolledBack) => " (rolled back)",
         Some(StackRolloutState::RollbackFailed) if is_canceled => " (rollback canceled)",
-        Some(StackRolloutState::RollbackFailed) => " (rollback failed)",
+        Some(StackRolloutState::RollbackFailed) => " (deploy failed, not rolled back)",
         _ => "",
     };
     service_state(summary) + remark

@@ -278,10 +278,15 @@ fn has_failed_with_rollback(rollout: &StackRollout) -> bool {
 /// Prints why the deploy failed, and the revision to which the leader returns, if there is one.
 fn announce_rollback(stack: &str, rollout: &StackRollout) -> anyhow::Result<()> {
     output::print_error(&failure(NOT_CONVERGED, &rollout.reasons));
-    if rollout.state() != StackRolloutState::Failed {
-        output::line(format!("Rolling back {stack} to revision {}", rollout.previous_revision))?;
-    }
+    rollback_line(stack, rollout).map(output::line).transpose()?;
     Ok(())
+}
+
+/// Returns the line that announces an automatic rollback. A rollback that has already failed may
+/// never have started, as for lack of consent.
+fn rollback_line(stack: &str, rollout: &StackRollout) -> Option<String> {
+    matches!(rollout.state(), StackRolloutState::RollingBack | StackRolloutState::RolledBack)
+        .then(|| format!("Rolling back {stack} to revision {}", rollout.previous_revision))
 }
 
 fn timeout_error(
@@ -326,7 +331,9 @@ fn undo_message(stack: &str, rollout: &StackRollout) -> String {
             format!("the deploy failed; {stack} was rolled back to revision {revision}")
         }
         (StackRolloutState::RollbackFailed, revision) => {
-            format!("the deploy failed, and so did the rollback of {stack} to revision {revision}")
+            format!(
+                "the deploy failed, and {stack} could not be rolled back to revision {revision}"
+            )
         }
         (_, 0) if rollout.changed || rollout.revision <= 1 => {
             format!("stack {stack} has no earlier revision that worked; deploy a fix")
@@ -596,6 +603,20 @@ fn add_bar(all: &MultiProgress, service: &ServiceProgress) -> ProgressBar {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_rollback_that_has_started_is_announced() {
+        for (state, expected) in [
+            (StackRolloutState::RollingBack, Some("Rolling back shop to revision 3")),
+            (StackRolloutState::RolledBack, Some("Rolling back shop to revision 3")),
+            (StackRolloutState::RollbackFailed, None),
+            (StackRolloutState::Failed, None),
+        ] {
+            let rollout =
+                StackRollout { state: state.into(), previous_revision: 3, ..Default::default() };
+            assert_eq!(rollback_line("shop", &rollout).as_deref(), expected, "{state:?}");
+        }
+    }
 
     #[test]
     fn timeout_names_the_duration_and_the_incomplete_services() {

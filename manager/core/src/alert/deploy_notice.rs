@@ -37,7 +37,7 @@ pub(crate) fn publish(
         StackRolloutState::Succeeded => "succeeded",
         StackRolloutState::Failed if !rollout.cancellation.is_empty() => "was canceled",
         StackRolloutState::RolledBack => "failed and was rolled back",
-        StackRolloutState::RollbackFailed => "failed, and so did its rollback",
+        StackRolloutState::RollbackFailed => "failed and could not be rolled back",
         _ => "failed",
     };
     let author = rollout.author.as_ref().map(|author| author.user.clone()).unwrap_or_default();

@@ -341,7 +341,7 @@ pub(crate) fn record_rollout(
     } else {
         let sync = enter(&mut source, Failed, context);
         let undo =
-            rollout.rollback_reasons.iter().map(|reason| format!("the rollback failed: {reason}"));
+            rollout.rollback_reasons.iter().map(|reason| format!("could not roll back: {reason}"));
         let reasons: Vec<_> = rollout.reasons.iter().cloned().chain(undo).collect();
         sync.error = printable(&reasons.join("\n"));
         sync.remedies.clone_from(&rollout.remedies);

@@ -42,7 +42,7 @@ const FAILURES: Partial<Record<StackRolloutState, string>> = {
   [StackRolloutState.FAILED]: "failed",
   [StackRolloutState.ROLLING_BACK]: "failed and is being rolled back",
   [StackRolloutState.ROLLED_BACK]: "failed and was rolled back",
-  [StackRolloutState.ROLLBACK_FAILED]: "failed, and so did its rollback",
+  [StackRolloutState.ROLLBACK_FAILED]: "failed and could not be rolled back",
 };
 
 /** The latest deploy or rollback from this tab, until its result has been seen. */
