@@ -120,11 +120,10 @@ fn remedies(store: &Store, service: &Service) -> Vec<Remedy> {
         Some(RemedyKind::StartService.of(name))
     } else if service.is_job() {
         (!service.job.message.is_empty()).then(|| Remedy::rerun_job(name))
-    } else if service.failed_verdict().is_some() {
-        Some(verdicts::rollback(store, service))
     } else {
-        let is_paused = service.update.state() == UpdateState::Paused;
-        is_paused.then(|| RemedyKind::RollBackService.of(name))
+        let has_failed =
+            service.update.state() == UpdateState::Paused || service.failed_verdict().is_some();
+        has_failed.then(|| verdicts::rollback(store, service))
     };
     let of_tasks = store.service_tasks(service.id).filter_map(|task| task.status.remedy.clone());
     own.into_iter().chain(of_tasks).collect()
@@ -390,7 +389,7 @@ impl<'a> View<'a> {
                 describe("update is paused"),
                 format!(
                     "run \"ctl service update {name}\" to resume or \"{}\" to roll back",
-                    RemedyKind::RollBackService.of(name)
+                    verdicts::rollback(self.store, self.service)
                 ),
             ],
             UpdateState::RollbackPaused if !self.is_left_paused => vec![

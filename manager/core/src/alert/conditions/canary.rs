@@ -5,6 +5,7 @@ use shoal_proto::v1::AlertCondition::ApprovalRequired;
 use shoal_proto::v1::{RemedyKind, UpdateHoldKind};
 
 use super::Scan;
+use crate::orchestrator::rollout::verdicts;
 use crate::store::Service;
 
 impl Scan<'_> {
@@ -17,7 +18,7 @@ impl Scan<'_> {
         let step = advice!(
             "Update the other tasks with `{approve}`, or go back with `{rollback}`.",
             approve = RemedyKind::ApproveCanary.of(&subject.stack),
-            rollback = RemedyKind::RollBackService.of(&service.spec.name)
+            rollback = verdicts::rollback(self.store, service)
         );
         self.report(ApprovalRequired, subject, "waits for approval of its canary", step);
     }

@@ -10,7 +10,8 @@ use shoal_proto::v1::{
 use shoal_proto::{Advice, advice};
 
 use super::RolloutTarget;
-use crate::store::{Service, Store};
+use crate::rules::deployed_revisions;
+use crate::store::{RevisionKind, Service, Store};
 
 /// How long a release is a likely cause of failing requests.
 const RECENT_RELEASE_PERIOD: Duration = Duration::from_secs(1800);
@@ -54,8 +55,9 @@ pub(super) fn next_step(store: &Store, service: &Service) -> Option<String> {
 /// Returns the action that undoes the service's latest update: the rollback of its stack if a deploy
 /// has made the update, and otherwise that of the service.
 pub(crate) fn rollback(store: &Store, service: &Service) -> Remedy {
-    match deploy_of(store, service) {
-        Some((stack, _)) => RemedyKind::RollBackStack.of(stack),
+    let deployed = deploy_of(store, service).map(|(stack, _)| stack);
+    match deployed.or_else(|| earlier_deploy_of(store, service)) {
+        Some(stack) => RemedyKind::RollBackStack.of(stack),
         None => RemedyKind::RollBackService.of(&service.spec.name),
     }
 }
@@ -128,4 +130,18 @@ fn deploy_of<'a>(store: &'a Store, service: &Service) -> Option<(&'a str, &'a St
         system_time(&service.update.started_at?) >= system_time(&rollout.started_at?);
     (can_be_undone && has_deployed_spec && has_started_update)
         .then_some((stack.spec.name.as_str(), rollout))
+}
+
+/// Returns the name of the service's stack if a rollback of the stack would undo the service's latest
+/// revision. That remains so after a deploy that only repeats an incomplete deploy.
+fn earlier_deploy_of<'a>(store: &'a Store, service: &Service) -> Option<&'a str> {
+    use RevisionKind::{Deployed, EditedIncomplete, Incomplete};
+    let stack = store.stack(service.stack?)?;
+    let revision = store.revisions(service.id).next_back()?;
+    let deployed_in = deployed_revisions::stack_revision(store, service, revision)?;
+
+    let mut newest_first = store.stack_revisions(stack.id).rev();
+    let latest = newest_first.next()?;
+    let target = newest_first.find(|old| !matches!(old.kind, Incomplete | EditedIncomplete))?;
+    (latest.kind == Deployed && target.id.number < deployed_in).then_some(stack.spec.name.as_str())
 }

@@ -1,7 +1,7 @@
 //! Canaries of three web replicas, on which a worker depends.
 
 use shoal_proto::api::consequence::Consent;
-use shoal_proto::v1::{AlertCondition, Canary, DeployStackRequest, UpdateState};
+use shoal_proto::v1::{AlertCondition, Canary, DeployStackRequest, RemedyKind, UpdateState};
 
 use super::*;
 use crate::alert::Evaluator;
@@ -110,6 +110,8 @@ fn approval_is_awaited_however_long_it_takes() {
     assert_eq!(site.conflict_stages(), [Stage::Canary]);
     assert_eq!(site.watched_status().approval.unwrap().command, "ctl stack approve app");
     assert!(site.asks_for_approval());
+    let rollback = RemedyKind::RollBackStack.of("app");
+    assert!(site.cluster.store.alerts().any(|alert| alert.remedies.contains(&rollback)));
 
     assert_eq!(site.approve_canary().unwrap(), ["app_web"]);
     // The day does not make the rollout count as failing.

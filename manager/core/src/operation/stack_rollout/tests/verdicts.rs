@@ -83,6 +83,22 @@ fn failed_release_is_rolled_back_only_onto_a_schema_that_the_old_code_has_served
 }
 
 #[test]
+fn repeated_deploy_of_a_failed_release_names_the_rollback_of_the_stack() {
+    let mut site = released(UpdateFailureAction::Pause, false);
+    assert_eq!(site.judge(TrafficOutcome::NeverWorked, 50), Failed);
+
+    let mut spec = app(2);
+    let update = declared(&mut spec, "web").update.get_or_insert_default();
+    update.set_failure_action(UpdateFailureAction::Pause);
+    site.submit(&spec).unwrap();
+
+    assert_eq!(site.rollout().previous_revision, 0, "the deploy changes nothing");
+    let rollback = verdicts::rollback(&site.cluster.store, &site.web());
+    assert_eq!(rollback, RemedyKind::RollBackStack.of("app"));
+    assert_eq!(site.previous().id.number, 1);
+}
+
+#[test]
 fn release_without_a_new_migration_is_rolled_back_without_consent() {
     let mut site = Site::running(&[app(1)]);
     site.options.rollback_on_failure = true;
