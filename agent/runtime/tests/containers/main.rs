@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use fixture::{Fixture, cgroups_named, open, shims_in, until};
 use nix::sys::signal::Signal;
-use shoal_runtime::spec::{self, ContainerOptions};
+use shoal_runtime::spec;
 use shoal_runtime::{
     ConsoleEvent, ConsoleInput, ConsoleReader, ContainerState, ExecMode, ExecRequest, Namespace,
     Namespaces, Rootfs, RuntimeError, Streams,
