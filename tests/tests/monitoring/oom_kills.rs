@@ -75,3 +75,33 @@ fn kills_are_reported_once_and_explain_only_their_own_exits() {
     let expected = "the kernel killed it (exit code 137); 1 OOM kill (memory limit 32MiB)";
     await_text(&agent, &["service", "ps", "--no-trunc", "eater"], expected);
 }
+
+#[test]
+fn kills_are_reported_during_hooks_and_the_grace_period() {
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let common = "image: busybox, restart: 'no', mem_limit: 32m, memswap_limit: 32m, init: true";
+    let stack = format!(
+        "services:
+  failed: {{{common}, command: sleep 600, post_start: [{{command: [tail, /dev/zero]}}]}}
+  starting: {{{common}, command: sleep 600,
+    post_start: [{{command: [sh, -c, 'tail /dev/zero; sleep 600']}}]}}
+  stopping: {{{common}, stop_grace_period: 10m,
+    command: [sh, -c, \"trap 'tail /dev/zero' TERM; echo ready; while :; do sleep 0.1; done\"]}}
+"
+    );
+    agent.must(&["stack", "deploy", "-d", "-f", &agent.file("shop.yml", &stack), "shop"]);
+    await_text(&agent, &["service", "logs", "shop_stopping"], "ready");
+    let task = agent.must(&["service", "ps", "-q", "--no-trunc", "shop_stopping"]);
+    let stopping = state(&agent, task.trim());
+    agent.must(&["service", "update", "-d", "--force", "shop_stopping"]);
+
+    for service in ["shop_failed", "shop_starting", "shop_stopping"] {
+        let tasks = ["service", "ps", "--no-trunc", service];
+        await_text(&agent, &tasks, "1 OOM kill (memory limit 32MiB)");
+    }
+    send("-KILL", &stopping);
+}

@@ -79,6 +79,7 @@ pub(super) async fn run(
         was_never_healthy: false,
         leaves_data: true,
         commands: manual::Commands::new(commands),
+        oom_watch: oom::OomWatch::default(),
     };
 
     if worker.status.state().is_terminal() {
@@ -133,6 +134,7 @@ struct Worker {
     /// Whether anything that the task wrote is needed after it has stopped.
     leaves_data: bool,
     commands: manual::Commands,
+    oom_watch: oom::OomWatch,
 }
 
 impl Worker {

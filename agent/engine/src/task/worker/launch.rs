@@ -12,7 +12,6 @@ use shoal_runtime::ContainerState;
 
 use super::{StopReason, TaskError, Worker};
 use crate::container::{hook, host_mounts, mirrored_volumes};
-use crate::task::stop::stop;
 use crate::task::{
     cleanup, container, orphaned, preflight, start_marker, storage_reuse, volume_files, writers,
 };
@@ -262,24 +261,37 @@ impl Worker {
             "executing post_start hooks",
         );
         let mut desired = self.desired.clone();
-        let done = tokio::select! {
-            done = hook::run(&self.node, &self.task.id, "post_start", &hooks, None) => Some(done),
-            () = Self::until_shutdown(&mut desired) => None,
-            request = self.commands.next_stop() => return Ok(Box::pin(self.handle(request)).await),
+        let (node, id) = (self.node.clone(), self.task.id.clone());
+        let mut running = Box::pin(hook::run(&node, &id, "post_start", &hooks, None));
+        self.watch_oom_kills();
+        let done = loop {
+            tokio::select! {
+                done = &mut running => break Some(done),
+                () = Self::until_shutdown(&mut desired) => break None,
+                step = self.oom_watch.next() => self.take_oom_step(&step),
+                request = self.commands.next_stop() => {
+                    drop(running);
+                    return Ok(Box::pin(self.handle(request)).await);
+                }
+            }
         };
+        drop(running);
 
         let error = match done {
             Some(Ok(())) => return Ok(None),
             Some(Err(error)) => error,
             None => {
-                stop(&self.node, &self.task, None, None).await;
+                self.stop_container().await;
                 return Ok(Some(StopReason::Shutdown));
             }
         };
 
         match self.state().await {
             Ok(ContainerState::Running { .. }) => {
-                stop(&self.node, &self.task, None, None).await;
+                self.stop_container().await;
+                // A failed start records no exit, but a kill may be why the hook has failed.
+                let exit = node.runtime.wait(&id).await.unwrap_or_default();
+                self.record_final_oom_kills(exit);
                 Err(TaskError::Failed(error.to_string(), 1))
             }
             // The container's own exit is more informative than the resulting hook failure.

@@ -168,6 +168,7 @@ impl Worker {
         loop {
             tokio::select! {
                 _ = stops.next() => break,
+                step = self.oom_watch.next() => self.take_oom_step(&step),
                 // A kill, or a stop with a shorter timeout, does not wait for the first stop.
                 other = self.commands.receive() => {
                     if ends_process(other.command) {

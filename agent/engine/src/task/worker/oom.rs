@@ -11,6 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Worker;
 use crate::container::oom;
+use crate::task::stop::stop;
 
 /// Shortest interval between two reports of a task's kills, each of which is a Raft write.
 const REPORT_INTERVAL: Duration = Duration::from_secs(20);
@@ -25,7 +26,7 @@ pub(super) enum OomStep {
 }
 
 /// Turns the kills of a running container into steps.
-pub(super) struct OomSteps {
+struct OomSteps {
     kills: mpsc::UnboundedReceiver<OomKills>,
     next_report: Instant,
     has_unreported: bool,
@@ -37,7 +38,7 @@ impl OomSteps {
     }
 
     /// Waits for the next step. Cancel safe.
-    pub(super) async fn next(&mut self) -> OomStep {
+    async fn next(&mut self) -> OomStep {
         tokio::select! {
             biased;
             () = sleep_until(self.next_report), if self.has_unreported => {
@@ -54,9 +55,33 @@ impl OomSteps {
     }
 }
 
+/// Watches a container from its start to its exit, which includes its hooks and its grace period.
+#[derive(Default)]
+pub(super) struct OomWatch(Option<(OomSteps, AbortOnDropHandle<()>)>);
+
+impl OomWatch {
+    /// Waits for the next step. Never returns while no container is watched. Cancel safe.
+    pub(super) async fn next(&mut self) -> OomStep {
+        match &mut self.0 {
+            Some((steps, _)) => steps.next().await,
+            None => pending().await,
+        }
+    }
+
+    /// Ends the watch, and returns the last kills that the container has survived if no step had them.
+    fn end(&mut self) -> Option<OomKills> {
+        let (mut steps, _) = self.0.take()?;
+        std::iter::from_fn(|| steps.kills.try_recv().ok()).last()
+    }
+}
+
 impl Worker {
-    /// Watches the running container for kills until the returned handle is dropped.
-    pub(super) fn watch_oom_kills(&self) -> (OomSteps, AbortOnDropHandle<()>) {
+    /// Starts to watch the running container for kills, unless it is watched already.
+    pub(super) fn watch_oom_kills(&mut self) {
+        if self.oom_watch.0.is_some() {
+            return;
+        }
+
         let (sender, kills) = mpsc::unbounded_channel();
         let (node, id) = (self.node.clone(), self.task.id.clone());
         let (pid, known) = (self.status.pid, self.status.oom_kills);
@@ -68,7 +93,27 @@ impl Worker {
             };
             match oom::watch(&node, &id, pid, known, report).await {}
         });
-        (OomSteps::new(kills), AbortOnDropHandle::new(watcher))
+        self.oom_watch = OomWatch(Some((OomSteps::new(kills), AbortOnDropHandle::new(watcher))));
+    }
+
+    /// Runs `work`, and reports the container's kills meanwhile.
+    pub(super) async fn report_oom_kills_during<T>(
+        &mut self,
+        mut work: impl Future<Output = T> + Unpin,
+    ) -> T {
+        loop {
+            tokio::select! {
+                done = &mut work => return done,
+                step = self.oom_watch.next() => self.take_oom_step(&step),
+            }
+        }
+    }
+
+    /// Stops the container with its own settings, and reports its kills during the grace period.
+    pub(super) async fn stop_container(&mut self) {
+        let (node, task) = (self.node.clone(), self.task.clone());
+        let stopped = Box::pin(async move { stop(&node, &task, None, None).await });
+        self.report_oom_kills_during(stopped).await;
     }
 
     pub(super) fn take_oom_step(&mut self, step: &OomStep) {
@@ -83,6 +128,10 @@ impl Worker {
 
     /// Records in the status the kills of a container that has exited.
     pub(super) fn record_final_oom_kills(&mut self, exit: Option<ExitStatus>) {
+        if let Some(survived) = self.oom_watch.end() {
+            self.set_oom_kills(survived);
+        }
+
         let known = self.status.oom_kills;
         if let Some(kills) = oom::at_exit(&self.node.runtime, &self.task.id, known, exit) {
             self.set_oom_kills(kills);

@@ -12,7 +12,6 @@ use tracing::Instrument;
 use super::{StopReason, TaskError, Worker};
 use crate::container::health;
 use crate::task::routed_ports::{self, PortWatcher};
-use crate::task::stop::stop;
 use crate::task::{container, file_copies, host_shutdown, storage_reuse};
 
 impl Worker {
@@ -36,7 +35,7 @@ impl Worker {
             .map(|run| AbortOnDropHandle::new(shoal_spawn::task(run.in_current_span())));
         let (written_sender, mut written) = mpsc::channel(1);
         let copies = file_copies::watch(&node, &self.task, written_sender);
-        let (mut oom_steps, oom_watcher) = self.watch_oom_kills();
+        self.watch_oom_kills();
         let exit = node.runtime.wait(&id);
         tokio::pin!(exit);
 
@@ -57,7 +56,7 @@ impl Worker {
                 found = ports.changed(&self.task, &self.status), if watches_ports => {
                     self.update_ports(found, started_at);
                 }
-                step = oom_steps.next() => self.take_oom_step(&step),
+                step = self.oom_watch.next() => self.take_oom_step(&step),
                 Some(volumes) = written.recv() => {
                     if self.add_anonymous_volumes(volumes) {
                         self.publish();
@@ -74,7 +73,7 @@ impl Worker {
                 }
             }
         };
-        drop((checks, copies, oom_watcher));
+        drop((checks, copies));
 
         if matches!(end, StopReason::Shutdown) {
             self.prepare_shutdown().await;
@@ -86,9 +85,7 @@ impl Worker {
                 return Ok(Box::pin(self.record_stop()).await);
             }
             StopReason::Exited(_) | StopReason::Interrupted(_) | StopReason::Manual => {}
-            StopReason::Shutdown | StopReason::Unhealthy(_) => {
-                stop(&self.node, &self.task, None, None).await;
-            }
+            StopReason::Shutdown | StopReason::Unhealthy(_) => self.stop_container().await,
         }
         Ok(end)
     }
@@ -195,10 +192,14 @@ impl Worker {
             self.report_host_shutdown(HostShutdownStep::Stop).await;
         }
 
-        tokio::select! {
-            () = self.node.ingress_drain.wait(&self.task.id, self.status.pid) => {}
-            () = host_shutdown::drain_deadline(&self.node) => {}
-        }
+        let (node, id, pid) = (self.node.clone(), self.task.id.clone(), self.status.pid);
+        let drained = Box::pin(async move {
+            tokio::select! {
+                () = node.ingress_drain.wait(&id, pid) => {}
+                () = host_shutdown::drain_deadline(&node) => {}
+            }
+        });
+        self.report_oom_kills_during(drained).await;
 
         let desired = *self.desired.borrow();
         if !self.is_host_stopping()
