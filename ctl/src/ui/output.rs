@@ -265,6 +265,14 @@ pub(crate) fn short(id: &str, no_trunc: bool) -> String {
     if no_trunc { id.to_owned() } else { id.chars().take(12).collect() }
 }
 
+/// Shortens the digest of an image reference, as in `web:1@d5f92cf6d4f4`.
+pub(crate) fn short_image(name: &str) -> String {
+    match name.split_once("@sha256:") {
+        Some((tag, digest)) => format!("{tag}@{}", short(digest, false)),
+        None => name.to_owned(),
+    }
+}
+
 /// Truncates `text` to `width` characters, ending with an ellipsis if shortened.
 pub(crate) fn truncate(text: &str, width: usize) -> String {
     if text.chars().count() <= width {

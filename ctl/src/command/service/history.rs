@@ -113,10 +113,7 @@ fn row(
 
 /// Formats an image with a short digest, because two revisions may differ only in the digest.
 fn image(name: String, no_trunc: bool) -> String {
-    match name.split_once("@sha256:") {
-        Some((tag, digest)) if !no_trunc => format!("{tag}@{}", output::short(digest, false)),
-        _ => name,
-    }
+    if no_trunc { name } else { output::short_image(&name) }
 }
 
 /// Returns the JSON paths of the changed fields, without the `task.` and `container.` prefixes.

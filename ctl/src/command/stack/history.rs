@@ -73,6 +73,7 @@ impl History {
         if !self.source {
             revisions::heading(&found).iter().try_for_each(output::line)?;
             output::line("")?;
+            revisions::shorten_digests(&mut found.changes);
             print_diff(&found.changes, REVEAL_HINT)?;
             return output::line(match found.compared_to {
                 0 => "Compared with an empty stack.".to_owned(),

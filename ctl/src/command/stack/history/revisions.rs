@@ -3,11 +3,12 @@
 use shoal_docker::{Value, object};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{
-    GetStackRevisionResponse, ListStackRevisionsResponse, StackMarker, StackRevisionSummary,
+    GetStackRevisionResponse, ListStackRevisionsResponse, ObjectDiff, StackMarker,
+    StackRevisionSummary,
 };
 
 use crate::ui::listing::{Format, ListArgs, Row, Table};
-use crate::ui::time;
+use crate::ui::{output, time};
 
 const TABLE: Table<'_> = Table {
     headers: &[
@@ -72,6 +73,16 @@ pub(super) fn heading(found: &GetStackRevisionResponse) -> Vec<String> {
     lines
 }
 
+/// Shortens the digests of the images in `changes`.
+pub(super) fn shorten_digests(changes: &mut [ObjectDiff]) {
+    let fields = changes.iter_mut().flat_map(|object| &mut object.fields);
+    for field in fields.filter(|field| field.path == "image") {
+        for image in field.before.iter_mut().chain(&mut field.after) {
+            *image = output::short_image(image);
+        }
+    }
+}
+
 /// Returns the manual changes that were made while `revision` was the latest.
 fn manual_changes(markers: &[StackMarker], revision: u64) -> impl Iterator<Item = &StackMarker> {
     markers.iter().filter(move |marker| marker.manual && marker.revision == revision)
@@ -123,9 +134,29 @@ fn manual_row(marker: &StackMarker) -> Row {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use shoal_proto::v1::GitCommit;
+    use shoal_proto::v1::{FieldDiff, GitCommit};
 
     use super::*;
+
+    #[test]
+    fn diff_shortens_only_the_digests_of_images() {
+        let pinned = "web:1@sha256:0123456789abcdef";
+        for (path, value, expected) in [
+            ("image", pinned, "web:1@0123456789ab"),
+            ("image", "web:1", "web:1"),
+            ("labels.base", pinned, pinned),
+        ] {
+            let change = |value: &str| {
+                let [before, after] = [value, value].map(|value| Some(value.to_owned()));
+                let field =
+                    FieldDiff { path: path.to_owned(), before, after, ..FieldDiff::default() };
+                [ObjectDiff { fields: vec![field], ..ObjectDiff::default() }]
+            };
+            let mut changes = change(value);
+            shorten_digests(&mut changes);
+            assert_eq!(changes, change(expected));
+        }
+    }
 
     #[test]
     fn json_has_the_time_the_full_commit_and_the_later_manual_changes() {
