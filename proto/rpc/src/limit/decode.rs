@@ -261,8 +261,12 @@ mod tests {
     #[tokio::test]
     async fn idle_call_keeps_its_reservation_until_it_ends() {
         let budget = Arc::new(Semaphore::new(LIMIT as usize));
+        // A large message needs more than half of the budget.
+        let kind = MessageType::request("/shoal.v1.Dispatcher/PublishLogs");
+        let size = |count: usize| kind.decoded_size(&[0x12, 0].repeat(count)).unwrap();
+        let large = (1..1000).find(|count| size(*count) > u64::from(LIMIT) * 2 / 3).unwrap();
         let [mut first, mut second, mut small] =
-            [120, 120, 1].map(|count| body(&[entries(count)], &budget));
+            [large, large, 1].map(|count| body(&[entries(count)], &budget));
         assert!(first.frame().await.unwrap().is_ok() && first.frame().now_or_never().is_none());
         assert!(second.frame().now_or_never().is_none());
         assert!(small.frame().now_or_never().is_some());

@@ -297,7 +297,9 @@ mod tests {
     #[test]
     fn bytes_that_look_like_fields_count_once() {
         let line = [0x52, 0].repeat(50_000);
-        assert!(log_size(LogEntry { line, ..Default::default() }) < 102_000);
+        let added =
+            log_size(LogEntry { line, ..Default::default() }) - log_size(LogEntry::default());
+        assert!((100_000..100_100).contains(&added), "{added}");
     }
 
     #[test]
