@@ -44,7 +44,9 @@ impl TrafficVerdict {
 impl fmt::Display for TrafficVerdict {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outcome = match self.outcome() {
-            TrafficOutcome::Suspected => "the update is held to compare both versions",
+            TrafficOutcome::Unspecified | TrafficOutcome::Suspected => {
+                "the update is held to compare both versions"
+            }
             TrafficOutcome::Cleared => "the new version has stopped failing",
             TrafficOutcome::NoVerdict => {
                 "no verdict: the new version has errors, but they do not prove it broken"
@@ -76,7 +78,9 @@ impl UpdateStatus {
         };
 
         let canary = match hold.kind() {
-            UpdateHoldKind::Suspicion => return Some(self.traffic.unwrap_or_default().to_string()),
+            UpdateHoldKind::Unspecified | UpdateHoldKind::Suspicion => {
+                return Some(self.traffic.unwrap_or_default().to_string());
+            }
             UpdateHoldKind::Canary => {
                 let length = std_duration(&hold.duration.unwrap_or_default());
                 format!("the canary is on trial for {}", duration::format(length))

@@ -16,7 +16,7 @@ impl UpdateHold {
     /// Returns whether the hold is a canary, which the service's spec asks for.
     #[must_use]
     pub fn is_planned(&self) -> bool {
-        self.kind() != UpdateHoldKind::Suspicion
+        matches!(self.kind(), UpdateHoldKind::Canary | UpdateHoldKind::Approval)
     }
 }
 

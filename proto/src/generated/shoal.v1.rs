@@ -17089,12 +17089,13 @@ impl ::prost::Name for TrafficVerdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum UpdateHoldKind {
+    Unspecified = 0,
     /// The new version fails more requests than the old version. The leader ends the hold.
-    Suspicion = 0,
+    Suspicion = 1,
     /// A canary, which ends after `duration`.
-    Canary = 1,
+    Canary = 2,
     /// A canary, which ends when a user approves it.
-    Approval = 2,
+    Approval = 3,
 }
 impl UpdateHoldKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -17103,6 +17104,7 @@ impl UpdateHoldKind {
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
+            Self::Unspecified => "UPDATE_HOLD_KIND_UNSPECIFIED",
             Self::Suspicion => "UPDATE_HOLD_KIND_SUSPICION",
             Self::Canary => "UPDATE_HOLD_KIND_CANARY",
             Self::Approval => "UPDATE_HOLD_KIND_APPROVAL",
@@ -17111,6 +17113,7 @@ impl UpdateHoldKind {
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
+            "UPDATE_HOLD_KIND_UNSPECIFIED" => Some(Self::Unspecified),
             "UPDATE_HOLD_KIND_SUSPICION" => Some(Self::Suspicion),
             "UPDATE_HOLD_KIND_CANARY" => Some(Self::Canary),
             "UPDATE_HOLD_KIND_APPROVAL" => Some(Self::Approval),
@@ -17121,17 +17124,18 @@ impl UpdateHoldKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum TrafficOutcome {
+    Unspecified = 0,
     /// The new version is under suspicion, and the update is held.
-    Suspected = 0,
+    Suspected = 1,
     /// The new version has stopped failing, and the update has continued.
-    Cleared = 1,
+    Cleared = 2,
     /// The suspicion was neither confirmed nor cleared. The update has continued, with a warning.
-    NoVerdict = 2,
+    NoVerdict = 3,
     /// The update has failed: the new version fails far more clients than the old version beside it.
-    WorseThanOld = 3,
+    WorseThanOld = 4,
     /// The update has failed: the new version has served nobody, and fails requests that the old
     /// version has served.
-    NeverWorked = 4,
+    NeverWorked = 5,
 }
 impl TrafficOutcome {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -17140,6 +17144,7 @@ impl TrafficOutcome {
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
+            Self::Unspecified => "TRAFFIC_OUTCOME_UNSPECIFIED",
             Self::Suspected => "TRAFFIC_OUTCOME_SUSPECTED",
             Self::Cleared => "TRAFFIC_OUTCOME_CLEARED",
             Self::NoVerdict => "TRAFFIC_OUTCOME_NO_VERDICT",
@@ -17150,6 +17155,7 @@ impl TrafficOutcome {
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
+            "TRAFFIC_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
             "TRAFFIC_OUTCOME_SUSPECTED" => Some(Self::Suspected),
             "TRAFFIC_OUTCOME_CLEARED" => Some(Self::Cleared),
             "TRAFFIC_OUTCOME_NO_VERDICT" => Some(Self::NoVerdict),

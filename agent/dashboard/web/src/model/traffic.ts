@@ -12,8 +12,10 @@ import {
 } from "@/generated";
 import { formatDuration } from "./progress";
 
+const HELD = "the update is held to compare both versions";
 const OUTCOMES: Record<TrafficOutcome, string> = {
-  [TrafficOutcome.SUSPECTED]: "the update is held to compare both versions",
+  [TrafficOutcome.UNSPECIFIED]: HELD,
+  [TrafficOutcome.SUSPECTED]: HELD,
   [TrafficOutcome.CLEARED]: "the new version has stopped failing",
   [TrafficOutcome.NO_VERDICT]:
     "no verdict: the new version has errors, but they do not prove it broken",

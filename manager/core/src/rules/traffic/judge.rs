@@ -226,7 +226,9 @@ pub fn with_outcome(
             update.hold = Some(UpdateHold::on_suspicion(context.stamp()));
         }
         TrafficOutcome::Cleared | TrafficOutcome::NoVerdict => update.hold = None,
-        TrafficOutcome::WorseThanOld | TrafficOutcome::NeverWorked => {}
+        TrafficOutcome::Unspecified
+        | TrafficOutcome::WorseThanOld
+        | TrafficOutcome::NeverWorked => {}
     }
     update
 }
