@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-ID4VWL4V.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-DI73NZ3W.js";import"/assets/chunk-TGDB3WJA.js";import"/assets/chunk-WILPRCG7.js";import"/assets/chunk-CL4ZDIGG.js";export{o as CommitDialog};
