@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-FCANRQ6B.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-2LDTHBR4.js";import"/assets/chunk-ZDBVHXME.js";import"/assets/chunk-6JTFPGC3.js";import"/assets/chunk-T663FSXW.js";export{o as CommitDialog};
