@@ -143,12 +143,13 @@ fn scaling_up_old_image_does_not_revert_tag() {
 #[test]
 fn global_service_reuses_volumes_when_node_is_eligible_again() {
     let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
-    let global = "volumes: [/data], deploy: {mode: global}";
-    deploy(&lab, "shop", "db", global);
+    let placement = "placement: {constraints: [node.labels.db!=no]}";
+    deploy(&lab, "shop", "db", &format!("volumes: [/data], deploy: {{mode: global, {placement}}}"));
     lab.agent.must(&["exec", "db", "touch", "/data/kept"]);
-    lab.agent.must(&["service", "update", "-d", "--constraint-add=node.role==worker", "shop_db"]);
+    let node = lab.agent.must(&["node", "ls", "-q"]);
+    lab.agent.must(&["node", "update", "--label-add", "db=no", node.trim()]);
     until("the task has stopped", || lab.agent.must(&["ps", "-q"]), String::is_empty);
-    deploy(&lab, "shop", "db", global);
+    deploy(&lab, "shop", "db", "volumes: [/data], deploy: {mode: global}");
     assert_eq!(lab.agent.must(&["exec", "db", "ls", "/data"]), "kept\n");
 }
 
