@@ -1,8 +1,12 @@
 //! Checks that a task can start before it reports that it is ready, upon which the managers stop the
 //! task that it replaces (docs/internals/orchestration.md#preflight).
 
+mod shared;
+
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
+use prost::Message as _;
 use shoal_image::{Image, Snapshot};
 use shoal_proto::TaskId;
 use shoal_proto::spec::settings;
@@ -13,6 +17,7 @@ use shoal_runtime::Namespaces;
 use shoal_runtime::security::capability;
 use tracing::Instrument;
 
+use self::shared::SharedTrials;
 use super::container::{effective_spec, exec_failure, rejected};
 use super::worker::TaskError;
 use super::{cleanup, secrets_configs, template};
@@ -27,6 +32,8 @@ const PROVIDER_TIMEOUT: Duration = Duration::from_secs(3);
 const PROVIDER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Capabilities with which a dependency can load a module, add a device or change the host's mounts.
 const HOST_CAPABILITIES: [&str; 3] = ["SYS_MODULE", "SYS_ADMIN", "MAC_ADMIN"];
+
+static TRIALS: SharedTrials = SharedTrials::new();
 
 /// Fails if the task is certain not to start. A task that takes no other task's place only has its
 /// settings validated, because its start finds the same errors at no cost.
@@ -47,8 +54,10 @@ pub(super) async fn check(
 
     let id = TaskId::from_random(host::random_bits()?).to_string();
     let trial = Trial { node: node.clone(), task: expanded, id, spec, image: image.clone() };
+    let key = trial.key();
     // A task of its own cleans up even if the worker is canceled.
-    match shoal_spawn::task(trial.run().in_current_span()).await {
+    let shared = TRIALS.run(key, Instant::now(), Box::pin(trial.run()));
+    match shoal_spawn::task(shared.in_current_span()).await {
         Ok(Err(error)) if !lacks_space(node) => Err(error),
         _ => Ok(()),
     }
@@ -79,6 +88,15 @@ struct Trial {
 }
 
 impl Trial {
+    /// Returns a hash that replicas have in common, unless templates give them different settings.
+    fn key(&self) -> u64 {
+        let Self { node, task, image, .. } = self;
+        let mut hasher = DefaultHasher::new();
+        (node.id.to_string(), &task.service_id, task.spec_version).hash(&mut hasher);
+        (image.id.to_string(), task.spec().encode_to_vec()).hash(&mut hasher);
+        hasher.finish()
+    }
+
     async fn run(self) -> Result<(), TaskError> {
         let Self { node, id, image, .. } = &self;
         let snapshot = node.images.prepare_snapshot(id, image).await.map_err(rejected)?;
