@@ -97,6 +97,8 @@ impl Volumes {
 
     /// Returns the names and targets of the anonymous volumes that a container owns and mounts.
     pub(crate) fn mounted_anonymous(&self, container: &str) -> io::Result<Vec<(String, String)>> {
+        // A volume that is being created has its directory before its target.
+        let _changing = self.changing();
         let is_mounted =
             |name: &String| self.read_marker(name, container).as_deref() != Some(UNMOUNTED);
         let placed = self.owned_by(container)?.into_iter().filter(is_mounted).map(|name| {
