@@ -60,7 +60,7 @@ struct State {
     last_request_id: u64,
 }
 
-/// What a node sends for a request.
+/// A message that a node sends for a request.
 enum Published {
     Lines(Lines),
     /// The request with this ID has sent its last stored line.

@@ -92,7 +92,7 @@ pub(crate) struct Plan {
     pub(crate) purpose: Purpose,
 }
 
-/// What a container is created for.
+/// The purpose of a container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
     /// Running its command.

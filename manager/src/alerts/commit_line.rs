@@ -1,6 +1,6 @@
 //! Quotes a commit in the text of a notification.
 //!
-//! Whoever can get a commit merged chooses its subject and author. Any notifier can lead to a chat,
+//! A contributor chooses the subject and author of a merged commit. Any notifier can lead to a chat,
 //! because several chat services accept the `text` of a generic webhook, so all get the same line.
 
 use shoal_proto::v1::GitCommit;

@@ -1,6 +1,6 @@
 //! The lines of a service's request log, and the filter that selects them.
 //!
-//! Whoever may read a service's logs may read these lines. They therefore have no query, no header
+//! Any reader of a service's logs may read these lines. They therefore have no query, no header
 //! and no client address.
 
 use std::fmt;

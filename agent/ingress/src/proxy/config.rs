@@ -67,7 +67,7 @@ pub struct Backend {
     pub address: IpAddr,
     /// The service's spec version that the task runs.
     pub spec_version: u64,
-    /// What the logs record about the task.
+    /// The task as the logs identify it.
     pub task: ServingTask,
 }
 

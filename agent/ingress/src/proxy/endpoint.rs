@@ -59,7 +59,7 @@ impl Drop for IdleSince {
 pub(super) struct Endpoint {
     pub(super) address: IpAddr,
     pub(super) spec_version: u64,
-    /// What the logs record. The revision can change while the task runs.
+    /// The task as the logs identify it. The revision can change while the task runs.
     pub(super) task: Mutex<ServingTask>,
     /// The value of the sticky cookie, which is the same on all nodes.
     pub(super) cookie: String,

@@ -90,7 +90,7 @@ pub(super) async fn share_tail(sources: &mut Vec<Source>, lines: usize) {
     sources.retain(|source| source.query.tail != Some(0) || !source.query.until_now);
 }
 
-/// What comes next in a log.
+/// The next item of a log.
 enum Head {
     /// The log is to be opened.
     Unread,

@@ -28,7 +28,7 @@ pub(in crate::command) struct Layout {
     pub(in crate::command) details: BTreeMap<String, String>,
 }
 
-/// What identifies a task before its lines.
+/// The prefix that identifies the task of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TaskLabel {
     Hidden,

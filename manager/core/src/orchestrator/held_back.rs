@@ -18,7 +18,7 @@ use crate::store::{Service, Store, Task};
 /// Time that a stop may take beyond the configured periods. It also covers their defaults.
 const STOP_MARGIN: Duration = Duration::from_secs(60);
 
-/// What a task is held back for.
+/// The reason why a task is held back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wait {
     /// Another task must stop, or an operation must release a volume.

@@ -38,7 +38,7 @@ pub enum SettingError {
         setting: &'static str,
         /// The start of the path.
         path: String,
-        /// What is wrong with it.
+        /// The reason why it is invalid.
         rule: &'static str,
     },
     /// A template cannot be expanded.
@@ -98,7 +98,7 @@ pub enum SettingError {
     LogOption {
         /// The option.
         name: String,
-        /// What is wrong with it.
+        /// The reason why it is invalid.
         error: LogConfigError,
     },
     /// No capability has this name.

@@ -1,4 +1,4 @@
-//! What other containers on the node may still do to the host's files before a container starts.
+//! The changes that other containers may still make to the host's files before a container starts.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! What one round of sampling adds to the history.
+//! The values that one round of sampling adds to the history.
 
 use std::collections::BTreeMap;
 

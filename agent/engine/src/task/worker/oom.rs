@@ -16,7 +16,7 @@ use crate::task::stop::stop;
 /// Shortest interval between two reports of a task's kills, each of which is a Raft write.
 const REPORT_INTERVAL: Duration = Duration::from_secs(20);
 
-/// What the worker must do about the kills of its running container.
+/// The next action of the worker for the kills of its running container.
 #[derive(Debug, PartialEq)]
 pub(super) enum OomStep {
     /// Save new kills and emit their event on this node.

@@ -11,7 +11,7 @@ use super::{RolloutTarget, View};
 use crate::orchestrator::held_back::{HeldBack, Wait};
 use crate::store::Store;
 
-/// What the time of a rollout is spent on. The last variant that applies to any task decides.
+/// The use of a rollout's time. The last variant that applies to any task decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Spent {
     Unknown,

@@ -34,7 +34,7 @@ pub struct Subject {
     pub trial: u64,
 }
 
-/// What all nodes together have reported about an update.
+/// The combined reports of all nodes about an update.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Evidence {
     /// The new version's answers in this update.

@@ -47,6 +47,6 @@ pub struct Stack {
     pub cutover: Option<shoal_proto::v1::StackCutover>,
     /// The maintenance pages of the routes. See [`crate::ingress::maintenance`].
     pub maintenance: Vec<shoal_proto::v1::Maintenance>,
-    /// Who changed the stack and when, oldest first. See [`crate::stack::history::markers`].
+    /// The user and time of each change, oldest first. See [`crate::stack::history::markers`].
     pub markers: Vec<shoal_proto::v1::StackMarker>,
 }

@@ -1,4 +1,4 @@
-//! What follows a verdict on the web service's answers: the rollback, its consent and the reports.
+//! The effects of a verdict on the web service's answers: the rollback, its consent and the reports.
 
 use shoal_proto::v1::{
     AnswerTotals, ConsequenceKind, RemedyKind, TrafficOutcome, TrafficVerdict, UpdateState,
