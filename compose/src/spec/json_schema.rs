@@ -7,8 +7,9 @@ use serde_json::{Map, Value, json};
 
 use super::{Attribute, Kind, TOP_LEVEL};
 
-/// The text that editors show for each extension.
+/// The text that editors show for each extension, and for some of their keys.
 const DESCRIPTIONS: &[(&str, &str)] = &[
+    ("continuous", "Also saves the database's log, for restores to any second of the last week."),
     ("x-shoal-affinity", "Places tasks with the tasks of these services."),
     ("x-shoal-anti-affinity", "Places tasks away from the tasks of these services."),
     ("x-shoal-backup", "Sets the backup schedule and retention. Use false for no backups."),

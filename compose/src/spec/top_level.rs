@@ -47,6 +47,7 @@ pub(super) const BACKUP: Kind = Kind::Either(&Kind::Bool, &Kind::Record(BACKUP_S
 
 const BACKUP_SETTINGS: &[Attribute] = &[
     attr("check_schedule", Kind::Text),
+    attr("continuous", Kind::Choice(&["postgres"])),
     attr("credentials_secret", Kind::Text),
     print_if_set("dump", Kind::Named("command", &Kind::Record(BACKUP_DUMP))),
     attr("keep", Kind::Record(BACKUP_KEEP)),

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use shoal_proto::spec::pinning::{is_system_path, is_system_storage};
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{
-    BackupDump, BackupPolicy, BackupRepository, Mount, MountType, PayloadKind, StackService,
-    StackVolume,
+    BackupDump, BackupPolicy, BackupRepository, ContinuousBackup, Mount, MountType, PayloadKind,
+    StackService, StackVolume,
 };
 
 use super::ProjectIndex;
@@ -192,6 +192,12 @@ fn settings(
         ..BackupPolicy::default()
     };
 
+    // `postgres` is the only value that the attribute table accepts.
+    if section.text("continuous").is_some() {
+        policy.set_continuous(ContinuousBackup::Postgres);
+        check_continuous(&policy, &section, log);
+    }
+
     if let Some(mut keep) = section.subsection("keep") {
         for rule in keep.entries().map(|(rule, _)| rule).collect::<Vec<_>>() {
             let count = keep.parsed(rule, log, parse_int::<u32>);
@@ -200,6 +206,25 @@ fn settings(
     }
     section.finish(log);
     policy
+}
+
+/// Rejects the backup methods on whose snapshots no log can be replayed. `load` is allowed, because
+/// earlier snapshots may be dumps.
+fn check_continuous(policy: &BackupPolicy, section: &Section<'_>, log: &mut Log) {
+    let (key, conflict) = if policy.dump.is_some() {
+        ("dump", "dump, because the log can be replayed only on a snapshot of the files")
+    } else if !policy.pause && !policy.stop {
+        ("stop", "\"stop: false\", because the log can be replayed only on a consistent snapshot")
+    } else {
+        return;
+    };
+    log.error(
+        section.location_of(key).unwrap_or(section.location()),
+        format!(
+            "{}: cannot be combined with {conflict}; remove {key}",
+            section.key_path("continuous")
+        ),
+    );
 }
 
 /// Returns the policy's own repository, or `None` to use the cluster's.
@@ -271,6 +296,8 @@ fn command(
 mod tests {
     use std::collections::BTreeMap;
 
+    use shoal_proto::v1::ContinuousBackup;
+
     use crate::{LoadOptions, SourceFile, Stack, load_stack};
 
     fn load(settings: &str) -> Result<Stack, String> {
@@ -337,6 +364,38 @@ mod tests {
         let stack = load("dump: {command: pg_dumpall, user: postgres}, load: psql").unwrap();
         let load = stack.spec.volumes[0].backup.clone().unwrap().load.unwrap();
         assert_eq!([&load.service, &load.user, &load.command[0]], ["shop_db", "postgres", "psql"]);
+    }
+
+    #[test]
+    fn continuous_applies_to_volumes_and_bind_mounts() {
+        for (settings, continuous, pause) in [
+            ("continuous: postgres", ContinuousBackup::Postgres, true),
+            ("continuous: postgres, stop: true", ContinuousBackup::Postgres, false),
+            ("continuous: postgres, load: psql", ContinuousBackup::Postgres, true),
+            ("continuous: null", ContinuousBackup::Unspecified, true),
+            ("max_pause: 5s", ContinuousBackup::Unspecified, true),
+        ] {
+            for stack in [load(settings), load_bind("/srv/db", &format!("{{{settings}}}"))] {
+                let policy = stack.unwrap().spec.volumes.remove(0).backup.unwrap();
+                assert_eq!((policy.continuous(), policy.pause), (continuous, pause), "{settings}");
+            }
+        }
+    }
+
+    #[test]
+    fn continuous_rejects_other_databases_and_backup_methods() {
+        for (settings, expected) in [
+            ("continuous: mysql", "postgres"),
+            ("continuous: true", "postgres"),
+            ("continuous: postgres, dump: pg_dumpall", "cannot be combined with dump"),
+            ("continuous: postgres, stop: false", "cannot be combined with \"stop: false\""),
+        ] {
+            for stack in [load(settings), load_bind("/srv/db", &format!("{{{settings}}}"))] {
+                let error = stack.unwrap_err();
+                let names_key = error.contains("x-shoal-backup.continuous");
+                assert!(names_key && error.contains(expected), "{settings}: {error}");
+            }
+        }
     }
 
     #[test]
