@@ -7,7 +7,7 @@ use clap::Args;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{
     Alert, ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount,
-    MirrorStatus, Operation, VolumeProtection,
+    MirrorStatus, Operation, RestoreWindow, RestoreWindowState, VolumeProtection,
 };
 
 use super::operation;
@@ -82,6 +82,33 @@ fn print_mirrors(mirrors: &BTreeMap<String, MirrorStatus>, outdated: &str) -> an
     Ok(())
 }
 
+/// Returns the lines for a restore window. `--at` accepts its times as they are printed.
+fn describe_window(window: &RestoreWindow, outdated: &str) -> Vec<String> {
+    let state = match window.state() {
+        RestoreWindowState::Unspecified => "unknown",
+        RestoreWindowState::Current => "current",
+        RestoreWindowState::Starting => "starting",
+        RestoreWindowState::Behind => "behind",
+        RestoreWindowState::Unsupported => "unsupported",
+        RestoreWindowState::Inactive => "inactive",
+    };
+    let detail = match window.detail.as_str() {
+        "" => String::new(),
+        detail => format!(": {detail}"),
+    };
+
+    let mut lines = vec![format!("Window:    {} ({state}){outdated}{detail}", window.volume)];
+    for interval in &window.intervals {
+        let (start, end) = (interval.start.as_ref(), interval.end.as_ref());
+        lines.push(format!(
+            "           restorable from {} to {}",
+            time::exact(start),
+            time::exact(end)
+        ));
+    }
+    lines
+}
+
 async fn print(
     client: &Client,
     status: &GetClusterStatusResponse,
@@ -106,6 +133,9 @@ async fn print(
     match is_paused {
         true => output::line("Backups:   paused")?,
         false => status.backup_coverage.iter().try_for_each(super::backup::policy::print_status)?,
+    }
+    for window in &status.restore_windows {
+        describe_window(window, outdated).into_iter().try_for_each(output::line)?;
     }
 
     // A viewer who is limited to stacks is not told about notifiers.

@@ -38,6 +38,17 @@ pub(crate) fn format_go(stamp: Option<&Timestamp>) -> String {
     local.map(|at| at.strftime("%Y-%m-%d %H:%M:%S %z %Z").to_string()).unwrap_or_default()
 }
 
+/// Formats a local time so that [`parse`] returns it unchanged: `2026-01-31T12:00:05.25+01:00`.
+pub(crate) fn exact(stamp: Option<&Timestamp>) -> String {
+    stamp.and_then(|stamp| exact_in(stamp, &TimeZone::system())).unwrap_or_default()
+}
+
+fn exact_in(stamp: &Timestamp, zone: &TimeZone) -> Option<String> {
+    let at = Instant::new(stamp.seconds, stamp.nanos).ok()?;
+    let offset = zone.to_offset(at);
+    Some(if offset.is_zero() { at.to_string() } else { at.display_with_offset(offset).to_string() })
+}
+
 /// Returns the time remaining before `until`, or `None` if it has passed.
 fn remaining(until: &Timestamp) -> Option<Duration> {
     system_time(until).duration_since(SystemTime::now()).ok()
@@ -144,6 +155,23 @@ mod tests {
         let tenth = Timestamp { seconds: 60, nanos: 100_000_000 };
         assert_eq!(rfc3339_fixed(&tenth), "1970-01-01T00:01:00.100000000Z");
         assert_eq!(rfc3339(&tenth), "1970-01-01T00:01:00.1Z");
+    }
+
+    #[test]
+    fn exact_times_parse_back_with_their_fraction() {
+        for (hours, nanos, text) in [
+            (0, 0, "1970-01-01T00:01:00Z"),
+            (1, 0, "1970-01-01T01:01:00+01:00"),
+            (-5, 250_001_000, "1969-12-31T19:01:00.250001-05:00"),
+        ] {
+            let stamp = Timestamp { seconds: 60, nanos };
+            let zone = TimeZone::fixed(jiff::tz::offset(hours));
+            assert_eq!(exact_in(&stamp, &zone).unwrap(), text);
+            assert_eq!(parse(text).unwrap(), stamp);
+        }
+        assert_eq!(parse("2026-01-31T12:00:05.5").unwrap().nanos, 500_000_000);
+        // PostgreSQL prints times in this form.
+        assert_eq!(parse("1970-01-01 00:01:00.000025+00").unwrap().nanos, 25_000);
     }
 
     #[test]

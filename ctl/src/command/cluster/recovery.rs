@@ -43,9 +43,10 @@ pub(crate) struct Options {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Snapshots {
-    /// Only those that the restored state has recorded
+    /// Only those that the restored state has recorded, without replaying the log of a database
     Recorded,
-    /// Also the newer ones, which a compromised node could have forged
+    /// Also the newer ones, which a compromised node could have forged. The log of a continuous
+    /// backup is replayed on them
     Newest,
 }
 
@@ -206,12 +207,18 @@ async fn wait_for_volumes(client: &Client) -> anyhow::Result<ClusterRecovery> {
 fn progress(volume: &RecoveredVolume) -> Option<String> {
     let RecoveredVolume { name, message, snapshot_id, .. } = volume;
     let age = time::ago(volume.snapshot_at.as_ref()).to_lowercase();
+    let replay = match volume.replay.as_ref().and_then(|replay| replay.time) {
+        Some(until) => format!(", and replayed the log to {}", time::exact(Some(&until))),
+        None => String::new(),
+    };
     let text = match volume.state() {
         State::Pending => return None,
         State::Unspecified if message.is_empty() => return None,
         State::Restoring => return Some(format!("Restoring {name}")),
         State::Unspecified => format!("Skipping {name}"),
-        State::Restored => format!("Restored {name} from snapshot {snapshot_id:.8} ({age})"),
+        State::Restored => {
+            format!("Restored {name} from snapshot {snapshot_id:.8} ({age}){replay}")
+        }
         State::Kept => format!("Keeping {name}"),
         State::Empty => format!("Starting with an empty {name}"),
         State::Failed => format!("Cannot restore {name}"),

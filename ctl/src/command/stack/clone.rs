@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 use clap::Args;
 use shoal_proto::Timestamp;
-use shoal_proto::v1::{CloneStackRequest, PromoteStackRequest, VolumeOperationRequest};
+use shoal_proto::v1::{
+    CloneStackRequest, PromoteStackRequest, VolumeOperationRequest, VolumeOperationStatus,
+};
 
 use super::rollout::WaitArgs;
 use crate::cli::accept::AcceptFlag;
@@ -38,7 +40,8 @@ pub(crate) struct CloneArgs {
     /// Copy the latest backup instead of the live data
     #[arg(long)]
     from_backup: bool,
-    /// Copy the latest backup up to a time, such as 2026-03-01T12:00:00 or 24h (ago)
+    /// Copy the data of a time, such as 2026-03-01T12:00:05 or 24h (ago): exactly within a restore
+    /// window that "ctl status" shows, or else from the latest backup up to then
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     at: Option<Timestamp>,
     /// Copy the backup with this ID; see "ctl backup ls"
@@ -72,10 +75,13 @@ impl CloneArgs {
         .into_inner();
         let deployed = cloned.deployed.unwrap_or_default();
 
-        let data = cloned.backup_time.map_or_else(
-            || "its live data".to_owned(),
-            |taken| format!("the backup taken {}", time::ago(Some(&taken)).to_lowercase()),
-        );
+        let data = match (&cloned.exact_time, &cloned.backup_time) {
+            (Some(exact), _) => format!("its data as of {}", time::exact(Some(exact))),
+            (None, Some(taken)) => {
+                format!("the backup taken {}", time::ago(Some(taken)).to_lowercase())
+            }
+            (None, None) => "its live data".to_owned(),
+        };
         output::line(format!("Cloning {stack} to {new} from {data}"))?;
         print_list("Changes", &deployed.notes)?;
         print_list(&format!("Secrets shared with {stack}"), &cloned.shared_secrets)?;
@@ -89,9 +95,10 @@ impl CloneArgs {
             let request = VolumeOperationRequest { operation_id };
             let get = async || client.control.get_volume_operation(request.clone()).await;
             let status = with_retry(get).await?.into_inner();
-            operation::follow(client, status, None).await.map_err(|error| {
+            let ended = operation::follow(client, status, None).await.map_err(|error| {
                 anyhow!("{error:#}; remove the incomplete clone with \"ctl stack rm -v {new}\"")
             })?;
+            print_replays(&ended)?;
         }
 
         if start {
@@ -124,6 +131,20 @@ impl Promote {
         promoted.get_ref().notes.iter().for_each(output::note);
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Prints the time to which an operation has replayed the log of each database.
+fn print_replays(ended: &VolumeOperationStatus) -> anyhow::Result<()> {
+    for name in &ended.volumes {
+        let result = ended.operation.as_ref().and_then(|operation| operation.result(name));
+        let Some(result) = result.filter(|result| result.replayed_until.is_some()) else {
+            continue;
+        };
+        let until = time::exact(result.replayed_until.as_ref());
+        output::line(format!("Replayed the log of {name} to {until}"))?;
+        output::warnings(&result.warnings);
+    }
+    Ok(())
 }
 
 fn print_list(title: &str, items: &[String]) -> anyhow::Result<()> {

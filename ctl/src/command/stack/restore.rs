@@ -9,7 +9,8 @@ use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::Timestamp;
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
-    GetStackRequest, GetStackRestoreRequest, RestoreStackRequest, StackRestore, StackRestoreState,
+    GetStackRequest, GetStackRestoreRequest, RestoreStackRequest, RestoredVolume, StackRestore,
+    StackRestoreState,
 };
 
 use crate::cli::accept::AcceptFlag;
@@ -33,7 +34,9 @@ pub(crate) struct Restore {
     /// Stack name. The stack may have been removed
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     stack: String,
-    /// Use the newest backup up to this timestamp, or from this long ago [default: the latest]
+    /// Return to this timestamp, or to this long ago: exactly within a restore window that "ctl
+    /// status" shows, or else to the newest backup up to then [default: the latest backup, or the end
+    /// of a lost database's log]
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     at: Option<Timestamp>,
     /// Use the backup with this ID, as "ctl backup ls" shows it
@@ -85,9 +88,7 @@ impl Restore {
                 }
             });
             confirm::accept(&format!("restore stack {}", self.stack), false)?;
-            // A backup that ends during the prompt must not change what is restored.
-            request.at = restore.backed_up_at.filter(|_| restore.backup.is_empty());
-            request.backup = restore.backup;
+            pin(&mut request, &restore);
             request.dry_run = false;
             let previewed = restore.warnings;
             restore = request_restore(client, &request, &mut consent).await?;
@@ -99,6 +100,15 @@ impl Restore {
             return Ok(ExitCode::SUCCESS);
         }
         self.timeout.limit(wait(client, restore, self.keep_data)).await
+    }
+}
+
+/// Makes `request` select what `plan` shows, even if a backup ends during the prompt.
+fn pin(request: &mut RestoreStackRequest, plan: &StackRestore) {
+    // A backup ID would turn the replay of the log off.
+    if plan.exact_time.is_none() {
+        request.at = plan.backed_up_at.filter(|_| plan.backup.is_empty());
+        request.backup.clone_from(&plan.backup);
     }
 }
 
@@ -137,17 +147,30 @@ async fn request_restore(
 fn print_plan(restore: &StackRestore) -> anyhow::Result<()> {
     let taken = restore.backed_up_at.as_ref();
     let when = format!("{} ({})", time::ago(taken).to_lowercase(), time::format_go(taken));
-    if restore.backup.is_empty() {
+    if let Some(exact) = &restore.exact_time {
+        let (at, age) = (time::exact(Some(exact)), time::relative(exact));
+        output::line(format!("Stack {} as of {at} ({age}):", restore.stack))?;
+    } else if restore.backup.is_empty() {
         output::line(format!("Snapshots of {}, the newest taken {when}:", restore.stack))?;
     } else {
         output::line(format!("Backup {:.12} of {}, taken {when}:", restore.backup, restore.stack))?;
+    }
+
+    let has_exact_revision = restore.exact_time.is_some() && restore.revision > 0;
+    if has_exact_revision || !restore.backup.is_empty() {
         output::line(format!("  revision {}: {}", restore.revision, restore.changes))?;
     }
     for volume in &restore.volumes {
-        output::line(format!(
-            "  {}: snapshot {:.8} on {}",
-            volume.name, volume.snapshot, volume.node
-        ))?;
+        let RestoredVolume { name, snapshot, node, .. } = volume;
+        // Without a replay, all volumes have the time of the backup.
+        let data_time = match restore.exact_time.and(volume.data_time) {
+            Some(at) if volume.replayed => {
+                format!(", with the log replayed to {}", time::exact(Some(&at)))
+            }
+            Some(at) => format!(", taken {}", time::exact(Some(&Timestamp { nanos: 0, ..at }))),
+            None => String::new(),
+        };
+        output::line(format!("  {name}: snapshot {snapshot:.8} on {node}{data_time}"))?;
     }
     output::warnings(&restore.warnings);
     Ok(())
@@ -220,11 +243,32 @@ async fn wait_for_start(
         watch_rollout(client, services, found.stack.as_ref(), WaitOptions::default()).await?;
     closed_ports::report_stack(client, name).await;
 
+    let exact_time = restore.exact_time.map(|at| format!(" to {}", time::exact(Some(&at))));
     match code == ExitCode::SUCCESS {
-        true => output::line(format!("Restored stack {name}"))?,
+        true => output::line(format!("Restored stack {name}{}", exact_time.unwrap_or_default()))?,
         false => output::note(format_args!(
             "The {restored} was restored, but {name} is not running yet; see \"ctl stack ps {name}\"."
         )),
     }
     Ok(code)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn confirmation_pins_the_backup_unless_a_log_is_replayed() {
+        let at = Some(Timestamp { seconds: 90, nanos: 5_000 });
+        let backed_up_at = Some(Timestamp { seconds: 60, nanos: 0 });
+        for (backup, exact_time, expected) in
+            [("b1", None, ("b1", None)), ("", None, ("", backed_up_at)), ("b1", at, ("", at))]
+        {
+            let backup = backup.to_owned();
+            let plan = StackRestore { backup, backed_up_at, exact_time, ..StackRestore::default() };
+            let mut request = RestoreStackRequest { at, ..RestoreStackRequest::default() };
+            pin(&mut request, &plan);
+            assert_eq!((request.backup.as_str(), request.at), expected);
+        }
+    }
 }

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
+use anyhow::bail;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_docker::object;
-use shoal_proto::ByteSize;
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{
@@ -14,6 +14,7 @@ use shoal_proto::v1::{
     VolumeOperationStatus, VolumeSnapshot, VolumeSnapshots,
 };
 use shoal_proto::volume::snapshot::{select, skipped_warning};
+use shoal_proto::{ByteSize, Timestamp};
 use tonic::{Code, Status};
 
 use super::operation::{follow, wait_for_users};
@@ -117,7 +118,9 @@ pub(crate) struct Snapshots {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl volume restore shop_data\n  ctl volume restore shop_data 4f2a91c0 --node \
-                  node-2\n\nA dump is loaded with the load command of the volume's x-shoal-backup. To restore all volumes \
+                  node-2\n  ctl volume restore shop_data --at 2026-01-31T12:00:05\n\nA dump is loaded with the \
+                  load command of the volume's x-shoal-backup. If a database with a continuous backup is lost, \
+                  \"latest\" is the end of its saved log. To restore all volumes \
                   of a stack with its revision, use \"ctl stack restore\"."
 )]
 pub(crate) struct Restore {
@@ -126,6 +129,10 @@ pub(crate) struct Restore {
     /// Snapshot ID
     #[arg(default_value = "latest", value_parser = NonEmptyStringValueParser::new())]
     snapshot: String,
+    /// Restore the data of this timestamp, or of this long ago: exactly within the restore window
+    /// that "ctl status" shows, or else from the last snapshot up to then
+    #[arg(long, value_name = "TIME", value_parser = time::parse, conflicts_with = "snapshot")]
+    at: Option<Timestamp>,
     /// Restore on this node [default: the volume's node if it is up, or else this node or one on which
     /// the volume's services can run]
     #[arg(long)]
@@ -243,14 +250,23 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
         name: name.clone(),
         replace: false,
         skip_load: args.no_load,
+        at: args.at,
+        dry_run: false,
     };
 
     let mut consent = args.accept.consent();
     let started = match start_restore(client, &request, &mut consent).await {
         Err(status) if status.code() == Code::AlreadyExists => {
-            confirm_replacement(client, &mut request, args.force).await?;
             request.replace = true;
-            start_restore(client, &request, &mut consent).await?
+            let previewed = match args.force {
+                true => Vec::new(),
+                false => preview(client, &mut request, &mut consent).await?,
+            };
+            confirm_replacement(&name, args.force)?;
+
+            let mut started = start_restore(client, &request, &mut consent).await?;
+            started.warnings.retain(|warning| !previewed.contains(warning));
+            started
         }
         started => started?,
     };
@@ -268,8 +284,12 @@ async fn finish_restore(
     let ended = follow(client, started, None).await?;
     let snapshot = short_id(ended.operation.as_ref().map_or("", |operation| &operation.outcome));
     let node = &ended.target_node_name;
-    output::line(format_args!("Restored snapshot {snapshot} to volume {name} on {node}"))?;
     let results = ended.operation.iter().flat_map(|operation| operation.results.values());
+    let replay = match results.clone().find_map(|result| result.replayed_until) {
+        Some(until) => format!(", and replayed the log to {}", time::exact(Some(&until))),
+        None => String::new(),
+    };
+    output::line(format_args!("Restored snapshot {snapshot} to volume {name} on {node}{replay}"))?;
     results.for_each(|result| output::warnings(&result.warnings));
 
     let on_previous_node = left_behind(client, &ended).await?;
@@ -293,29 +313,54 @@ async fn start_restore(
     Ok(started.into_inner())
 }
 
-/// Asks whether to replace the existing volume, and pins `request` to the snapshot that was shown.
-async fn confirm_replacement(
+/// Prints what `request` would restore, and pins it to that data. Returns the warnings that it has
+/// printed from the leader's plan.
+async fn preview(
     client: &mut Client,
     request: &mut RestoreVolumeRequest,
-    force: bool,
-) -> anyhow::Result<()> {
-    if !force {
-        let source = request.source.clone().unwrap_or_default();
-        let all = client.control.list_volume_snapshots(source).await?.into_inner();
-        output::warnings(&all.warnings);
-        let snapshot = select(&all.snapshots, &request.snapshot, &all.instance)?;
-        if request.snapshot.is_empty() {
-            output::warnings(&Vec::from_iter(skipped_warning(&all.snapshots, snapshot)));
-        }
-        output::note(describe(snapshot, &all));
-        // A backup that ends during the prompt must not change what is restored.
-        request.snapshot.clone_from(&snapshot.id);
+    consent: &mut Consent,
+) -> anyhow::Result<Vec<String>> {
+    let source = request.source.clone().unwrap_or_default();
+    let all = client.control.list_volume_snapshots(source).await?.into_inner();
+    output::warnings(&all.warnings);
+
+    // An older agent refuses a dry run, but it has no continuous backups either.
+    let has_log = all.snapshots.iter().any(|snapshot| snapshot.wal_base.is_some());
+    let mut plan = VolumeOperationStatus::default();
+    if request.at.is_some() || has_log {
+        let dry_run = RestoreVolumeRequest { dry_run: true, ..request.clone() };
+        plan = start_restore(client, &dry_run, consent).await?;
     }
 
-    let name = &request.name;
+    let snapshot = match &plan.snapshot {
+        Some(snapshot) => snapshot,
+        None if request.at.is_some() => bail!("the leader has selected no snapshot for that time"),
+        None => select(&all.snapshots, &request.snapshot, &all.instance)?,
+    };
+    if plan.snapshot.is_none() && request.snapshot.is_empty() {
+        plan.warnings.extend(skipped_warning(&all.snapshots, snapshot));
+    }
+    plan.warnings.retain(|warning| !all.warnings.contains(warning));
+    output::warnings(&plan.warnings);
+    output::note(describe(snapshot, &all));
+
+    if let Some(until) = &plan.replay_until {
+        // The request keeps its time, because a snapshot ID would turn the replay off.
+        let until = time::exact(Some(until));
+        output::note(format_args!("The database's log will be replayed on it to {until}."));
+    } else {
+        // A backup that ends during the prompt must not change what is restored.
+        request.snapshot.clone_from(&snapshot.id);
+        request.at = None;
+    }
+    Ok(plan.warnings)
+}
+
+/// Asks whether to replace the existing volume `name`.
+fn confirm_replacement(name: &str, force: bool) -> anyhow::Result<()> {
     output::note(format_args!(
-        "The services that use {name} will restart on the snapshot. The present data is kept as a \
-         stale copy."
+        "The services that use {name} will restart on the restored data. The present data is kept \
+         as a stale copy."
     ));
     if name.starts_with('/') {
         output::note(
