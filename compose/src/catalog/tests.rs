@@ -359,16 +359,17 @@ fn descriptions_are_plain_text() {
 }
 
 #[test]
-fn built_in_databases_have_health_checks_and_dumps() {
+fn built_in_databases_have_health_checks_and_backups() {
     let catalog = Catalog::built_in();
-    for name in ["mariadb", "postgres"] {
+    let backups = [("mariadb", &["dump:", "load:"][..]), ("postgres", &["continuous: postgres"])];
+    for (name, backup_keys) in backups {
         let template = catalog.get(name).unwrap();
         let [first, second] = [1, 2].map(|byte| {
             template.render(&request(), &Entropy { seed: [byte; 32], now: 0 }).unwrap()
         });
 
         let compose = file(&first.response, "compose.yaml");
-        for key in ["healthcheck:", "dump:", "load:"] {
+        for key in ["healthcheck:"].iter().chain(backup_keys) {
             assert!(compose.contains(key), "{compose}");
         }
         assert!(template.entry().labels.is_empty(), "{:?}", template.entry());

@@ -17,5 +17,4 @@ services:
 volumes:
   data:
     x-shoal-backup:
-      dump: pg_dumpall -U postgres
-      load: psql -U postgres
+      continuous: postgres
