@@ -2,7 +2,7 @@ import { ArchiveIcon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import type { BackupCoverage, BackupSummary } from "@/generated";
+import type { BackupCoverage, BackupSummary, RestoreWindow } from "@/generated";
 import { formatBytes, plural, shortId } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { describePending } from "@/model/protection";
@@ -21,6 +21,7 @@ import { BucketProtectionText } from "./bucket";
 import { DoubtBadge } from "./DoubtBadge";
 import { formatRetention, PolicyDialog, RemovePolicyDialog, ShowKeyDialog } from "./policy";
 import { BackUpNowDialog, RestoreStackDialog } from "./runs";
+import { useRestoreWindows, WindowCard } from "./windows";
 
 const POLL_INTERVAL_MS = 5000;
 
@@ -55,11 +56,14 @@ function Coverage({ coverage }: { coverage: BackupCoverage }) {
   const { policy, covered, backedUpAt, accessKeyId } = coverage;
   if (!policy) {
     return (
-      <Card>
-        <Empty icon={ArchiveIcon} title="No backup policy">
-          With a policy, the cluster backs up every stack on a schedule.
-        </Empty>
-      </Card>
+      <>
+        <Card>
+          <Empty icon={ArchiveIcon} title="No backup policy">
+            With a policy, the cluster backs up every stack on a schedule.
+          </Empty>
+        </Card>
+        <Windows />
+      </>
     );
   }
   return (
@@ -85,9 +89,20 @@ function Coverage({ coverage }: { coverage: BackupCoverage }) {
         </Property>
       </Properties>
       <BackupGaps coverage={coverage} />
+      <Windows />
       <History version={backedUpAt?.seconds} />
     </>
   );
+}
+
+function Windows() {
+  const restore = ({ stack }: RestoreWindow) =>
+    canManage(stack) && (
+      <DialogButton variant="quiet" dialog={<RestoreStackDialog stacks={[stack]} />}>
+        Restore to a time
+      </DialogButton>
+    );
+  return <WindowCard windows={useRestoreWindows()} action={restore} />;
 }
 
 function columnsOf(selected: string): Column<BackupSummary>[] {

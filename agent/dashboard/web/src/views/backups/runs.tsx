@@ -3,12 +3,20 @@
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { isTransient } from "@/api/errors";
-import { useQuery } from "@/api/hooks";
 import { BackupRunPhase, type StackRestore, StackRestoreState } from "@/generated";
+import { formatInstant, pinBackup } from "@/model/restoreWindow";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { SelectField } from "@/ui/fields";
-import { Loaded, Notice, Notices } from "@/ui/states";
+import { Notice, Notices } from "@/ui/states";
 import { Time } from "@/ui/text";
+import {
+  hasIntervals,
+  Instant,
+  Planned,
+  usePlan,
+  useRestoreWindows,
+  useTimePicker,
+} from "./windows";
 
 const POLL_INTERVAL_MS = 500;
 
@@ -44,18 +52,29 @@ export function BackUpNowDialog({ stack }: { stack: string }) {
   );
 }
 
-export function RestoreStackDialog({ backup, stacks }: { backup: string; stacks: string[] }) {
+/** Restores one of the `stacks` to a backup, or to a time in its restore windows. */
+export function RestoreStackDialog({ backup, stacks }: { backup?: string; stacks: string[] }) {
   const [stack, setStack] = useState(stacks.length === 1 ? stacks.join() : "");
-  const plan = useQuery(
-    async (options) =>
-      stack
-        ? (await api.stacks.restoreStack({ stack, backup, dryRun: true }, options)).restore
-        : undefined,
-    [stack, backup],
+  const windows = useRestoreWindows().filter((row) => row.stack === stack);
+  const picker = useTimePicker(windows);
+  const [prefersTime, setPrefersTime] = useState(false);
+  const offersTime = windows.some(hasIntervals);
+  const usesTime = !backup || (offersTime && prefersTime);
+  const at = usesTime ? picker.at : undefined;
+
+  const isComplete = stack !== "" && (!usesTime || at !== undefined);
+  const plan = usePlan(
+    async (options) => {
+      if (!isComplete) return undefined;
+      const request = { stack, ...(usesTime ? { at } : { backup }), dryRun: true };
+      return (await api.stacks.restoreStack(request, options)).restore;
+    },
+    [stack, backup, usesTime, at?.seconds],
   );
   const start: SubmitHandler = async (_, consent) => {
-    const started = (await api.stacks.restoreStack({ stack, backup }, consent)).restore;
-    const { id, state, error, warnings, missingData } = await waitFor(async () => {
+    const target = usesTime && plan.data ? pinBackup(plan.data, at) : { backup };
+    const started = (await api.stacks.restoreStack({ stack, ...target }, consent)).restore;
+    const { id, state, error, warnings, missingData, exactTime } = await waitFor(async () => {
       const { restore } = await api.stacks.getStackRestore({ stack });
       return restore && restore.state >= StackRestoreState.COMMITTED && restore;
     });
@@ -65,7 +84,7 @@ export function RestoreStackDialog({ backup, stacks }: { backup: string; stacks:
       throw new Error(`${stack} was restored, but services wait: ${missingData.join("; ")}`);
     }
     return [
-      `${stack} is starting on the restored data`,
+      `${stack} is starting on the ${exactTime ? `data of ${formatInstant(exactTime)}` : "restored data"}`,
       ...warnings.slice(started.warnings.length),
     ].join("; ");
   };
@@ -87,26 +106,52 @@ export function RestoreStackDialog({ backup, stacks }: { backup: string; stacks:
           <option key={name}>{name}</option>
         ))}
       </SelectField>
-      {stack && (
-        <Loaded query={plan}>{(restore) => restore && <RestorePlan restore={restore} />}</Loaded>
+      {backup && offersTime && (
+        <SelectField
+          label="Restore to"
+          value={prefersTime ? "time" : "backup"}
+          onChange={(event) => setPrefersTime(event.currentTarget.value === "time")}
+        >
+          <option value="backup">This backup</option>
+          <option value="time">An exact time</option>
+        </SelectField>
+      )}
+      {usesTime && picker.fields}
+      {isComplete && (
+        <Planned plan={plan}>{(restore) => <RestorePlan restore={restore} />}</Planned>
       )}
     </FormDialog>
   );
 }
 
 function RestorePlan({ restore }: { restore: StackRestore }) {
-  const { backedUpAt, revision, changes, volumes, warnings } = restore;
+  const { backedUpAt, exactTime, revision, changes, volumes, warnings } = restore;
   return (
     <>
       <p>
-        The backup was taken <Time value={backedUpAt} />, at revision {`${revision}: ${changes}`}.
+        {exactTime ? (
+          <>
+            The stack returns to <Instant value={exactTime} />
+          </>
+        ) : (
+          <>
+            The backup was taken <Time value={backedUpAt} />
+          </>
+        )}
+        {revision > 0 && `, at revision ${revision}: ${changes}`}.
       </p>
       <Notice tone="warning">
-        The stack restarts on the backup. The present data is kept as stale copies.
+        The stack restarts on {exactTime ? "this data" : "the backup"}. The present data is kept as
+        stale copies.
         <ul>
-          {volumes.map(({ name, node }) => (
+          {volumes.map(({ name, node, dataTime, replayed }) => (
             <li key={name + node}>
               {name} on {node}
+              {exactTime && dataTime && (
+                <>
+                  , {replayed ? "replayed to" : "from a snapshot of"} <Instant value={dataTime} />
+                </>
+              )}
             </li>
           ))}
         </ul>

@@ -11,25 +11,34 @@ import { Checkbox, InputField, SelectField } from "@/ui/fields";
 import { ResultDialog } from "@/ui/ResultDialog";
 import { Notice, Notices } from "@/ui/states";
 import { Time } from "@/ui/text";
+import { hasIntervals, Instant, useRestoreWindows, useTimePicker } from "@/views/backups/windows";
 
 const POLL_INTERVAL_MS = 1000;
 
 export function CloneDialog({ stack }: { stack: string }) {
-  const [fromBackup, setFromBackup] = useState(false);
+  const [data, setData] = useState("live");
+  const windows = useRestoreWindows().filter((row) => row.stack === stack);
+  const picker = useTimePicker(windows);
+  const fromBackup = data !== "live";
   const clone: SubmitHandler = async (field) => {
     const start = Boolean(field("start"));
-    const at = field("at") ? timestampFromDate(new Date(field("at"))) : undefined;
+    const before = field("at") ? timestampFromDate(new Date(field("at"))) : undefined;
     const cloned = await api.stacks.cloneStack({
       stack,
       name: field("name").trim(),
       fromBackup,
-      at,
+      at: data === "time" ? picker.at : before,
       start,
     });
     return <CloneResult original={stack} cloned={cloned} started={start} />;
   };
   return (
-    <FormDialog title={`Clone ${stack}`} submitLabel="Clone" onSubmit={clone}>
+    <FormDialog
+      title={`Clone ${stack}`}
+      submitLabel="Clone"
+      disabled={data === "time" && !picker.at}
+      onSubmit={clone}
+    >
       <p>
         The clone gets its own volumes and networks. It has no published ports, domains, backups or
         active schedules.
@@ -40,12 +49,14 @@ export function CloneDialog({ stack }: { stack: string }) {
         hint={
           fromBackup ? undefined : `Services of ${stack} pause briefly while their data is copied.`
         }
-        onChange={(event) => setFromBackup(event.currentTarget.selectedIndex > 0)}
+        onChange={(event) => setData(event.currentTarget.value)}
       >
-        <option>Copy the live data</option>
-        <option>Copy a backup</option>
+        <option value="live">Copy the live data</option>
+        <option value="backup">Copy a backup</option>
+        {windows.some(hasIntervals) && <option value="time">Copy the data of an exact time</option>}
       </SelectField>
-      {fromBackup && (
+      {data === "time" && picker.fields}
+      {data === "backup" && (
         <InputField
           label="Latest backup before"
           name="at"
@@ -71,7 +82,7 @@ function CloneResult({
   cloned: CloneStackResponse;
   started: boolean;
 }) {
-  const { deployed, sharedSecrets, operationIds, backupTime } = cloned;
+  const { deployed, sharedSecrets, operationIds, backupTime, exactTime } = cloned;
   const name = nameOf(deployed?.stack);
   const open = (
     <LinkButton variant="primary" href={paths.stack(name)}>
@@ -82,7 +93,12 @@ function CloneResult({
     <ResultDialog title={`${name} is a clone of ${original}`} actions={open}>
       <p>
         {started ? "Its services start once they have their data." : "Its services are stopped."}{" "}
-        {backupTime && (
+        {exactTime && (
+          <>
+            Its data is that of <Instant value={exactTime} />.
+          </>
+        )}
+        {backupTime && !exactTime && (
           <>
             The backup was taken <Time value={backupTime} />.
           </>

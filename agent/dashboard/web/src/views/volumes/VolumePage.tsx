@@ -27,6 +27,7 @@ import { NotFound, Page } from "@/ui/Page";
 import { Empty, Notice, Notices } from "@/ui/states";
 import { NodeLink, ServiceLinks, Time } from "@/ui/text";
 import { AlertNotices } from "@/views/alerts/AlertList";
+import { WindowCard } from "@/views/backups/windows";
 import { VolumeBackupButton } from "@/views/source/forms";
 import { gapOf, useBackupCoverage } from "./BackupCoverage";
 import {
@@ -40,6 +41,7 @@ import {
 } from "./copies";
 import { DeleteDialog, RemoveRecordDialog, ResetDialog, recordOf } from "./deletion";
 import { BackUpDialog, MoveVolumeDialog } from "./dialogs";
+import { RestoreDialog, useWindowsOf } from "./RestoreDialog";
 import { Snapshots } from "./Snapshots";
 import { LastVerification, VerificationNotice, VerifyDialog } from "./verification";
 
@@ -85,6 +87,7 @@ export function VolumePage({ id }: { id: string }) {
 
 function VolumeDetails({ volume }: { volume: ClusterVolume }) {
   const coverage = useBackupCoverage();
+  const windows = useWindowsOf(volume);
   const nodes = new Set([volume, ...volume.staleCopies].map(({ nodeId }) => nodeId));
   const { copies, sizeOf } = useCopies([...nodes].filter((id) => cluster.nodes.get(id)));
   const copy = copies.find((candidate) => !candidate.stale && keyOf(candidate) === keyOf(volume));
@@ -201,6 +204,16 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
           />
         </Property>
       </Properties>
+      <WindowCard
+        windows={windows}
+        action={() =>
+          canManage(stack) && (
+            <DialogButton variant="quiet" dialog={<RestoreDialog volume={volume} />}>
+              Restore to a time
+            </DialogButton>
+          )
+        }
+      />
       {canManage(stack) && (
         <Card title="Backups">
           {repository ? (

@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-4ZBNZNDB.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-BUPLFUF4.js";import"/assets/chunk-KZZE5MJO.js";import"/assets/chunk-IYIHODFK.js";import"/assets/chunk-AOAXQVSS.js";export{o as CommitDialog};
