@@ -18,7 +18,7 @@ recipe() {
     owner=0 directories=()
     case $1 in
         django)
-            packages=(gunicorn python3 python3-django python3-gunicorn tzdata)
+            packages=(gunicorn python3 python3-django python3-gunicorn python3-psycopg2 tzdata)
             files=(usr/bin/{gunicorn,python3*} usr/lib/python3* usr/share/zoneinfo) ;;
         etcd)
             packages=(etcd-server etcd-client) directories=(var/lib/etcd)
