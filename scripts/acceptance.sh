@@ -61,6 +61,7 @@ need journalctl systemd
 install -Dm644 -t target/test-images/oidc-provider tests/tests/ingress/single_sign_on/{.npmrc,package*.json}
 npm_install target/test-images/oidc-provider
 examples/images/pack.sh target/test-images django etcd router
+! is_selected backup::continuous || examples/images/pack-postgres.sh target/test-images {official,bitnami}-{13,18}
 mkdir -p target/hosts
 as_root scripts/hosts.sh bootstrap
 

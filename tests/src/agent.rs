@@ -369,7 +369,7 @@ impl Agent {
 
     /// Imports an archive as an image. If another agent in this test process already has the image,
     /// copies it from there, because a second import would produce a different digest.
-    fn import(&self, image: &str, options: &[&str], archive: impl FnOnce() -> PathBuf) {
+    pub(crate) fn import(&self, image: &str, options: &[&str], archive: impl FnOnce() -> PathBuf) {
         let mut imported = IMPORTED.lock();
         let saved = self.dir().join("image.tar").display().to_string();
         let has_saved =

@@ -44,6 +44,7 @@ pub mod traffic_generator;
 pub mod traffic_model;
 mod tunnel;
 mod wait;
+pub mod wal_lab;
 
 pub use agent::{Agent, Output, firewall};
 pub use api_port::API_FLAGS;

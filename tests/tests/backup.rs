@@ -5,6 +5,7 @@ mod breach;
 mod capture;
 mod clones;
 mod cluster_state;
+mod continuous;
 mod drills;
 mod dumps;
 mod faults;
