@@ -41,6 +41,7 @@ cluster/move Volume moves
 cluster/mirror Mirrored volumes
 cluster/migrate Migration from Docker
 cluster/backup Volume backups
+cluster/wal Continuous backups of PostgreSQL
 host/syslog Logs and metrics
 host/logs Logs and metrics
 host/metrics Logs and metrics
@@ -78,6 +79,8 @@ need busybox busybox-static nft nftables ip iproute2 curl curl nsenter util-linu
 need mkfs.ext4 e2fsprogs wg wireguard-tools /usr/share/doc/wireguard-go wireguard-go
 ! is_selected cluster/backup || (need restic restic mkfs.btrfs btrfs-progs && need_rclone) ||
     say "cluster/backup lacks its programs"
+! is_selected cluster/wal || (need restic restic && examples/images/pack-postgres.sh target/test-images official-18) ||
+    say "cluster/wal lacks its programs"
 PATH=$PWD/target/rclone/bin:$PATH
 # Under systemd, these packages would start their daemons.
 peers=()

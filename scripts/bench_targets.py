@@ -37,6 +37,9 @@ TARGETS = [
     Target("cluster/application", "idle CPU", 0.5, "Docker Swarm"),
     Target("network/published", "published port from outside: connection per request", 1.0, "Docker"),
     Target("network/names", "DNS for cluster names: throughput", 0.95, "dnsmasq"),
+    Target("cluster/wal", "pgbench", 0.97, "without the key"),
+    Target("cluster/wal", "uploads of an idle database", 0),
+    *(Target("cluster/wal", f"replay of a {size} log", 1.2, "PostgreSQL alone") for size in ("small", "large")),
     Target("cluster/agents", "remove all containers", 0.5, is_relative=True),
     Target("cluster/agents", "mean idle worker CPU", 0.5, is_relative=True),
     *(

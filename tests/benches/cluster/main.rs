@@ -14,6 +14,7 @@
 //! - `move`: moving a 1 GB volume, compared with rsync.
 //! - `mirror`: the failover of a mirrored volume, and pgbench compared with plain DRBD. Emulated.
 //! - `migrate`: the downtime of moving a project with a 1 GB volume from Docker.
+//! - `wal`: the cost of a continuous backup, and a replay compared with PostgreSQL's own recovery.
 //! - `agents`: 50 real agents with 1,000 containers.
 //!
 //! Runs are interleaved and medians are reported. A missed target does not fail the run. Run all
@@ -24,6 +25,7 @@
 mod agents;
 mod application;
 mod concurrent_pulls;
+mod continuous_backup;
 mod dashboard;
 mod floating_address;
 mod git;
@@ -92,6 +94,9 @@ fn main() {
     }
     if is_selected("backup") {
         volume_backup::measure(runs);
+    }
+    if is_selected("wal") {
+        continuous_backup::measure(runs);
     }
     if is_selected("agents") {
         agents::measure();
