@@ -31,16 +31,17 @@ LAYERS = {
     " < forward_auth+health < maintenance certificates+dashboard+dns < check",
     "manager/core/src/backup_policy": "storage validate < keys+cluster < repository warnings < gaps < coverage",
     "manager/core/src/conflict": "scope table < backups stacks standing volumes < admission",
-    "manager/core/src/backup": "retention check turn < history+begin+schedule+record+run",
+    "manager/core/src/backup": "retention check turn < history+begin+schedule+record+run+continuous",
     "manager/core/src/stack": "history < rollout built_images < commit",
     "manager/core/src/git_source": "error findings inputs build_node image_update"
     " < obstacle validate additions job_settings commit_status < machine submit < edit+requests+preview",
-    "manager/core/src/restore": "restore_point volume_restore < stack_restore recovery",
+    "manager/core/src/restore": "replay < restore_point volume_restore < stack_restore recovery",
     "manager/core/src/operation": "canary stack_rollout stack_clone < control",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",
-    "agent/engine/src": "host client_disconnect directory_size log_driver log_reads span"
+    "agent/engine/src": "host client_disconnect directory_size log_driver log_reads postgres span"
     " < volume log_shipper request_logs task_logs < node"
-    " < container mirrors < task < standalone < helper < build backup check git volume_steps < ops < grpc",
+    " < container mirrors < task < standalone < helper < build backup check git volume_steps wal_backup"
+    " < ops < grpc",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",
     "agent/network/src": "model < error journal < kernel < endpoint < floating overlay tunnel < firewall"

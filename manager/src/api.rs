@@ -48,8 +48,10 @@ pub(crate) mod tokens;
 mod turns;
 mod users;
 mod volume_operations;
+mod volume_restore;
 mod volume_snapshots;
 mod volumes;
+mod wal_archive;
 mod watch;
 mod writers;
 

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_core::backup::check::{self, Outcome};
 use shoal_core::backup::record::{self, Audit};
+use shoal_core::rules::lookup;
 use shoal_core::store::{Changes, Object, Store};
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::volumes_client::VolumesClient;
@@ -40,7 +41,9 @@ pub(crate) async fn run(
         let query = check::query(store, &check::sources(store, source)[0], manager);
         let (node, repository) =
             query.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        let request = &CheckRepositoryRequest { repository: Some(repository), read_all };
+        let volume = lookup::volume(store, &source.volume);
+        let with_wal = volume.is_ok_and(|volume| volume.backup.wal.is_some());
+        let request = &CheckRepositoryRequest { repository: Some(repository), read_all, with_wal };
         let send = |channel| async move {
             VolumesClient::new(channel).check_repository(request.clone()).await
         };

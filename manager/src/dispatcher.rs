@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
-use shoal_core::backup::record;
+use shoal_core::backup::{continuous, record};
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::{Liveness, SessionGeneration};
 use shoal_core::dispatch::rate_limit::log_write_cost;
@@ -34,9 +34,9 @@ use shoal_proto::v1::{
     FindBlobResponse, FindLeaderRequest, FindLeaderResponse, Hello, ManagerMessage,
     PublishLogsRequest, PublishLogsResponse, Redirect, RemoveLocalNetworkRequest,
     RemoveLocalNetworkResponse, ReportRemovedImagesRequest, ReportRemovedImagesResponse,
-    ReportVolumeStepRequest, ReportVolumeStepResponse, SessionCertificate,
-    SetContainerNetworksRequest, SetContainerNetworksResponse, agent_message, dispatcher_server,
-    manager_message,
+    ReportVolumeStepRequest, ReportVolumeStepResponse, ReportWalRequest, ReportWalResponse,
+    SessionCertificate, SetContainerNetworksRequest, SetContainerNetworksResponse, agent_message,
+    dispatcher_server, manager_message,
 };
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::calling_node;
@@ -367,6 +367,24 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         })
         .await?;
         Ok(Response::new(ReportVolumeStepResponse::default()))
+    }
+
+    async fn report_wal(
+        &self,
+        request: Request<ReportWalRequest>,
+    ) -> Result<Response<ReportWalResponse>, Status> {
+        let node = calling_node(&request)?.node;
+        let report = request.get_ref();
+        self.shared.calls.admit(node, WRITE_COST + log_write_cost(report.encoded_len())).await?;
+        // On an outdated store, a gap would be ignored and never repeated.
+        crate::linearizable_read::barrier(&self.shared.raft).await?;
+
+        self.change(|store, context, changes| {
+            continuous::record_report(store, node, report, context, changes);
+            Ok(())
+        })
+        .await?;
+        Ok(Response::new(ReportWalResponse {}))
     }
 }
 

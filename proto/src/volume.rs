@@ -10,6 +10,7 @@ pub mod protection;
 pub mod recovery_key;
 pub mod s3_credentials;
 pub mod snapshot;
+pub mod wal;
 
 /// Number of hex digits of the target's hash in the name of an anonymous volume.
 pub const TARGET_HASH_LEN: usize = 16;

@@ -10,6 +10,7 @@ mod listing;
 mod load;
 mod locks;
 mod refused_labels;
+mod replay;
 mod restic;
 mod save;
 mod secrets;
@@ -27,6 +28,7 @@ use shoal_files::free_space::has_free_space;
 use shoal_findings::program::Version;
 use shoal_proto::v1::{BackupJob, BackupSecrets, VolumeSnapshot};
 use shoal_proto::volume::snapshot::{SelectError, select};
+use shoal_proto::volume::wal;
 
 use super::helper::MountAccess;
 use super::node::Node;
@@ -34,6 +36,7 @@ use super::volume::MAX_RECORD_BYTES;
 pub(crate) use error::BackupError;
 use listing::Listing;
 pub(crate) use load::{Staged, load};
+pub(crate) use replay::replay;
 use restic::Restic;
 pub(crate) use save::{Backup, Source};
 
@@ -54,7 +57,8 @@ const SPARSE_SINCE: Version = Version([0, 15, 0]);
 const XATTR_FILTER_SINCE: Version = Version([0, 18, 0]);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-fn location(job: &BackupJob) -> &str {
+/// Returns the location of the job's repository.
+pub(crate) fn location(job: &BackupJob) -> &str {
     let repository = job.policy.as_ref().and_then(|policy| policy.repository.as_ref());
     repository.map_or("", |repository| &repository.location)
 }
@@ -220,6 +224,21 @@ pub(crate) async fn check(
         }
     }
     outcome
+}
+
+/// Works like [`check`] for the log of the volume whose repository is at `location`, if it has one.
+pub(crate) async fn check_wal(
+    node: &Node,
+    location: &str,
+    secrets: &BackupSecrets,
+    read_all: bool,
+) -> Result<Option<String>, BackupError> {
+    let log = wal::repository(location, secrets);
+    let outcome = check(node, &log.location, &log.secrets.unwrap_or_default(), read_all).await;
+    if has_no_snapshots(&outcome) {
+        return Ok(None);
+    }
+    Ok(outcome?.map(|damage| format!("{}: {damage}", log.location)))
 }
 
 fn has_no_snapshots(outcome: &Result<Option<String>, BackupError>) -> bool {

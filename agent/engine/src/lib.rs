@@ -23,6 +23,7 @@ mod log_shipper;
 mod mirrors;
 mod node;
 mod ops;
+mod postgres;
 mod request_logs;
 mod span;
 mod standalone;
@@ -30,6 +31,7 @@ mod task;
 mod task_logs;
 mod volume;
 mod volume_steps;
+mod wal_backup;
 
 pub use backup::state::{StateError, StateRepository};
 pub use build::CommandRunner;

@@ -42,7 +42,7 @@ use shoal_network::Engine;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
     GenericResource, HostShutdownStep, LogDriver, NodeDescription, NodeWarnings, Peer, Task,
-    Ulimit, UnschedulableReason, VolumeStep,
+    Ulimit, UnschedulableReason, VolumeStep, WalAssignment,
 };
 use shoal_runtime::Runtime;
 use shoal_spawn::OpaqueArc;
@@ -129,6 +129,8 @@ pub struct Shared {
     pub(crate) local_copies: LocalCopies,
     /// Running volume operations by ID, or `None` until a manager has sent them.
     pub(crate) volume_steps: watch::Sender<Option<BTreeMap<String, VolumeStep>>>,
+    /// The continuous backups of this node's volumes, or `None` until a manager has sent them.
+    pub(crate) wal_assignments: watch::Sender<Option<Arc<[WalAssignment]>>>,
     pub(crate) writable_dirs: WritableDirStore,
     /// Whether symlinks that a container could have created in host paths are refused.
     pub(crate) strict_mounts: bool,

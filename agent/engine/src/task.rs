@@ -316,6 +316,10 @@ impl Tasks {
         if *self.node.volume_steps.borrow() != steps {
             self.node.volume_steps.send_replace(steps);
         }
+        let backups = self.assigned.wal_assignments.clone().filter(|_| self.shutdown.is_none());
+        if *self.node.wal_assignments.borrow() != backups {
+            self.node.wal_assignments.send_replace(backups);
+        }
     }
 
     /// Starts a worker for each new task, and passes the desired state to the other workers.

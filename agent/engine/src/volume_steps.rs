@@ -39,6 +39,7 @@ use job::OperationState;
 
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
+use crate::wal_backup::WalBackups;
 
 /// How long a request waits for its operation, of which the caller may have learned first.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,6 +59,7 @@ pub struct VolumeSteps {
     /// State by operation ID.
     states: Arc<Mutex<BTreeMap<String, Arc<OperationState>>>>,
     reads: Quota<NodeId>,
+    pub(crate) wal_backups: WalBackups,
 }
 
 impl VolumeSteps {
@@ -65,7 +67,7 @@ impl VolumeSteps {
     pub fn new(standalone: StandaloneContainers, tls: ClientTls) -> Self {
         crate::helper::scratch::remove_leftovers(&standalone.node().data_dir);
         let reads = Quota::new(MAX_READS, MAX_READS_PER_NODE);
-        Self { standalone, tls, states: Arc::default(), reads }
+        Self { standalone, tls, states: Arc::default(), reads, wal_backups: WalBackups::default() }
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -85,8 +87,9 @@ impl VolumeSteps {
         }
     }
 
-    /// Starts the task that starts and cancels steps as the assignments change.
+    /// Starts the tasks that start and cancel steps and continuous backups as the assignments change.
     pub fn spawn(self) {
+        shoal_spawn::task(self.wal_backups.clone().run(self.node().clone()));
         shoal_spawn::task(self.run());
     }
 

@@ -8,6 +8,7 @@
 
 mod begin;
 pub mod check;
+pub mod continuous;
 pub(crate) mod history;
 pub mod record;
 mod retention;

@@ -23,7 +23,7 @@ pub use keys::{current_key, earlier_keys, use_earlier_keys};
 pub use repository::{cluster_repository, keyed_repository, repository_name, secrets};
 pub(crate) use storage::size_limit;
 pub use storage::{Exclusion, needs_admin};
-pub(crate) use validate::check_stack;
+pub(crate) use validate::{CONTINUOUS, check_stack};
 pub use validate::{PolicyError, check_location};
 pub(crate) use warnings::deploy_warnings;
 

@@ -5,6 +5,7 @@
 //! loops that make backups lie below it.
 
 pub mod recovery;
+pub mod replay;
 pub mod restore_point;
 pub mod stack_restore;
 pub mod volume_restore;

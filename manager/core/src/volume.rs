@@ -29,6 +29,7 @@ pub(crate) mod storage;
 pub(crate) mod unavailable;
 pub(crate) mod unrecorded;
 mod user_images;
+pub(crate) mod wal;
 pub(crate) mod writers;
 pub(crate) mod written_sources;
 

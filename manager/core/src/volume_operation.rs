@@ -281,7 +281,7 @@ pub fn status(store: &Store, id: &str) -> Result<VolumeOperationStatus, Operatio
         target_node_name: node_name(store, &operation.target_node_id),
         mirror_status: mirrored::awaited_status(store, &volumes, operation),
         target_down: ready_node(store, &operation.target_node_id).is_none(),
-        warnings: Vec::new(),
+        ..VolumeOperationStatus::default()
     })
 }
 

@@ -227,7 +227,11 @@ fn status(
         services().map(Arc::as_ref).filter(|service| !is_stopped_by_operator(store, service));
     let is_healthy = shoal_core::view::service_health(store);
 
+    let mut restore_windows = shoal_core::backup::continuous::windows(store, SystemTime::now());
+    restore_windows.retain(|window| visible.has_stack(&window.stack));
+
     let summary = GetClusterStatusResponse {
+        restore_windows,
         versions: Some(shoal_core::rules::version::versions(store)),
         nodes: Some(count(store.nodes().map(is_ready))),
         managers: Some(count(store.nodes().filter_map(is_reachable))),
@@ -273,6 +277,7 @@ fn status_notes(store: &Store) -> Vec<Advice> {
         shoal_core::orchestrator::single_node_notes(store),
         shoal_core::rules::host_features::status_notes(store),
         plain(shoal_core::rules::cloud_metadata::status_notes(store)),
+        plain(shoal_core::backup::continuous::status_notes(store)),
     ]
     .concat()
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use shoal_core::backup::start_backup;
 use shoal_core::image::registry;
 use shoal_core::orchestrator::counts;
-use shoal_core::restore::volume_restore::start_restore;
 use shoal_core::rules::lookup;
 use shoal_core::secrets_configs::PayloadUpdate;
 use shoal_core::{network, view, volume_operation};
@@ -156,13 +155,7 @@ impl Control for Api {
         &self,
         request: Request<RestoreVolumeRequest>,
     ) -> Result<Response<VolumeOperationStatus>, Status> {
-        let located = self.locate_snapshot(request.into_inner()).await?;
-        let started = self.change_operation(|store, context, changes| {
-            start_restore(store, &located.request, located.taken_at, context, changes)
-        });
-        let mut response = started.await?;
-        response.get_mut().warnings.extend(located.warning);
-        Ok(response)
+        self.handle_restore_volume(request.into_inner()).await.map(Response::new)
     }
 
     async fn adopt_volume(

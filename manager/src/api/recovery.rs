@@ -8,7 +8,7 @@ use shoal_core::restore::recovery::{self, RecoveryError, SnapshotConflict};
 use shoal_core::store::Store;
 use shoal_proto::v1::{
     ClusterRecovery, FormerNode, RecoveredVolume, RecoveredVolumeState, RecoveryMode,
-    StartRecoveryRequest, StartRecoveryResponse, VolumeSnapshot, recovery_server,
+    SnapshotChoice, StartRecoveryRequest, StartRecoveryResponse, VolumeSnapshot, recovery_server,
 };
 use shoal_rpc::dial::node_endpoint;
 use tonic::{Request, Response, Status};
@@ -97,15 +97,14 @@ impl Api {
 
         while let Some((index, listed)) = listings.next().await {
             let entry = &mut plan.volumes[index];
-            match listed {
-                Ok(snapshots) => {
-                    let conflict = recovery::choose_trusted_snapshot(
-                        store,
-                        draft,
-                        entry,
-                        snapshots,
-                        request.snapshots(),
-                    );
+            let chosen = match listed {
+                Ok(listed) => {
+                    self.choose_data((store, draft), entry, listed, request.snapshots()).await
+                }
+                Err(status) => Err(status),
+            };
+            match chosen {
+                Ok(conflict) => {
                     if !force
                         && let Some(conflict) = conflict
                         && let Some(message) =
@@ -129,6 +128,29 @@ impl Api {
             }
         }
         Ok(())
+    }
+
+    /// Chooses a volume's snapshot among `snapshots`, and the log to replay on it.
+    async fn choose_data(
+        &self,
+        (store, plan): (&Store, &ClusterRecovery),
+        entry: &mut RecoveredVolume,
+        snapshots: Vec<VolumeSnapshot>,
+        choice: SnapshotChoice,
+    ) -> Result<Option<SnapshotConflict>, Status> {
+        let conflict =
+            recovery::choose_trusted_snapshot(store, plan, entry, snapshots.clone(), choice);
+        let query = recovery::replays_log(store, plan, entry, choice)
+            .then(|| recovery::snapshot_query(store, plan, entry));
+        let Some((node, request)) = query.flatten() else { return Ok(conflict) };
+
+        let log = self.read_log(&node, &request).await?;
+        let of_log =
+            recovery::choose_log(store, plan, entry, (snapshots, &log)).map_err(|error| {
+                let alternative = "\"--snapshots recorded\" restores the backup without the log";
+                Status::failed_precondition(format!("{error}; {alternative}"))
+            })?;
+        Ok(conflict.or(of_log))
     }
 
     async fn snapshots_to_recover(
@@ -174,7 +196,7 @@ fn conflict_message(
             recovery::ERASE_DRILL_HINT
         )),
         SnapshotConflict::LaterDeploy => Some(format!(
-            "the newest snapshot of {name} is from after a deploy that the backup lacks; add \
+            "the newest data of {name} is from after a deploy that the backup lacks; add \
              --force to start the earlier revision on it, or use \"--snapshots recorded\" for older data"
         )),
         _ => None,

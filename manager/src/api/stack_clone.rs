@@ -1,6 +1,7 @@
 //! The handlers that clone a stack and promote a clone.
 
 use shoal_core::operation::stack_clone::{self, CloneError};
+use shoal_core::restore::restore_point::Purpose;
 use shoal_proto::v1::{CloneStackRequest, CloneStackResponse, PromoteStackResponse};
 use tonic::Status;
 
@@ -17,8 +18,9 @@ impl Api {
         let mut point = None;
         if request.from_backup || request.at.is_some() || !request.backup_id.is_empty() {
             stack_clone::check_name(&self.store().await?, &request.name).map_err(to_status)?;
-            let mut found =
-                self.restore_point(&request.stack, request.at, &request.backup_id).await?;
+            let mut found = self
+                .restore_point(&request.stack, request.at, &request.backup_id, Purpose::Clone)
+                .await?;
             self.restore_images(&found).await?;
             self.look_up_restored_platforms(&mut found).await;
             point = Some(found);
@@ -32,14 +34,16 @@ impl Api {
         });
         let (mut summary, store) = created.await?;
         summary.deployed.warnings.extend(point.iter().flat_map(|point| point.warnings.clone()));
+        let exact_time = point.and_then(|point| Some(point.exact.as_ref()?.time));
         Ok(CloneStackResponse {
             deployed: Some(stacks::response(&store, &request.name, summary.deployed, None)?),
             shared_secrets: summary.shared_secrets.into_iter().collect(),
             operation_ids: summary.operations.into_iter().collect(),
-            backup_time: point.and_then(|point| match &point.backup {
+            backup_time: exact_time.or_else(|| match &point?.backup {
                 Some(backup) => backup.created_at,
-                None => point.volumes.first()?.created_at,
+                None => point?.volumes.first()?.created_at,
             }),
+            exact_time,
         })
     }
 

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
 use shoal_core::image::missing;
-use shoal_core::restore::restore_point::RestorePoint;
+use shoal_core::restore::restore_point::{Purpose, RestorePoint};
 use shoal_core::restore::stack_restore::{self, Requester, RestoreError};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{
@@ -81,7 +81,7 @@ impl Api {
 
     /// Refuses a revision with an image that neither the backup nor a node has. This manager may not
     /// have reported the `restored` images yet.
-    fn check_unsaved_images(
+    pub(super) fn check_unsaved_images(
         &self,
         store: &Store,
         point: &RestorePoint,
@@ -102,7 +102,7 @@ impl Api {
     async fn requested_point(&self, request: &RestoreStackRequest) -> Result<RestorePoint, Status> {
         let RestoreStackRequest { stack, at, backup, .. } = request;
         if !request.keep_data {
-            let point = self.restore_point(stack, *at, backup).await?;
+            let point = self.restore_point(stack, *at, backup, Purpose::Restore).await?;
             check_complete(&point, request)?;
             return Ok(point);
         }

@@ -7,32 +7,21 @@ use std::time::SystemTime;
 use futures_util::future::join_all;
 use shoal_core::backup::{check, record};
 use shoal_core::backup_policy;
-use shoal_core::restore::volume_restore::needs_snapshot_time;
 use shoal_core::rules::lookup;
 use shoal_core::store::{Node, Store};
-use shoal_proto::Timestamp;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use shoal_proto::v1::{
     BackupSource, DeleteSnapshotsRequest, DeleteSnapshotsResponse, ForgetSnapshotsRequest,
-    ReadSnapshotsRequest, RestoreVolumeRequest, VolumeSnapshot, VolumeSnapshots,
+    ReadSnapshotsRequest, VolumeSnapshot, VolumeSnapshots,
 };
 use shoal_proto::volume::recovery_key::VOLUME_REPOSITORIES;
-use shoal_proto::volume::snapshot::{CLUSTER_REPOSITORY, select, skipped_warning};
+use shoal_proto::volume::snapshot::CLUSTER_REPOSITORY;
 use shoal_rpc::client::MAX_MESSAGE;
 use tonic::Status;
 
 use super::Api;
 use super::volume_operations::operation_status;
 use crate::node_client;
-
-/// A request for a restore, with what a listing has told about its snapshot.
-pub(super) struct LocatedSnapshot {
-    pub(super) request: RestoreVolumeRequest,
-    /// When the snapshot was taken, if the snapshots were listed.
-    pub(super) taken_at: Option<Timestamp>,
-    /// Names a newer snapshot that is not trusted.
-    pub(super) warning: Option<String>,
-}
 
 impl Api {
     /// Returns the node that opens the repository of `source`, and what it needs for that.
@@ -73,11 +62,20 @@ impl Api {
         node: &Node,
         request: ReadSnapshotsRequest,
     ) -> Result<VolumeSnapshots, Status> {
+        let answer = self.ask_for_snapshots(node, request).await?;
+        answer.map_err(|status| node_client::failed(node, &status))
+    }
+
+    /// Returns a node's own answer to the request for a listing. Fails if the node is unreachable.
+    pub(super) async fn ask_for_snapshots(
+        &self,
+        node: &Node,
+        request: ReadSnapshotsRequest,
+    ) -> Result<Result<VolumeSnapshots, Status>, Status> {
         let path = "/shoal.v1.Volumes/ReadSnapshots";
         let channel = node_client::connect(&self.shared.credentials, node, path).await?;
         let mut client = VolumesClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
-        let listed = client.read_snapshots(request).await;
-        Ok(listed.map_err(|status| node_client::failed(node, &status))?.into_inner())
+        Ok(client.read_snapshots(request).await.map(tonic::Response::into_inner))
     }
 
     async fn snapshots_in(
@@ -106,7 +104,7 @@ impl Api {
         Ok(listed)
     }
 
-    fn is_deployer(&self) -> bool {
+    pub(super) fn is_deployer(&self) -> bool {
         self.user.as_ref().is_some_and(|user| !user.is_admin())
     }
 
@@ -158,48 +156,6 @@ impl Api {
             },
             warnings,
         })
-    }
-
-    /// Adds the repository to a request for a snapshot that a manual backup has put elsewhere.
-    /// Also pins the request to a snapshot if it asks for the latest, which only the record can tell,
-    /// if it is a deployer's, or if it needs the snapshot's time.
-    pub(super) async fn locate_snapshot(
-        &self,
-        mut request: RestoreVolumeRequest,
-    ) -> Result<LocatedSnapshot, Status> {
-        let store = self.store().await?;
-        let is_restricted = self.is_deployer() && backup_policy::config(&store).is_some();
-        let is_latest = request.snapshot.is_empty();
-        let must_list = is_latest || is_restricted || needs_snapshot_time(&store, &request);
-
-        let mut taken_at = None;
-        let mut warning = None;
-        let source = request.source.get_or_insert_default();
-        match &check::sources(&store, source)[..] {
-            [only] if !must_list => source.clone_from(only),
-            _ => {
-                let all = self.volume_snapshots(source).await?;
-                let fail = |text: String| {
-                    Status::failed_precondition(
-                        [&[text][..], &all.warnings[..]].concat().join("; "),
-                    )
-                };
-                let found = select(&all.snapshots, &request.snapshot, &all.instance);
-                let found = found.map_err(|error| fail(error.to_string()))?;
-
-                let volume = lookup::volume(&store, &source.volume);
-                let is_last =
-                    volume.is_ok_and(|volume| found.id.starts_with(&volume.backup.snapshot_id));
-                if is_latest && !all.warnings.is_empty() && !is_last {
-                    return Err(fail("the latest snapshot cannot be found; give an ID".to_owned()));
-                }
-                source.repository = found.repository.clone().or(source.repository.take());
-                request.snapshot.clone_from(&found.id);
-                taken_at = found.created_at;
-                warning = skipped_warning(&all.snapshots, found).filter(|_| is_latest);
-            }
-        }
-        Ok(LocatedSnapshot { request, taken_at, warning })
     }
 
     pub(super) async fn handle_forget_snapshots(

@@ -83,13 +83,13 @@ impl ::prost::Name for WalBase {
 /// What the cluster knows about the continuous backup of a volume.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WalStatus {
-    /// Location of the volume's repository. Empty while no node is to save the log.
+    /// Location of the volume's repository, without the directory of a recovery key.
     #[prost(string, tag = "1")]
     pub location: ::prost::alloc::string::String,
-    /// When `location` was last set.
+    /// Since when the volume's node is to save the log. Unset while it is not.
     #[prost(message, optional, tag = "2")]
     pub enabled_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// The chains at the last location, oldest first. The last one may still grow.
+    /// The chains at `location`, oldest first. The last one may still grow.
     #[prost(message, repeated, tag = "3")]
     pub chains: ::prost::alloc::vec::Vec<WalChain>,
     /// Full name of the service that has last run the database.

@@ -89,6 +89,8 @@ pub(crate) enum BackupError {
     IsDump(String),
     #[error("cannot load the dump of {volume}: {reason}")]
     Load { volume: String, reason: String },
+    #[error("cannot replay the log of {volume}: {reason}")]
+    Replay { volume: String, reason: String },
     #[error("no space left on the node's disk for the restored files; free space or use --node")]
     DiskFull,
     #[error("timed out after {0:?}; if the backup needs longer, raise x-shoal-backup.timeout")]

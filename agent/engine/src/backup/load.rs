@@ -25,6 +25,7 @@ use super::save::DEFAULT_TIMEOUT;
 use super::{BackupError, until_disk_full};
 use crate::container::send_signal;
 use crate::node::Node;
+pub(super) use database::DataOwner;
 use database::Database;
 
 /// Maximum bytes to keep from the end of a process's output.
@@ -55,8 +56,8 @@ pub(crate) async fn load(
     let dir = staged.dirs.get(&volume).cloned().unwrap_or_default();
     let limit = policy.timeout.as_ref().map_or(DEFAULT_TIMEOUT, std_duration);
     let work = async {
-        let (database, output) =
-            Database::start(node, loader, staged).await.context("the database did not start")?;
+        let started = Database::start(node, loader, staged, None).await;
+        let (database, output) = started.context("the database did not start")?;
         run(&database, output, &command, dump).await
     };
     let errors = tokio::select! {
@@ -66,6 +67,20 @@ pub(crate) async fn load(
     let errors =
         errors.map_err(|error| BackupError::Load { volume, reason: format!("{error:#}") })?;
     Ok(warning(&errors))
+}
+
+/// Runs the loader's command on the staged volumes as their `owner`, and describes how it has ended.
+pub(super) async fn run_to_end(
+    node: &Node,
+    loader: DumpLoader,
+    staged: Staged,
+    owner: DataOwner,
+) -> anyhow::Result<String> {
+    let started = Database::start(node, loader, staged, Some(owner)).await;
+    let (database, output) = started.context("the database did not start")?;
+    let with_stdout = true;
+    let (code, output) = wait(&database, output, with_stdout).await?;
+    Ok(failure(code, &output))
 }
 
 /// Returns a warning with the unexpected `errors` of a load command that has succeeded.

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use shoal_findings::program::{Installed, RESTIC};
 use shoal_proto::v1::BackupSecrets;
 use shoal_proto::volume::recovery_key::{KEY_DIRECTORY_PREFIX, VOLUME_REPOSITORIES};
+use shoal_proto::volume::wal;
 use shoal_runtime::ConsoleEvent;
 
 use super::locks::LocalLocks;
@@ -153,12 +154,14 @@ impl<'a> Restic<'a> {
     /// Creates `dir`, and the directories of a key and of all volumes above it. Does not create the
     /// operator's location, which may be on a disk that is not mounted.
     async fn create_dir(dir: &Path) -> Result<(), BackupError> {
-        let parents: Vec<&Path> =
-            dir.ancestors().skip(1).take_while(|parent| groups_repositories(parent)).collect();
-        for parent in parents.into_iter().rev() {
-            Self::create_one_dir(parent).await?;
+        // The repository of a database's log is inside that of its volume.
+        let own = if dir.ends_with(wal::REPOSITORY_DIR) { 2 } else { 1 };
+        let parents = dir.ancestors().skip(own).take_while(|parent| groups_repositories(parent));
+        let missing: Vec<&Path> = dir.ancestors().take(own).chain(parents).collect();
+        for dir in missing.into_iter().rev() {
+            Self::create_one_dir(dir).await?;
         }
-        Self::create_one_dir(dir).await
+        Ok(())
     }
 
     async fn create_one_dir(dir: &Path) -> Result<(), BackupError> {

@@ -20,6 +20,7 @@ use super::{
 use crate::directory_size::dir_size;
 use crate::helper::MountAccess;
 use crate::node::Node;
+use crate::postgres::DataDir;
 
 /// restic's exit code after it has created a snapshot that lacks unreadable files.
 const EXIT_INCOMPLETE: i32 = 3;
@@ -123,7 +124,10 @@ impl<'a> Backup<'a> {
     async fn snapshot(&self, source: Source<'_>, path: &str) -> Result<BackupResult, BackupError> {
         // Before restic 0.17, a snapshot does not record its size.
         let dir = source.dir.to_owned();
-        let size_bytes = shoal_spawn::blocking(move || dir_size(&dir, || true)).await.ok();
+        let examine = move || (dir_size(&dir, || true), DataDir::find(&dir).is_ok());
+        let (size_bytes, has_postgres) = shoal_spawn::blocking(examine).await.ok().unzip();
+        // The log can only be replayed on files that are from one instant.
+        let is_base = path == FILES_DIR && !source.is_live && source.inconsistency.is_empty();
         let snapshot = VolumeSnapshot {
             node: self.restic.node.name.clone(),
             instance: self.job.instance.clone(),
@@ -136,6 +140,7 @@ impl<'a> Backup<'a> {
             size_bytes,
             inconsistent: !source.inconsistency.is_empty(),
             labels: source.labels.clone(),
+            wal_base: self.job.wal_base.clone().filter(|_| is_base),
             ..VolumeSnapshot::default()
         };
         let has_metadata = path == FILES_DIR && self.write_metadata(&source).await?;
@@ -154,6 +159,7 @@ impl<'a> Backup<'a> {
             warnings,
             inconsistency: source.inconsistency,
             size_bytes: size_bytes.unwrap_or_default(),
+            has_postgres: has_postgres.unwrap_or_default(),
             ..BackupResult::default()
         })
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Deserialize;
-use shoal_proto::v1::VolumeSnapshot;
+use shoal_proto::v1::{VolumeSnapshot, WalBase};
 
 use super::restic::Restic;
 use super::{BackupError, DUMP_DIR, FILES_DIR, locks};
@@ -46,6 +46,7 @@ pub(super) fn created_id(output: &str) -> Option<String> {
 pub(super) fn options(snapshot: &VolumeSnapshot) -> Vec<String> {
     let size = snapshot.size_bytes.map(|size| size.to_string()).unwrap_or_default();
     let flag = |is_set| if is_set { "true" } else { "" };
+    let wal_base = snapshot.wal_base.as_ref().map(WalBase::to_tag).unwrap_or_default();
     let known = [
         ("node", snapshot.node.as_str()),
         ("instance", snapshot.instance.as_str()),
@@ -57,6 +58,7 @@ pub(super) fn options(snapshot: &VolumeSnapshot) -> Vec<String> {
         ("revisions", snapshot.revisions.as_str()),
         ("size", size.as_str()),
         ("inconsistent", flag(snapshot.inconsistent)),
+        ("wal", wal_base.as_str()),
     ];
 
     let labels = snapshot.labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
@@ -127,6 +129,7 @@ fn convert(listed: Listed) -> VolumeSnapshot {
         revisions: take("revisions"),
         size_bytes: take("size").parse().ok(),
         inconsistent: take("inconsistent") == "true",
+        wal_base: WalBase::from_tag(&take("wal")),
         labels: tags,
         ..VolumeSnapshot::default()
     }
@@ -164,6 +167,7 @@ mod tests {
             revisions: "shop:7 wiki:1".into(),
             size_bytes: Some(0),
             inconsistent: true,
+            wal_base: WalBase::from_tag("c:8"),
             labels: [("a".into(), "b=c".into())].into(),
             ..VolumeSnapshot::default()
         };

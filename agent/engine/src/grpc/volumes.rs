@@ -105,6 +105,11 @@ impl Volumes for VolumesApi {
         reply(self.ops.check_repository(request.into_inner()).await)
     }
 
+    async fn save_wal(&self, request: Request<v1::SaveWalRequest>) -> Reply<v1::SaveWalResponse> {
+        self.steps.wal_backups.save_now(&request.get_ref().volume_id).await;
+        Ok(Response::new(v1::SaveWalResponse {}))
+    }
+
     async fn inspect_volume(&self, request: Request<v1::VolumeRequest>) -> Reply<v1::Volume> {
         reply(self.ops.inspect_volume(request.into_inner()).await)
     }

@@ -11,6 +11,7 @@ use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
     Assignments, ClusterVolume, Container, Endpoint, IngressSettings, Network, Payload, Peer,
     PortSpec, ProxyCertificate, PublishMode, ServiceFrontend, Task, TaskStatus, VolumeStep,
+    WalAssignment,
 };
 
 pub(super) use files::AssignmentFiles;
@@ -43,6 +44,8 @@ pub struct Assigned {
     pub(crate) volumes: Arc<BTreeMap<String, ClusterVolume>>,
     /// Running volume operations. They are not saved, so they are unknown after a restart.
     volume_steps: Option<Arc<[VolumeStep]>>,
+    /// The continuous backups, which arrive with the volume operations.
+    pub(crate) wal_assignments: Option<Arc<[WalAssignment]>>,
     /// Templates of the tasks that a mirror's failover would start here. They are not saved.
     pub(crate) standby_tasks: Arc<[Task]>,
     /// Templates of the tasks that an update has yet to start. They are not saved.
@@ -144,9 +147,10 @@ impl Assigned {
     pub(crate) fn update(&mut self, assignments: Assignments) {
         if assignments.full {
             *self = Self { epoch: assignments.epoch, ..Self::default() };
-            // Saved assignments have no sequence number. They lack these two, which stay unknown.
+            // Saved assignments have no sequence number. They lack these, which stay unknown.
             let is_from_manager = assignments.sequence > 0;
             self.volume_steps = is_from_manager.then(Arc::default);
+            self.wal_assignments = is_from_manager.then(Arc::default);
             self.ingress = is_from_manager.then(IngressSettings::default);
         }
         for change in assignments.changes.into_iter().filter_map(|change| change.change) {
@@ -179,7 +183,10 @@ impl Assigned {
             Change::Volume(volume) => {
                 _ = Arc::make_mut(&mut self.volumes).insert(volume.id.clone(), volume)
             }
-            Change::VolumeSteps(all) => self.volume_steps = Some(all.steps.into()),
+            Change::VolumeSteps(all) => {
+                self.volume_steps = Some(all.steps.into());
+                self.wal_assignments = Some(all.wal.into());
+            }
             Change::StandbyTasks(all) => self.standby_tasks = all.tasks.into(),
             Change::UpcomingTasks(all) => self.upcoming_tasks = all.tasks.into(),
             Change::IngressSettings(settings) => self.ingress = Some(settings),

@@ -150,6 +150,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         local_copies: LocalCopies::new(&config.data_dir),
         volumes: Volumes::open(config.data_dir.join("volumes"))?,
         volume_steps: watch::Sender::default(),
+        wal_assignments: watch::Sender::default(),
         writable_dirs: writable_dirs?,
         strict_mounts: config.strict_mounts,
         default_ulimits: config.default_ulimits,

@@ -151,7 +151,13 @@ impl VolumeOps {
         let repository = request.repository.unwrap_or_default();
         let node = self.standalone.node();
         let secrets = repository.secrets.unwrap_or_default();
-        match backup::check(node, &repository.location, &secrets, request.read_all).await {
+        let mut checked =
+            backup::check(node, &repository.location, &secrets, request.read_all).await;
+        if request.with_wal && matches!(checked, Ok(None)) {
+            checked =
+                backup::check_wal(node, &repository.location, &secrets, request.read_all).await;
+        }
+        match checked {
             Ok(damage) => Ok(v1::CheckRepositoryResponse { damage: damage.unwrap_or_default() }),
             Err(error) => Err(OpError::Conflict(error.to_string())),
         }

@@ -37,6 +37,7 @@ impl Tasks {
         let progress = self.shutdown.get_or_insert_with(|| {
             // A backup must not capture a volume while its users stop.
             node.volume_steps.send_replace(None);
+            node.wal_assignments.send_replace(None);
             Progress { handover_ends: now + HANDOVER_TIMEOUT, deadlines: BTreeMap::new() }
         });
         let new_deadline = now.max(progress.handover_ends) + WITHDRAW_TIMEOUT;

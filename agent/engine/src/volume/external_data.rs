@@ -53,6 +53,22 @@ impl Volumes {
         self.attach(operation, name)
     }
 
+    /// Like [`Self::locate_current`], but changes and mounts nothing. A volume with driver options is
+    /// therefore empty while no container uses it.
+    pub(crate) fn locate_in_use(
+        &self,
+        name: &str,
+        copy_id: &str,
+    ) -> Result<Option<PathBuf>, VolumeError> {
+        // A committed restore has changed the record before it replaces the data.
+        self.record_of(copy_id).ok_or_else(|| VolumeError::Missing(name.to_owned()))?;
+        if is_path(name) {
+            return Ok(Some(name.into()));
+        }
+        self.verify(name, copy_id).and_then(|()| self.check_readable(name))?;
+        Ok(self.bind_source(name))
+    }
+
     /// Like [`Self::locate_current`], for the data that a restore replaces. It need not exist.
     pub(crate) fn locate_target(
         &self,

@@ -19,7 +19,8 @@ const DUMP_FILE: &str = "dump";
 /// Maximum number of snapshots that one operation downloads at once.
 const MAX_DOWNLOADS: usize = 3;
 
-/// Downloads the snapshots, loads the dumps and syncs the result. Returns the first snapshot's ID.
+/// Downloads the snapshots, loads the dumps, replays the logs and syncs the result. Returns the first
+/// snapshot's ID.
 pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
     let marker = job.node().volumes.restored_marker(&job.operation.id);
     unless_restored(&marker, async {
@@ -40,6 +41,10 @@ pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
             };
             if snapshot.dump {
                 result.warnings.extend(load(job, name, &mut dirs).await?);
+            }
+            if let Some(plan) = &job.parameters(name)?.0.replay {
+                result.warnings.extend(replay(job, name, &dirs).await?);
+                result.replayed_until = plan.time;
             }
             if snapshot.inconsistent {
                 result
@@ -85,9 +90,8 @@ async fn load(
         )));
     };
     let failed = |reason| BackupError::Load { volume: name.to_owned(), reason };
-    let loader = job.step.loaders.get(name).and_then(|data| DumpLoader::decode(&data[..]).ok());
-    let loader =
-        loader.ok_or_else(|| failed(format!("service {} does not mount it", command.service)))?;
+    let loader = loader(job, name)
+        .ok_or_else(|| failed(format!("service {} does not mount it", command.service)))?;
     let dir = SafeDir::from_path(dirs.get(name).ok_or(StepError::NotAssigned)?)?;
     let dump = dir.open_file_checked(DUMP_FILE.as_ref())?;
     let dump = dump.ok_or_else(|| failed("it is not a regular file".to_owned()))?;
@@ -95,6 +99,24 @@ async fn load(
     dirs.insert(name.to_owned(), job.empty_staging_dir(name).await?);
     let staged = Staged { target: name.to_owned(), dirs: dirs.clone() };
     Ok(backup::load(job.node(), (&policy, loader), staged, dump).await?)
+}
+
+/// Brings a staged snapshot to the time that the job asks for. Returns warnings.
+async fn replay(
+    job: &Job,
+    name: &str,
+    dirs: &BTreeMap<String, PathBuf>,
+) -> Result<Vec<String>, StepError> {
+    let loader = loader(job, name).ok_or_else(|| BackupError::Replay {
+        volume: name.to_owned(),
+        reason: "it needs the image of the database's service; deploy the stack first".to_owned(),
+    })?;
+    let staged = Staged { target: name.to_owned(), dirs: dirs.clone() };
+    Ok(backup::replay(job.node(), job.parameters(name)?, loader, staged).await?)
+}
+
+fn loader(job: &Job, name: &str) -> Option<DumpLoader> {
+    DumpLoader::decode(&job.step.loaders.get(name)?[..]).ok()
 }
 
 /// Runs `stage` unless an earlier run has finished, and returns the snapshot's ID.

@@ -6,6 +6,7 @@ mod backup;
 mod backup_causes;
 mod bypass;
 mod canary;
+mod continuous_backup;
 mod disk;
 mod edge;
 mod effects;

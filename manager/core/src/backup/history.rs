@@ -2,18 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::v1::{BackupJob, VolumeSnapshot};
+use shoal_proto::v1::BackupJob;
 
+use super::continuous::base_mark;
 use crate::backup_policy;
 use crate::store::{Store, Volume};
 use crate::volume_operation::backup_status::repository;
 
-/// Adds the owner of the snapshot to a job that already has its policy.
-pub(crate) fn stamp(store: &Store, volume: &Volume, job: &mut BackupJob) {
+/// Adds to a job whose data its snapshots hold.
+pub(super) fn stamp_owner(store: &Store, volume: &Volume, job: &mut BackupJob) {
     store.instance().clone_into(&mut job.instance);
     volume.history().clone_into(&mut job.history);
     job.restored = volume.backup.restored;
     job.revisions = revisions(store, volume);
+}
+
+/// Adds the owner and the purpose of the snapshot to a job that already has its policy.
+pub(crate) fn stamp(store: &Store, volume: &Volume, job: &mut BackupJob) {
+    stamp_owner(store, volume, job);
+    job.wal_base = job.policy.as_ref().and_then(|policy| base_mark(store, volume, policy));
     super::run::stamp(store, job);
 
     let usual =
@@ -30,11 +37,8 @@ fn revisions(store: &Store, volume: &Volume) -> String {
     Vec::from_iter(all).join(" ")
 }
 
-/// Returns whether a deploy lies between `store` and `snapshot`. It may have migrated the data.
-pub(crate) fn is_of_other_revision(
-    store: &Store,
-    volume: &Volume,
-    snapshot: &VolumeSnapshot,
-) -> bool {
-    !snapshot.revisions.is_empty() && snapshot.revisions != revisions(store, volume)
+/// Returns whether a deploy lies between `store` and a snapshot that is tagged with `tagged`
+/// revisions. It may have migrated the data.
+pub(crate) fn is_of_other_revision(store: &Store, volume: &Volume, tagged: &str) -> bool {
+    !tagged.is_empty() && tagged != revisions(store, volume)
 }

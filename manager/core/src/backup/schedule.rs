@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::system_time;
 use shoal_proto::{Timestamp, VolumeId};
 
-use super::begin;
 use super::turn::{PendingBackup, awaits_start};
+use super::{begin, continuous};
 use crate::backup_policy::{self, PolicyError};
 use crate::clock_random::{Context, earliest};
 use crate::conflict::{self, Action, RECHECK_INTERVAL, Scope};
@@ -46,7 +46,12 @@ impl BackupScheduler {
         changes: &mut Changes,
     ) -> Option<SystemTime> {
         if !self.is_current || self.next_at.is_some_and(|at| at <= context.now) {
-            self.next_at = reconcile(store, context, changes);
+            // Both may write the same records, so the schedules wait for the next pass.
+            continuous::reconcile(store, context, changes);
+            self.next_at = match changes.is_empty() {
+                true => reconcile(store, context, changes),
+                false => Some(context.now),
+            };
             // The changes may fail to commit.
             self.is_current = changes.is_empty();
         }

@@ -122,7 +122,7 @@ fn only_the_target_of_a_restore_receives_the_secrets() {
         ..RestoreVolumeRequest::default()
     };
     cluster.commit(|store, context, changes| {
-        start_restore(store, &request, None, context, changes).unwrap()
+        start_restore(store, &request, &Default::default(), context, changes).unwrap()
     });
     let sent =
         |node| steps::for_node(&cluster.store, NodeId::from_bits(node)).steps.remove(0).job_secrets;

@@ -8,8 +8,9 @@ use shoal_proto::v1::{
 };
 use shoal_proto::volume::recovery_key::RecoveryKeyError;
 
-use super::{all, schedule, secret_names};
+use super::{all, declared, schedule, secret_names};
 use crate::rules::cron_schedule::ScheduleError;
+use crate::rules::version::{Feature, UpgradeRequired};
 use crate::store::Store;
 
 /// Maximum length of a repository's location, in bytes.
@@ -18,6 +19,9 @@ const MAX_LOCATION_LEN: usize = 1024;
 const KEEP_RULES: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
 /// The alternative to a policy on the command line.
 const OWN_REPOSITORY: &str = ", or use --repository and --password-secret";
+
+/// An older node would neither save a database's log nor replay it.
+pub(crate) const CONTINUOUS: Feature = Feature { name: "a continuous backup", since: 12 };
 
 fn set_repository() -> Remedy {
     RemedyKind::SetBackupPolicy.with_command("", "ctl backup policy set REPOSITORY")
@@ -68,6 +72,8 @@ pub enum PolicyError {
     Timeout,
     #[error("stack {0} already has a backup policy for this volume")]
     Duplicate(String),
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeRequired),
 }
 
 impl PolicyError {
@@ -111,6 +117,12 @@ fn check_declared(
         return Err(PolicyError::Duplicate(stack.spec.name.clone()));
     }
 
+    // An old worker that joins later must not block the deploys of a stack that has the key.
+    let has_key = declared(store, &volume.name).is_some_and(|(_, old)| old.is_continuous());
+    if policy.is_continuous() && !has_key {
+        CONTINUOUS.require(store)?;
+    }
+
     if let Some(repository) = &policy.repository {
         check_repository(repository, |secret| {
             let mut payloads = spec.payloads.iter().flat_map(|payload| &payload.spec);
@@ -146,6 +158,11 @@ pub(super) fn check(policy: &BackupPolicy, now: SystemTime) -> Result<(), Policy
 
     if policy.pause && (policy.stop || policy.dump.is_some()) {
         return Err(PolicyError::Invalid("pause cannot be combined with stop or dump"));
+    }
+    if policy.is_continuous() && !(policy.pause || policy.stop) {
+        return Err(PolicyError::Invalid(
+            "a continuous backup needs the files of one instant; remove dump and \"stop: false\"",
+        ));
     }
     if policy.load.as_ref().is_some_and(|load| load.command.is_empty()) {
         return Err(PolicyError::Invalid("the load command is empty"));

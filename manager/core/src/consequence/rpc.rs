@@ -94,7 +94,7 @@ mod tests {
     PullImage ReplicateImage CreateImageIndex PushImage ImportImage RemoveImage TagImage \
     PruneImages SaveImages LoadImages VerifyImages ListDnsProviders Unlock ValidateProject \
     PlanProject DeployProject GetStackRestore CreateVolume DeleteSnapshots CheckRepository \
-    ReadSnapshots RemoveVolume PruneVolumes ExportVolume ReadVolumeFile SyncVolume ImportVolume";
+    ReadSnapshots SaveWal RemoveVolume PruneVolumes ExportVolume ReadVolumeFile SyncVolume ImportVolume";
 
     /// Returns whether users can change anything with the method.
     fn may_change(method: &Method) -> bool {

@@ -83,6 +83,7 @@ impl Assignments {
             store.node_volumes(node).map(|volume| (volume.id, volume_for(volume, node))).collect();
         let mut volume_steps = crate::volume_operation::steps::for_node(store, node);
         limit_loader_images(store, &mut volume_steps);
+        volume_steps.wal = crate::backup::continuous::assignments(store, node);
         let limits = tasks.values().map(|task| (task.id, task_image_limits(store, task)));
         let image_limits = limits.filter(|(_, limits)| !limits.is_empty()).collect();
         let owners = tasks.values().filter_map(|task| store.service(task.service));

@@ -170,7 +170,7 @@ fn subject(change: &Change) -> (Kind, &str, bool) {
         Change::RemoveContainer(id) => (Kind::Container, id.as_str(), false),
         Change::Endpoint(object) => (Kind::Endpoint, object.task_id.as_str(), true),
         Change::RemoveEndpoint(id) => (Kind::Endpoint, id.as_str(), false),
-        Change::VolumeSteps(all) => (Kind::VolumeSteps, "", !all.steps.is_empty()),
+        Change::VolumeSteps(all) => (Kind::VolumeSteps, "", *all != Default::default()),
         Change::StandbyTasks(all) => (Kind::StandbyTasks, "", !all.tasks.is_empty()),
         Change::UpcomingTasks(all) => (Kind::UpcomingTasks, "", !all.tasks.is_empty()),
         Change::IngressSettings(_) => (Kind::IngressSettings, "", true),

@@ -215,9 +215,11 @@ fn finish_service(
     let found = original.backup.map_or(&old.image_platforms, |point| &point.image_platforms);
     new.image_platforms = crate::rules::placement::image_platforms::merged(store, new, found);
 
-    if finished_work::is_in_copy(store, old, |source| {
-        original.backup.is_none_or(|point| point.has(source))
-    }) {
+    let has_results = match original.backup {
+        Some(point) => point.has_results(old, |source| point.has(source)),
+        None => finished_work::is_in_copy(store, old, |_| true),
+    };
+    if has_results {
         finished_work::skip(new, context);
     }
     if !request.start {

@@ -6,6 +6,7 @@
 //! and copies that the backup names, so nothing that a drill wrote is current after a resume.
 
 mod access;
+mod log;
 mod plan;
 mod sources;
 mod steps;
@@ -19,6 +20,7 @@ use shoal_proto::v1::{
 };
 
 pub use access::revoke_access;
+pub use log::{choose_log, replays_log};
 pub use plan::{RecoveryError, plan};
 pub use sources::{Sources, candidates};
 pub use steps::advance;

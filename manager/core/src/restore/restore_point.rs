@@ -1,6 +1,7 @@
 //! Resolves a stack and a time to what a restore or a clone needs: a revision, its images and one
 //! snapshot per volume. Every part that is not from the selected backup comes with a warning.
 
+mod exact;
 mod select;
 
 use std::collections::BTreeSet;
@@ -11,14 +12,18 @@ use shoal_proto::v1::{
 };
 use shoal_proto::volume::snapshot::{self, SelectError};
 
-pub use select::select;
+pub use exact::{ExactTime, Purpose};
 use select::{describe_time, is_by};
+pub use select::{select, snapshots_by};
 
 use crate::backup::history::is_of_other_revision;
 use crate::backup::run::{self, contents};
 use crate::backup_policy::{self, PolicyError};
+use crate::orchestrator::finished_work;
+use crate::restore::replay::ReplayError;
 use crate::stack::history;
-use crate::store::{StackRevision, Store, Volume};
+use crate::store::{Service, StackRevision, Store, Volume};
+use crate::volume::wal::time_of;
 
 /// The reason why there is no restore point.
 #[derive(Debug, thiserror::Error)]
@@ -58,12 +63,15 @@ pub enum PointError {
     Snapshot(String, SelectError),
     #[error(transparent)]
     Policy(#[from] PolicyError),
+    #[error(transparent)]
+    Replay(#[from] ReplayError),
 }
 
 /// A stack as a backup has it.
 #[derive(Debug, Clone)]
 pub struct RestorePoint {
-    /// The backup. `None` without a cluster policy; `store` and `revision` are then the current ones.
+    /// The backup. `None` without a cluster policy, or if the stack's own history has the revision of
+    /// an exact time; `store` is then the current one.
     pub backup: Option<BackupSummary>,
     /// The cluster state in the backup.
     pub store: Store,
@@ -77,6 +85,8 @@ pub struct RestorePoint {
     pub image_platforms: Vec<shoal_proto::v1::ImagePlatforms>,
     /// Notes on parts that are missing, or are from another time or cluster.
     pub warnings: Vec<String>,
+    /// Set if the log of a database is replayed. The point is then that instant, and not a backup.
+    pub exact: Option<ExactTime>,
 }
 
 /// One volume of a [`RestorePoint`].
@@ -99,6 +109,13 @@ impl VolumePoint {
             ..BackupJob::default()
         };
         Self { volume: volume.clone(), job, created_at: None }
+    }
+
+    /// Returns whether the repository is the cluster's, where a deleted volume of the same name may
+    /// have belonged to another stack.
+    fn shares_repository(&self) -> bool {
+        let mut repositories = self.job.policy.iter().flat_map(|policy| &policy.repository);
+        repositories.any(|repository| !repository.key_name.is_empty())
     }
 }
 
@@ -130,9 +147,7 @@ impl RestorePoint {
             ));
         }
 
-        let specs = point.revision.snapshot.services.iter().flat_map(|service| &service.spec);
-        let images = specs.flat_map(|spec| &spec.task).flat_map(contents::images_of);
-        point.images = images.map(|(name, _)| name.to_owned()).collect();
+        point.images = images_of(&point.revision);
         let tags: BTreeSet<_> = point.images.iter().filter(|name| !name.contains('@')).collect();
         point.warnings.extend(tags.iter().map(|name| {
             format!("image {name} has no digest, so a node that has this tag uses its own image")
@@ -162,16 +177,33 @@ impl RestorePoint {
 
     /// Returns whether the point has the data of a mount source.
     pub(crate) fn has(&self, source: &str) -> bool {
-        self.volumes
-            .iter()
-            .any(|saved| crate::volume::mounts::overlap(&saved.volume.source, source))
+        self.provided().any(|volume| crate::volume::mounts::overlap(&volume.source, source))
+    }
+
+    /// Returns the volumes that receive data, or that keep their present data on purpose.
+    pub(crate) fn provided(&self) -> impl Iterator<Item = &Volume> {
+        let kept = self.exact.iter().flat_map(|exact| &exact.kept);
+        self.volumes.iter().map(|saved| &saved.volume).chain(kept)
+    }
+
+    /// Returns whether the point's data has the results of a one-shot service in its store.
+    /// `has_data` tests a mount source.
+    pub(crate) fn has_results(&self, service: &Service, has_data: impl Fn(&str) -> bool) -> bool {
+        let completed_at = finished_work::completed_at(&self.store, service);
+        finished_work::is_in_copy(&self.store, service, has_data)
+            && self.exact.iter().all(|exact| time_of(completed_at) <= time_of(Some(exact.time)))
     }
 
     /// Returns whether `volume`, a record in the backup, had data that the backup neither has nor was
     /// told to leave out.
     pub(crate) fn lacks(&self, volume: &Volume) -> bool {
+        // A volume may be younger than an exact time, or than the last backup.
+        if self.exact.is_some() && self.backup.is_none() {
+            return false;
+        }
+
         let id = self.backup.as_ref().map_or("", |backup| backup.id.as_str());
-        let is_saved = self.volumes.iter().any(|saved| saved.volume.id == volume.id);
+        let is_saved = self.provided().any(|provided| provided.id == volume.id);
         let is_opted_out =
             backup_policy::declared_for(&self.store, volume).is_some_and(|(_, own)| own.disabled);
         !is_saved && !is_opted_out && run::had_data(&self.store, id, volume)
@@ -186,6 +218,7 @@ impl RestorePoint {
             images: Vec::new(),
             image_platforms: Vec::new(),
             warnings: Vec::from_iter(run::uncovered(store, stack)),
+            exact: None,
         })
     }
 
@@ -245,6 +278,9 @@ impl RestorePoint {
         let run_id = self.backup.as_ref().map_or(id, |backup| backup.id.as_str());
         add_missing_tags(&self.store, &point.volume, &mut snapshots);
         trust_last_snapshot(&point.volume, &mut snapshots);
+        if self.exact.is_some() {
+            return self.choose_nearest(index, snapshots);
+        }
 
         let is_of_run =
             |snapshot: &VolumeSnapshot| !run_id.is_empty() && snapshot.run_id.starts_with(run_id);
@@ -260,9 +296,7 @@ impl RestorePoint {
         });
 
         let volume = &point.volume;
-        let mut repositories = point.job.policy.iter().flat_map(|policy| &policy.repository);
-        if !is_exact && repositories.any(|repository| !repository.key_name.is_empty()) {
-            // A deleted volume of the same name may have belonged to another stack.
+        if !is_exact && point.shares_repository() {
             fitting.retain(|snapshot| volume.is_source_of(snapshot));
         }
         if let Some(backup) = self.backup.as_ref().filter(|_| !is_exact) {
@@ -292,6 +326,12 @@ impl RestorePoint {
     }
 }
 
+fn images_of(revision: &StackRevision) -> Vec<String> {
+    let specs = revision.snapshot.services.iter().flat_map(|service| &service.spec);
+    let images = specs.flat_map(|spec| &spec.task).flat_map(contents::images_of);
+    images.map(|(name, _)| name.to_owned()).collect()
+}
+
 /// Drops the snapshots that follow a deploy which `backup` lacks. Returns a warning if the newest
 /// snapshot is among them.
 fn drop_later_deploys(
@@ -302,7 +342,7 @@ fn drop_later_deploys(
 ) -> Option<String> {
     let follows_deploy = |snapshot: &VolumeSnapshot| {
         !is_by(snapshot.created_at, backup.created_at)
-            && is_of_other_revision(store, volume, snapshot)
+            && is_of_other_revision(store, volume, &snapshot.revisions)
     };
     let warning = snapshots.last().filter(|newest| follows_deploy(newest)).map(|newest| {
         format!(

@@ -15,6 +15,7 @@ use crate::backup::{locate, reading_node};
 use crate::backup_policy;
 use crate::clock_random::Context;
 use crate::orchestrator::rerun;
+use crate::restore::replay::{self, Replay};
 use crate::rules::lookup;
 use crate::store::{Changes, Store, Volume};
 use crate::volume::data_time;
@@ -99,8 +100,17 @@ fn target_name(request: &RestoreVolumeRequest) -> &str {
     }
 }
 
-/// Starts restoring a snapshot into a new copy of a volume. Returns the operation ID. Without
-/// `taken_at`, the snapshot counts as older than the results of all one-shot services.
+/// What a listing has told about the data that a volume's restore asks for.
+#[derive(Debug, Clone, Default)]
+pub struct Selection {
+    /// The time of the data. Without it, the data counts as older than the results of all one-shot
+    /// services.
+    pub time: Option<Timestamp>,
+    /// The log to replay on the snapshot, if any.
+    pub replay: Option<Replay>,
+}
+
+/// Starts restoring a snapshot into a new copy of a volume. Returns the operation ID.
 ///
 /// # Errors
 ///
@@ -109,7 +119,7 @@ fn target_name(request: &RestoreVolumeRequest) -> &str {
 pub fn start_restore(
     store: &Store,
     request: &RestoreVolumeRequest,
-    taken_at: Option<Timestamp>,
+    selection: &Selection,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<String, OperationError> {
@@ -132,7 +142,7 @@ pub fn start_restore(
     });
     let loading = loading.filter(|_| !request.skip_load);
 
-    let job = BackupJob {
+    let mut job = BackupJob {
         policy: Some(BackupPolicy {
             repository: Some(repository),
             load: loading.and_then(|(_, policy)| policy.load.clone()),
@@ -142,9 +152,16 @@ pub fn start_restore(
         snapshot: request.snapshot.clone(),
         accept_dump: name != source.volume && volume.users.is_empty() && loading.is_none(),
         load_as: loading.map(|(name, _)| name.clone()).unwrap_or_default(),
-        data_time: taken_at.or(Some(data_time::UNKNOWN)),
+        data_time: selection.time.or(Some(data_time::UNKNOWN)),
         ..BackupJob::default()
     };
+    if let Some(chosen) = &selection.replay {
+        let [_, source] = candidates;
+        let service = chosen.service(store.services().map(|service| &*service.spec), source);
+        let service = service.map_err(|error| OperationError::Step(error.to_string()))?;
+        job.load_as.clone_from(source);
+        replay::add_to_job(&mut job, chosen.plan.clone(), service);
+    }
 
     let operation = new(VolumeOperationKind::Restore, node, context);
     let id = operation.id.clone();
@@ -164,6 +181,9 @@ fn begin(
     for Fill { volume, mut job, .. } in fills {
         if volume.may_be_shared() && store.is_isolated() {
             return Err(OperationError::SharedWithOriginal(volume.to_string()));
+        }
+        if job.replay.is_some() {
+            backup_policy::CONTINUOUS.require(store)?;
         }
         job.accept_dump |= job.policy.iter().any(|policy| policy.load.is_some());
         store.instance().clone_into(&mut job.instance);

@@ -56,6 +56,8 @@ pub enum Action<'a> {
     Restore {
         /// The backup's ID.
         backup: &'a str,
+        /// The exact time of the data, if the log of a database is replayed.
+        time: Option<shoal_proto::Timestamp>,
     },
     /// The creation of a clone.
     Clone {
@@ -86,7 +88,8 @@ impl Action<'_> {
             Self::Rollback { target, .. } | Self::AutomaticRollback { target, .. } => {
                 rollback_origin(target.id.number)
             }
-            Self::Restore { backup } => format!("restored from backup {backup:.12}"),
+            Self::Restore { time: Some(time), .. } => format!("restored to {time}"),
+            Self::Restore { backup, time: None } => format!("restored from backup {backup:.12}"),
             Self::Clone { original } => format!("cloned from {original}"),
             Self::Promote => "promoted".to_owned(),
             Self::ImageUpdate { .. } => "image update".to_owned(),

@@ -4,7 +4,7 @@ use shoal_proto::Timestamp;
 use shoal_proto::v1::{ConsequenceKind, MirrorDisk, NodeState};
 
 use super::anonymous::disposable_advice;
-use super::{data_time, ready_node};
+use super::{data_time, ready_node, wal};
 use crate::store::{Node, Store, Volume};
 
 /// Maximum number of stale copies that are offered.
@@ -46,7 +46,10 @@ pub(crate) fn choices_with_consent(
     let lost_at = host.filter(|own| own.state() == NodeState::Down).and_then(|own| own.changed_at);
 
     let mut choices = Vec::new();
-    if let Some(at) = volume.backup.succeeded_at {
+    if let Some(at) = wal::end_of_log(store, volume) {
+        let restore = command("restore", " --force", Some(at));
+        choices.push(format!("restore the database as of {} with {restore}", age(at, lost_at)));
+    } else if let Some(at) = volume.backup.succeeded_at {
         let restore = command("restore", " --force", Some(at));
         choices.push(format!("restore the backup of {} with {restore}", age(at, lost_at)));
     }

@@ -15,6 +15,8 @@ pub enum OperationError {
     Backup(#[from] crate::backup_policy::PolicyError),
     #[error(transparent)]
     Refused(#[from] crate::conflict::Obstacle),
+    #[error(transparent)]
+    Upgrade(#[from] crate::rules::version::UpgradeRequired),
     #[error("no such volume operation; newer operations may have replaced it")]
     Unknown,
     #[error(

@@ -47,7 +47,7 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
             images: pulled.map(|service| service.image_to_prefetch()).collect(),
         }
     });
-    VolumeSteps { steps: steps.collect() }
+    VolumeSteps { steps: steps.collect(), ..VolumeSteps::default() }
 }
 
 /// Returns a repository's secrets. Those of a removed stack exist only in the plan of its restore.

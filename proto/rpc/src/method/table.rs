@@ -221,6 +221,7 @@ const DISPATCHER: &[Method] = &[
     rpc("CheckImages", Permission::Node, Manager),
     rpc("ReportRemovedImages", Permission::Node, Manager),
     rpc("ReportVolumeStep", Permission::Node, Manager),
+    rpc("ReportWal", Permission::Node, Manager),
 ];
 
 const IMAGES: &[Method] = &[
@@ -363,6 +364,7 @@ const VOLUMES: &[Method] = &[
     rpc("DeleteSnapshots", Operator, Node),
     rpc("CheckRepository", Operator, Node).cancel_on_disconnect(),
     rpc("ReadSnapshots", Operator, Node).cancel_on_disconnect(),
+    rpc("SaveWal", Operator, Node).cancel_on_disconnect(),
     rpc("InspectVolume", Operator, Node).viewer(),
     rpc("RemoveVolume", Operator, Node).deployer(),
     rpc("PruneVolumes", Operator, Node),

@@ -1,17 +1,21 @@
-//! The temporary container that runs a database while its dump is loaded.
+//! The temporary container that runs a database while its dump is loaded or its log is replayed.
 
 use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use oci_spec::image::Config;
+use oci_spec::runtime::Mount as OciMount;
 use procfs_core::FromBufRead;
 use procfs_core::process::Status;
 use prost::Message;
 use shoal_image::Image;
 use shoal_proto::TaskId;
 use shoal_proto::v1::{ContainerSpec, DumpLoader, LogDriver, PayloadReference, RegistryAuth, Task};
-use shoal_runtime::{ConsoleReader, ConsoleWriter};
+use shoal_runtime::{ConsoleReader, ConsoleWriter, IdRange};
 
 use super::Staged;
 use super::mounts::{self, Mounts};
@@ -21,6 +25,26 @@ use crate::helper::scratch::Scratch;
 use crate::host::{random_bits, read_lossy};
 use crate::node::Node;
 use crate::task::{self, file_images, secrets_configs};
+
+const PASSWD: &str = "/etc/passwd";
+
+/// The owner of a database's files on the disk. A container that skips its entrypoint runs as this user.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::backup) struct DataOwner {
+    pub(in crate::backup) uid: u32,
+    pub(in crate::backup) gid: u32,
+    /// Whether the files are on an ID-mapped mount, so that a user namespace sees the same IDs.
+    pub(in crate::backup) is_id_mapped: bool,
+}
+
+impl DataOwner {
+    /// Returns the user and group in a container with the mapping `ids`, as `UID:GID`.
+    fn user(self, ids: Option<IdRange>) -> String {
+        let (uid, gid) =
+            ids.filter(|_| !self.is_id_mapped).map_or((0, 0), |ids| (ids.uid, ids.gid));
+        format!("{}:{}", self.uid.saturating_sub(uid), self.gid.saturating_sub(gid))
+    }
+}
 
 /// A running database. It is killed and removed when this is dropped or the agent exits.
 pub(super) struct Database {
@@ -43,6 +67,7 @@ impl Database {
         node: &Node,
         loader: DumpLoader,
         staged: Staged,
+        owner: Option<DataOwner>,
     ) -> anyhow::Result<(Self, ConsoleReader)> {
         // With a task ID, leftovers are cleaned up like a task's after a crash.
         let id = TaskId::from_random(random_bits().map_err(std::io::Error::other)?).to_string();
@@ -74,14 +99,14 @@ impl Database {
         };
 
         // A partly created container cannot be removed safely, so creation is never canceled.
-        shoal_spawn::task(database.create((task, loader), (image, config), staged)).await?
+        shoal_spawn::task(database.create((task, loader), (image, config), (staged, owner))).await?
     }
 
     async fn create(
         mut self,
         (task, loader): (Task, DumpLoader),
         (image, mut config): (Image, Config),
-        staged: Staged,
+        (staged, owner): (Staged, Option<DataOwner>),
     ) -> anyhow::Result<(Self, ConsoleReader)> {
         let node = &self.node.clone();
         let id = &task.id;
@@ -93,6 +118,10 @@ impl Database {
         let namespaces =
             container::namespaces(&spec, |name| Ok::<_, UnknownMode>(name.to_owned()))?;
         let ids = container::id_mapping(node, id, &spec, &namespaces)?;
+        if let Some(owner) = owner {
+            spec.user = owner.user(ids);
+            spec.mounts.retain(|mount| mount.target != PASSWD);
+        }
         let name =
             Some(spec.user.clone()).filter(|user| !user.is_empty()).or(config.user().clone());
         let rootfs = container::rootfs(snapshot.clone());
@@ -113,6 +142,9 @@ impl Database {
                 Mounts { node, task: &task, staged: &staged, scratch, rootfs: &rootfs, user, ids };
             let mut files = mounts.replace(&mut spec).context("cannot prepare its volumes")?;
             files.extend(secrets_configs::inject(node, &task, &mut spec, user, ids, &sent)?);
+            if owner.is_some() {
+                files.push(passwd_mount(scratch, &spec.user)?);
+            }
             anyhow::Ok(files)
         })?;
 
@@ -179,6 +211,15 @@ impl Drop for Database {
             });
         }
     }
+}
+
+/// Returns the mount of a user database that has `user`, given as `UID:GID`. PostgreSQL needs the entry,
+/// which some images add only in their entrypoint.
+fn passwd_mount(scratch: &Scratch, user: &str) -> anyhow::Result<OciMount> {
+    let path = scratch.subdir("etc")?.join("passwd");
+    fs::write(&path, format!("database:x:{user}::/:/bin/sh\n"))?;
+    fs::set_permissions(&path, Permissions::from_mode(0o644))?;
+    Ok(shoal_runtime::spec::mount("bind", &path, Path::new(PASSWD), &["bind", "ro"])?)
 }
 
 /// Returns the spec without what it shares with the host, other containers or the network.

@@ -21,6 +21,7 @@ impl Scan<'_> {
         }
         self.failed_volume_operation(volume);
         self.volume_backups(volume);
+        self.continuous_backup(volume);
         self.mirror(volume);
     }
 

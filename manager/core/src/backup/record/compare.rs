@@ -88,8 +88,10 @@ impl Comparison<'_> {
             false => snapshot.created_at,
         };
         let id = truncate(&snapshot.id, ID_DIGITS);
-        let entry =
-            RecordedSnapshot { id, created_at, state: state.into(), node_id: self.viewer() };
+        // A forged tag must not enlarge the record.
+        let wal_base = snapshot.wal_base.clone().filter(|base| base.chain.len() <= ID_DIGITS);
+        let node_id = self.viewer();
+        let entry = RecordedSnapshot { id, created_at, state: state.into(), node_id, wal_base };
         self.record.state.snapshots.push(entry);
     }
 

@@ -9,7 +9,7 @@ use super::trust::time_of;
 use crate::rules::lookup;
 use crate::store::{Changes, Object, SnapshotRecord, Store};
 
-/// Maximum number of snapshots in a record. Each takes 50 to 80 bytes.
+/// Maximum number of snapshots in a record. Each takes 50 to 80 bytes, and a base 45 more.
 pub(super) const MAX_SNAPSHOTS: usize = 1000;
 /// Approximate size of a full record in the Raft log.
 pub const MAX_RECORD_BYTES: usize = 80 * MAX_SNAPSHOTS;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{BackupPolicy, ReportVolumeStepRequest, VolumeSnapshot};
+use shoal_proto::v1::{BackupPolicy, ReportVolumeStepRequest, VolumeSnapshot, WalStatus};
 use shoal_proto::volume::snapshot::CLUSTER_REPOSITORY;
 
 use super::compare::compare;
@@ -12,6 +12,7 @@ use super::{Listing, recorded_id, release_in, write};
 use crate::backup::retention;
 use crate::clock_random::Context;
 use crate::store::{Changes, SnapshotRecord, Store};
+use crate::volume::wal::Window;
 
 /// Why a new snapshot is not recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -30,6 +31,16 @@ pub struct Expiry {
     pub expired: Vec<VolumeSnapshot>,
     /// The trusted snapshots that remain in the new snapshot's retention group.
     pub retained: Vec<VolumeSnapshot>,
+}
+
+/// What decides which snapshots stay.
+#[derive(Clone, Copy)]
+struct Rules<'a> {
+    policy: &'a BackupPolicy,
+    /// The IDs of the runs whose snapshots stay.
+    keep_runs: &'a [String],
+    /// The continuous backup whose bases stay.
+    wal: Option<&'a WalStatus>,
 }
 
 /// Records the snapshot in a report of `node`. The repository is that of the node's running backup,
@@ -63,7 +74,8 @@ pub fn record_volume_snapshot(
         Listing { name: &name, location: &repository.location, node, snapshots: &saved.listed };
     let new = saved.listed.iter().find(|snapshot| snapshot.id == saved.id);
     let new = new.ok_or(RecordError::NotListed)?;
-    Ok(record(store, &listing, new, policy, &job.keep_runs, context, changes))
+    let rules = Rules { policy, keep_runs: &job.keep_runs, wal: volume.backup.wal.as_ref() };
+    Ok(record(store, &listing, new, rules, context, changes))
 }
 
 /// Records the snapshot of the cluster state whose ID starts with `id`, and returns its full ID.
@@ -85,15 +97,15 @@ pub fn record_state_snapshot(
     };
 
     let listing = Listing { name: CLUSTER_REPOSITORY, ..*listing };
-    Ok((new.id.clone(), record(store, &listing, new, policy, &[], context, changes)))
+    let rules = Rules { policy, keep_runs: &[], wal: None };
+    Ok((new.id.clone(), record(store, &listing, new, rules, context, changes)))
 }
 
 fn record(
     store: &Store,
     listing: &Listing<'_>,
     new: &VolumeSnapshot,
-    policy: &BackupPolicy,
-    keep_runs: &[String],
+    Rules { policy, keep_runs, wal }: Rules<'_>,
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Expiry {
@@ -104,7 +116,9 @@ fn record(
 
     let (trusted, untrusted): (Vec<_>, Vec<_>) =
         marked.into_iter().partition(VolumeSnapshot::is_trusted);
-    let ids = retention::expired(&trusted, &new, policy, keep_runs);
+    let mut ids = retention::expired(&trusted, &new, policy, keep_runs);
+    let bases = wal.map(|status| Window::new(status, Some(&record)).kept_bases(context.now));
+    ids.retain(|id| bases.iter().all(|bases| !bases.contains(recorded_id(id))));
     release_in(&mut record, &ids);
 
     let is_expired: BTreeSet<&String> = ids.iter().collect();

@@ -146,6 +146,7 @@ impl Site {
             images: Vec::new(),
             image_platforms: Vec::new(),
             warnings: Vec::new(),
+            exact: None,
         }
     }
 

@@ -70,7 +70,7 @@ fn withdrawn_settings_steps_and_keys_are_reset() {
     let (store, mut received) = (cluster().store, Received::default());
     let mut first = first_message(&store, None);
     let withdrawn = [
-        Change::VolumeSteps(v1::VolumeSteps { steps: vec![Default::default()] }),
+        Change::VolumeSteps(v1::VolumeSteps { steps: vec![Default::default()], wal: Vec::new() }),
         Change::IngressSettings(Default::default()),
         Change::Certificate(v1::ProxyCertificate { id: "a".to_owned(), ..Default::default() }),
     ];

@@ -14,6 +14,7 @@ use shoal_proto::volume::drill;
 use crate::backup::history::is_of_other_revision;
 use crate::backup_policy::{self, PolicyError};
 use crate::clock_random::Context;
+use crate::restore::replay;
 use crate::restore::volume_restore::{self, Fill};
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Node, Object, Store, Volume};
@@ -120,7 +121,7 @@ pub fn choose_snapshot(
     let is_drill = recovery.mode() == RecoveryMode::Drill;
     let follows_deploy = !is_excluded
         && chosen.is_some_and(|chosen| {
-            is_later(recovery, chosen) && is_of_other_revision(store, volume, chosen)
+            is_later(recovery, chosen) && is_of_other_revision(store, volume, &chosen.revisions)
         });
     let is_uncovered_in_drill =
         || is_drill && backup_policy::effective(store, volume, None).is_err();
@@ -428,12 +429,16 @@ fn begin_restore(
         return fail(entry, &busy.to_string());
     }
 
-    let job = BackupJob {
+    let mut job = BackupJob {
         load_as: old.source.clone(),
         policy: Some(policy),
         snapshot: entry.snapshot_id.clone(),
         ..BackupJob::default()
     };
+    if let Some(plan) = &mut entry.replay {
+        replay::add_to_job(&mut job, plan.clone(), &entry.replay_service);
+        plan.parts.clear();
+    }
     match volume_restore::fill(
         store,
         vec![Fill { volume, job, node: Some(node.id) }],

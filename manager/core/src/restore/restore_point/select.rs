@@ -2,7 +2,7 @@
 
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::BackupSummary;
+use shoal_proto::v1::{BackupSummary, VolumeSnapshot};
 
 use super::PointError;
 
@@ -65,6 +65,25 @@ pub fn select<'a>(
     let mut warnings = warnings(chosen, latest, stack, &subject, instance);
     warnings.extend(doubt_warning(newest, chosen));
     Ok((chosen, warnings))
+}
+
+/// Returns those of a volume's `snapshots`, which are ordered oldest first, that are not later than `at`.
+///
+/// # Errors
+///
+/// Fails if all are later.
+pub fn snapshots_by(
+    snapshots: &[VolumeSnapshot],
+    at: Option<Timestamp>,
+) -> Result<&[VolumeSnapshot], PointError> {
+    let count = snapshots.partition_point(|snapshot| is_by(snapshot.created_at, at));
+    match snapshots.first().filter(|_| count == 0) {
+        Some(first) => {
+            let oldest = describe_time(first.created_at);
+            Err(PointError::TooEarly { at: describe_time(at), oldest })
+        }
+        None => Ok(&snapshots[..count]),
+    }
 }
 
 /// Returns a warning if `newest`, the last backup that fits the selection, is not trusted.

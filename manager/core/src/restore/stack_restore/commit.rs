@@ -142,7 +142,7 @@ pub(super) fn deploy(
         let summary = deploy_revision(store, spec, plan, context, &mut changes)?;
         warnings.extend(check_restored_writers(store, context, &mut changes)?);
 
-        let action = Action::Restore { backup: &status.backup };
+        let action = Action::Restore { backup: &status.backup, time: status.exact_time };
         let commit = Commit { stack: &spec.name, action, source: plan.source.as_ref(), author };
         stack::commit(store, commit, &summary, context, &mut changes)?;
     } else {

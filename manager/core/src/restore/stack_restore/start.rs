@@ -1,12 +1,14 @@
 //! Validates a stack's restore, and starts the downloads of its volumes.
 
+use std::collections::BTreeMap;
+
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::v1::{
     Access, Author, ConsequenceKind, DumpLoader, NodeAvailability, OpenedRoutes, RestoredVolume,
     StackRestore, StackRestorePlan, StackRestoreState, StackSpec,
 };
-use shoal_proto::{NodeId, StackId};
+use shoal_proto::{NodeId, StackId, Timestamp, VolumeId};
 
 use super::{RestoreError, commit, constraints, present_data, records, services, unsaved, version};
 use crate::access::Policy;
@@ -87,6 +89,7 @@ pub fn start(
     }
 
     let mut fills: Vec<Fill> = Vec::new();
+    let mut data_times = BTreeMap::new();
     for saved in point.volumes.iter().filter(|_| !requester.keep_data) {
         let volume = records::renumbered(store, point, &saved.volume);
         let saved = &VolumePoint { volume, ..saved.clone() };
@@ -109,6 +112,7 @@ pub fn start(
         let loader = checked_loader(&next, &fill, requester.access)?;
         plan.loaders.extend(loader.map(|loader| (fill.volume.name.clone(), loader)));
         plan.anonymous.extend(records::planned_mounts(&fill.volume, &saved.volume));
+        data_times.insert(fill.volume.id, saved.created_at);
         fills.push(fill);
     }
 
@@ -118,8 +122,8 @@ pub fn start(
             _ => error.into(),
         }
     })?;
-    status.volumes =
-        changes.as_slice().iter().filter_map(|change| describe(store, change)).collect();
+    let started = changes.as_slice().iter();
+    status.volumes = started.filter_map(|change| describe(store, change, &data_times)).collect();
     status.warnings.extend(host_path_warning(&status.volumes));
     status.warnings.extend(restore_source(store, point, requester, context, changes));
 
@@ -226,6 +230,7 @@ fn new_status(id: StackId, point: &RestorePoint) -> StackRestore {
         state: StackRestoreState::Downloading.into(),
         backed_up_at: times.max_by_key(|at| (at.seconds, at.nanos)),
         warnings: point.warnings.clone(),
+        exact_time: point.exact.as_ref().map(|exact| exact.time),
         ..StackRestore::default()
     }
 }
@@ -263,12 +268,16 @@ fn plan(
         epoch: epoch(store),
         ..StackRestorePlan::default()
     };
-    let Some(backup) = &point.backup else { return plan };
+    if point.backup.is_none() && point.exact.is_none() {
+        return plan;
+    }
 
     let mut revision = point.revision.clone();
     revision.id.stack = plan.stack_id.parse().unwrap_or(revision.id.stack);
-    status.backup.clone_from(&backup.id);
-    status.backed_up_at = backup.created_at;
+    if let Some(backup) = &point.backup {
+        status.backup.clone_from(&backup.id);
+        status.backed_up_at = backup.created_at;
+    }
     status.revision = revision.id.number;
     status.warnings.extend(revision_warnings(store, point, &revision, requester.keep_data));
 
@@ -362,7 +371,7 @@ fn mark_completed_work(
 ) {
     for service in spec.services.iter_mut().flat_map(|service| &mut service.spec) {
         let Some(old) = point.store.service_by_name(&service.name) else { continue };
-        if finished_work::is_in_copy(&point.store, old, &has_data)
+        if point.has_results(old, &has_data)
             && let Some(at) = finished_work::completed_at(&point.store, old)
         {
             service.labels.insert(commit::COMPLETE_LABEL.to_owned(), at.to_string());
@@ -448,12 +457,19 @@ fn filled_source(change: &Change) -> Option<String> {
 }
 
 /// Describes the volume whose operation `change` starts.
-fn describe(store: &Store, change: &Change) -> Option<RestoredVolume> {
+fn describe(
+    store: &Store,
+    change: &Change,
+    data_times: &BTreeMap<VolumeId, Option<Timestamp>>,
+) -> Option<RestoredVolume> {
     let Change::Put { object: Object::Volume(volume), .. } = change else { return None };
     let operation = volume.operation.as_ref()?;
+    let job = operation.job(&volume.name)?;
     Some(RestoredVolume {
         name: volume.name.clone(),
-        snapshot: operation.job(&volume.name)?.snapshot.clone(),
+        snapshot: job.snapshot.clone(),
+        data_time: data_times.get(&volume.id).copied().flatten(),
+        replayed: job.replay.is_some(),
         node: node_name(store, &operation.target_node_id),
         operation_id: operation.id.clone(),
     })

@@ -1,0 +1,171 @@
+//! Selects the snapshot and the log for the restore of one volume, and starts that restore.
+
+use std::time::SystemTime;
+
+use shoal_core::backup::check;
+use shoal_core::backup_policy;
+use shoal_core::restore::replay::{self, Archive, Replay};
+use shoal_core::restore::restore_point::snapshots_by;
+use shoal_core::restore::volume_restore::{Selection, needs_snapshot_time, start_restore};
+use shoal_core::rules::lookup;
+use shoal_core::store::{Store, Volume};
+use shoal_proto::v1::{
+    BackupSource, RestoreVolumeRequest, VolumeOperationStatus, VolumeSnapshot, VolumeSnapshots,
+};
+use shoal_proto::volume::snapshot::{select, skipped_warning};
+use tonic::Status;
+
+use super::Api;
+
+/// A request for a restore, with what a listing has told about its data.
+#[derive(Default)]
+struct Located {
+    request: RestoreVolumeRequest,
+    snapshot: Option<VolumeSnapshot>,
+    selection: Selection,
+    warnings: Vec<String>,
+}
+
+impl Api {
+    pub(super) async fn handle_restore_volume(
+        &self,
+        request: RestoreVolumeRequest,
+    ) -> Result<VolumeOperationStatus, Status> {
+        if request.at.is_some() && !request.snapshot.is_empty() {
+            return Err(Status::invalid_argument("select either a snapshot or a time, not both"));
+        }
+        let Located { request, snapshot, selection, warnings } = self.locate_data(request).await?;
+
+        let mut status = VolumeOperationStatus::default();
+        if !request.dry_run {
+            let started = self.change_operation(|store, context, changes| {
+                start_restore(store, &request, &selection, context, changes)
+            });
+            status = started.await?.into_inner();
+        }
+        status.warnings.extend(warnings);
+        status.snapshot = snapshot;
+        status.replay_until = selection.replay.and_then(|replay| replay.plan.time);
+        Ok(status)
+    }
+
+    /// Adds the repository to a request for a snapshot that a manual backup has put elsewhere.
+    /// Also pins the request to a snapshot if it asks for the latest, which only the record can tell,
+    /// if it is a deployer's, or if it needs the snapshot's time.
+    async fn locate_data(&self, mut request: RestoreVolumeRequest) -> Result<Located, Status> {
+        let store = self.store().await?;
+        let is_restricted = self.is_deployer() && backup_policy::config(&store).is_some();
+        let is_latest = request.snapshot.is_empty();
+        let must_list =
+            is_latest || is_restricted || request.dry_run || needs_snapshot_time(&store, &request);
+
+        let mut source = request.source.clone().unwrap_or_default();
+        if let [only] = &check::sources(&store, &source)[..]
+            && !must_list
+        {
+            request.source = Some(only.clone());
+            return Ok(Located { request, ..Located::default() });
+        }
+
+        let volume = lookup::volume(&store, &source.volume).ok().map(|volume| &**volume);
+        let all = self.volume_snapshots(&source).await?;
+        let mut warnings = Vec::new();
+        let replay = match is_latest {
+            true => self.choose_replay(&store, &request, &all, &mut warnings).await?,
+            false => None,
+        };
+        let found = match &replay {
+            Some(replay) => replay.base.clone(),
+            None => choose_snapshot(&request, volume, &all, &mut warnings)?,
+        };
+
+        source.repository = found.repository.clone().or(source.repository);
+        request.source = Some(source);
+        request.snapshot.clone_from(&found.id);
+        let time = replay.as_ref().map_or(found.created_at, |replay| replay.plan.time);
+        Ok(Located {
+            request,
+            snapshot: Some(found),
+            selection: Selection { time, replay },
+            warnings,
+        })
+    }
+
+    /// Chooses the log that brings a database to the request's time, or a lost database to its end.
+    async fn choose_replay(
+        &self,
+        store: &Store,
+        request: &RestoreVolumeRequest,
+        all: &VolumeSnapshots,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Replay>, Status> {
+        let source = request.source.clone().unwrap_or_default();
+        let volume = record_of(store, &source);
+        let declared = match volume {
+            Some(volume) => backup_policy::declared_for(store, volume),
+            None => backup_policy::declared(store, &source.volume),
+        };
+        let is_continuous = declared.is_some_and(|(_, policy)| policy.is_continuous());
+        let wants_log = request.at.is_some() || replay::is_lost(store, volume);
+        if !wants_log {
+            return Ok(None);
+        }
+        if !is_continuous {
+            let has_log = all.snapshots.last().is_some_and(|last| last.wal_base.is_some());
+            let warning = "the saved log is not replayed, because no stack asks for a continuous \
+                           backup of the volume; for a removed stack, use \"ctl stack restore\"";
+            warnings.extend(has_log.then(|| warning.to_owned()));
+            return Ok(None);
+        }
+        if let Some((volume, at)) = volume.zip(request.at) {
+            self.save_log(store, volume, at).await;
+        }
+
+        let store = &self.store().await?;
+        let (node, repository) = self.repository_query(store, &source)?;
+        let log = self.read_log(node, &repository).await?;
+        // The cluster's record is about the volume's own repository.
+        let volume = record_of(store, &source).filter(|_| source.repository.is_none());
+        let archive = Archive::new((&source.volume, volume), store, all.snapshots.clone(), &log);
+
+        let chosen = match (request.at, select(&all.snapshots, "", &all.instance)) {
+            (Some(at), _) => archive.until(at, SystemTime::now()),
+            (None, Ok(latest)) => archive.to_end(latest),
+            (None, Err(_)) => Ok(None),
+        };
+        let chosen = chosen.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        if let Some(at) = request.at.filter(|_| chosen.is_none()) {
+            warnings.push(format!("the saved log begins after {at}, so this restores a snapshot"));
+        }
+        Ok(chosen)
+    }
+}
+
+fn record_of<'a>(store: &'a Store, source: &BackupSource) -> Option<&'a Volume> {
+    lookup::volume(store, &source.volume).ok().map(|volume| &**volume)
+}
+
+/// Returns the snapshot that the request names, or else the latest by its time.
+fn choose_snapshot(
+    request: &RestoreVolumeRequest,
+    volume: Option<&Volume>,
+    all: &VolumeSnapshots,
+    warnings: &mut Vec<String>,
+) -> Result<VolumeSnapshot, Status> {
+    let fail = |text: String| {
+        Status::failed_precondition([&[text][..], &all.warnings[..]].concat().join("; "))
+    };
+    let fitting =
+        snapshots_by(&all.snapshots, request.at).map_err(|error| fail(error.to_string()))?;
+    let found = select(fitting, &request.snapshot, &all.instance);
+    let found = found.map_err(|error| fail(error.to_string()))?;
+
+    if request.snapshot.is_empty() {
+        let is_last = volume.is_some_and(|volume| found.id.starts_with(&volume.backup.snapshot_id));
+        if !all.warnings.is_empty() && !is_last {
+            return Err(fail("the latest snapshot cannot be found; give an ID".to_owned()));
+        }
+        warnings.extend(skipped_warning(fitting, found));
+    }
+    Ok(found.clone())
+}
