@@ -102,7 +102,7 @@ impl Fixture {
                 history::keep_source_variables(store, target, source);
             }
             let action = match origin {
-                Origin::Restore => Action::Restore { backup: "backup" },
+                Origin::Restore => Action::Restore { backup: "backup", time: None },
                 _ => Action::Rollback { target, options: RolloutOptions::default(), after_failure },
             };
             let commit = Commit { stack: "app", action, source: source.as_ref(), author: None };

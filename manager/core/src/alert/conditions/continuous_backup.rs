@@ -1,5 +1,7 @@
 //! The alert conditions of a continuous backup: its window has stopped growing, or has got a gap.
 
+use std::time::Duration;
+
 use shoal_proto::advice;
 use shoal_proto::v1::AlertCondition::{BackupLogBehind, BackupLogGap};
 use shoal_proto::v1::{RemedyKind, RestoreWindowState as State};
@@ -8,6 +10,9 @@ use super::Scan;
 use crate::backup::continuous::verdict;
 use crate::store::Volume;
 use crate::volume_operation::reachable_node;
+
+/// Time for a node that has returned, or has received the volume, to upload the log.
+const CATCH_UP_PERIOD: Duration = Duration::from_secs(60);
 
 impl Scan<'_> {
     pub(super) fn continuous_backup(&mut self, volume: &Volume) {
@@ -24,7 +29,11 @@ impl Scan<'_> {
         if is_behind || !has_alert {
             let text = format!("cannot be restored to its latest writes: {}", window.detail);
             let step = "Fix the cause. The database runs on, and its ordinary backups continue.";
-            self.report(BackupLogBehind, subject.clone(), &text, step).is_expected = !is_behind;
+            let problem = self.report(BackupLogBehind, subject.clone(), &text, step);
+            problem.is_expected = !is_behind;
+            if window.state() != State::Unsupported {
+                problem.grace_period = CATCH_UP_PERIOD;
+            }
         }
 
         if let Some(status) = volume.backup.wal.as_ref().filter(|wal| self.is_recent(wal.gap_at)) {

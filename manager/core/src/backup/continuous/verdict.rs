@@ -13,7 +13,7 @@ use crate::store::{Store, Volume};
 use crate::volume::wal::{Window, time_of};
 
 /// How far the saved log may be behind the present. Nodes upload it every minute.
-const MAX_LAG: Duration = Duration::from_secs(300);
+const MAX_LAG: Duration = Duration::from_secs(240);
 /// Where the official and the Bitnami image keep their data.
 const POSTGRES_TARGETS: [&str; 2] = ["/var/lib/postgresql", "/bitnami/postgresql"];
 /// Maximum number of volumes that the suggestion names.
@@ -127,13 +127,11 @@ pub fn status_notes(store: &Store) -> Vec<String> {
     )]
 }
 
-/// Returns whether the last backup has found PostgreSQL's data, or else the mount target suggests it.
+/// Returns whether the last backup has found PostgreSQL's data, or the mount target suggests it.
 fn has_postgres(volume: &Volume) -> bool {
     let mut targets = volume.users.iter().filter(|user| !user.former).map(|user| &user.target);
-    match &volume.backup.result {
-        Some(last) => last.has_postgres,
-        None => targets.any(|target| POSTGRES_TARGETS.iter().any(|dir| target.starts_with(dir))),
-    }
+    volume.backup.result.iter().any(|last| last.has_postgres)
+        || targets.any(|target| POSTGRES_TARGETS.iter().any(|dir| target.starts_with(dir)))
 }
 
 /// Returns whether a stack uses the volume, and has not chosen another kind of backup for it.

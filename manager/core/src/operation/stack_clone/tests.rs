@@ -242,6 +242,7 @@ fn backup_that_lacks_a_covered_volume_is_refused() {
     deploy(&mut cluster, spec).unwrap();
     write(&mut cluster, "pgdata", None);
     let point = RestorePoint {
+        exact: None,
         image_platforms: Vec::new(),
         backup: None,
         store: cluster.store.clone(),

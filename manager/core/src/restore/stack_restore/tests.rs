@@ -89,6 +89,7 @@ impl Site {
             VolumePoint { volume: site.volume(name), job, created_at: None }
         });
         let point = RestorePoint {
+            exact: None,
             image_platforms: Vec::new(),
             backup: Some(BackupSummary::default()),
             store: site.0.store.clone(),

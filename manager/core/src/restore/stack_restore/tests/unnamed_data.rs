@@ -51,6 +51,7 @@ impl Site {
             VolumePoint { volume: self.volume(name), job, created_at: None }
         });
         RestorePoint {
+            exact: None,
             image_platforms: Vec::new(),
             backup: Some(BackupSummary::default()),
             store: self.0.store.clone(),
