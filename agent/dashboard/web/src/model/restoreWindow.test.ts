@@ -6,6 +6,7 @@ import { RestoreWindowSchema, StackRestoreSchema, VolumeOperationStatusSchema } 
 import {
   formatInstant,
   instantsOf,
+  localizeTimes,
   pinBackup,
   pinSnapshot,
   suggestedTime,
@@ -38,6 +39,14 @@ test("a local time means one instant, or none or two when the clocks change", ()
       assert.ok(toLocalInput(instant).startsWith(input));
     }
   }
+});
+
+test("a refusal names the nearest times in the zone of the picker", () => {
+  process.env.TZ = "Europe/Berlin";
+  assert.equal(
+    localizeTimes("2026-01-31T23:00:05Z and 2026-07-01T10:00:00Z"),
+    "2026-02-01T00:00:05+01:00 and 2026-07-01T12:00:00+02:00",
+  );
 });
 
 test("the picker starts at the latest time that every window has reached", () => {

@@ -40,6 +40,13 @@ export function formatInstant(time: Timestamp): string {
   return wallClock(date) + offset;
 }
 
+/** Converts the whole UTC seconds in a message of the leader to the time zone of the picker. */
+export function localizeTimes(message: string): string {
+  return message.replace(/\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ/g, (text) =>
+    formatInstant(timestampFromMs(Date.parse(text))),
+  );
+}
+
 /** Returns the time with which a picker starts: the latest that every window has reached. */
 export function suggestedTime(windows: RestoreWindow[]): Timestamp | undefined {
   const ends = windows.flatMap(({ intervals }) => intervals.at(-1)?.end ?? []);

@@ -7,7 +7,13 @@ import { api } from "@/api/client";
 import { type Query, useDebounced, useQuery } from "@/api/hooks";
 import { type RestoreWindow, RestoreWindowState } from "@/generated";
 import { capitalize, sentenceCase } from "@/model/format";
-import { formatInstant, instantsOf, suggestedTime, toLocalInput } from "@/model/restoreWindow";
+import {
+  formatInstant,
+  instantsOf,
+  localizeTimes,
+  suggestedTime,
+  toLocalInput,
+} from "@/model/restoreWindow";
 import type { Tone } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
@@ -52,7 +58,7 @@ export function Instant({ value }: { value?: Timestamp }) {
 
 function Intervals({ of: { intervals } }: { of: RestoreWindow }) {
   return intervals.map(({ start, end }) => (
-    <div key={start?.seconds}>
+    <div key={start?.seconds} class="interval">
       <Instant value={start} /> to <Instant value={end} />
     </div>
   ));
@@ -173,6 +179,6 @@ export function Planned<T>({
   plan: Query<T | undefined>;
   children: (data: T) => ComponentChildren;
 }) {
-  if (error) return <Notice tone="bad">{error}</Notice>;
+  if (error) return <Notice tone="bad">{localizeTimes(error)}</Notice>;
   return data ? children(data) : <Loading />;
 }

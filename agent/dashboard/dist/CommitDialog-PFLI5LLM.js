@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-CLCCTDVM.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-BZEZT2CN.js";import"/assets/chunk-5BJJ7YJS.js";import"/assets/chunk-GG3WPQAX.js";import"/assets/chunk-TGETNIBZ.js";export{o as CommitDialog};
