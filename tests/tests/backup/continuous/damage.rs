@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use shoal_proto::v1::{AlertCondition, RestoreWindow, RestoreWindowState};
 use shoal_tests::wal_lab::{Database, Repository, Second, WINDOW_TIMEOUT};
-use shoal_tests::{Output, serial_guard, until, until_within};
+use shoal_tests::{Output, serial_guard, test_artifact, until, until_within};
 
 use super::{
     Lab, NEWEST, NOTES, OLDEST, Setup, assert_clone_has, ctl, deploy_notes, note, processes,
@@ -14,6 +14,15 @@ use super::{
 
 /// The text of the note whose record gets damaged.
 const VICTIM: &str = "victim-of-the-damage";
+/// Saves the directory `data` under the path `/data`, as a node does. `$0` is a static restic.
+const UPLOAD: &str = r#"
+    mkdir -p tmp
+    cp "$0" restic
+    if [ -d "$RESTIC_REPOSITORY" ]; then
+        mkdir -p ".$RESTIC_REPOSITORY"
+        mount --bind "$RESTIC_REPOSITORY" ".$RESTIC_REPOSITORY"
+    fi
+    exec chroot . /restic --no-cache backup --force /data "$@""#;
 
 /// The part of the log that has the [`VICTIM`]. The test replaces it by snapshots that restic finds
 /// intact, so only the checks of the log itself can notice a change.
@@ -63,8 +72,9 @@ impl<'a> Part<'a> {
     /// Replaces the part's snapshots by one of the downloaded files, with the same tags.
     fn upload(&self) {
         let replaced = self.ids();
-        let mut restic = self.repository.command("restic");
-        restic.current_dir(self.dir.path()).args(["backup", "--force", "data"]);
+        let mut restic = self.repository.command("unshare");
+        restic.args(["--mount", "sh", "-ec", UPLOAD]).arg(test_artifact("minio/bin/restic"));
+        restic.current_dir(self.dir.path());
         restic.args(["--host", self.snapshot["hostname"].as_str().unwrap()]);
         let done = Output::of(restic.args(tags(&self.snapshot).flat_map(|tag| ["--tag", tag])));
         assert_eq!(done.code, 0, "{done:#?}");
@@ -133,7 +143,7 @@ fn damage_log(setup: Setup) {
     assert_clone_has(database, target, &format!("first {VICTIM} last"));
 
     part.forget(&part.ids());
-    assert_restore_fails(database, target, "log");
+    assert_restore_fails(database, target, "missing from its repository");
 
     refuse_minimal_level(database);
 }

@@ -11,8 +11,9 @@ use super::{
     stop_pgbench,
 };
 
-/// 5% of the disk of 2 GiB.
-const MAX_SPOOL_MEGABYTES: u32 = 103;
+const RECORD_MEGABYTES: u32 = 8;
+/// 5% of the disk of 2 GiB, and the record that crosses that limit.
+const MAX_SPOOL_MEGABYTES: u32 = 2048 / 20 + RECORD_MEGABYTES;
 /// `wal_keep_size`, which is 128 MiB in Bitnami's image, and four segments between checkpoints.
 const MAX_WAL_MEGABYTES: u32 = 128 + 64;
 /// Covers the lag of five minutes that raises an alert.
@@ -20,9 +21,10 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(420);
 
 /// Writes 400 MiB of log, slowly enough for the node to read it while the spool has room.
 fn overflow_spool(database: Database) {
+    let filler = format!("repeat('x', {RECORD_MEGABYTES} << 20)");
     let (mut spool, mut wal) = (0, 0);
     for _ in 0..50 {
-        database.query("select pg_logical_emit_message(true, 'filler', repeat('x', 8 << 20))");
+        database.query(&format!("select pg_logical_emit_message(true, 'filler', {filler})"));
         database.query("checkpoint");
         spool = spool.max(database.spool_megabytes());
         wal = wal.max(database.wal_megabytes());
