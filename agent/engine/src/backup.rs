@@ -36,7 +36,7 @@ use super::volume::MAX_RECORD_BYTES;
 pub(crate) use error::BackupError;
 use listing::Listing;
 pub(crate) use load::{Staged, load};
-pub(crate) use replay::replay;
+pub(crate) use replay::{SavedLog, download_log, replay};
 use restic::Restic;
 pub(crate) use save::{Backup, Source};
 

@@ -9,6 +9,7 @@ use shoal_core::restore::restore_point::snapshots_by;
 use shoal_core::restore::volume_restore::{Selection, needs_snapshot_time, start_restore};
 use shoal_core::rules::lookup;
 use shoal_core::store::{Store, Volume};
+use shoal_proto::Timestamp;
 use shoal_proto::v1::{
     BackupSource, RestoreVolumeRequest, VolumeOperationStatus, VolumeSnapshot, VolumeSnapshots,
 };
@@ -67,13 +68,17 @@ impl Api {
             return Ok(Located { request, ..Located::default() });
         }
 
-        let volume = lookup::volume(&store, &source.volume).ok().map(|volume| &**volume);
-        let all = self.volume_snapshots(&source).await?;
+        let volume = record_of(&store, &source);
+        let wants_log = is_latest && (request.at.is_some() || replay::is_lost(&store, volume));
         let mut warnings = Vec::new();
-        let replay = match is_latest {
-            true => self.choose_replay(&store, &request, &all, &mut warnings).await?,
-            false => None,
+        let (all, replay) = if wants_log && is_continuous(&store, &source) {
+            self.choose_replay(&store, &source, request.at).await?
+        } else {
+            (self.volume_snapshots(&source).await?, None)
         };
+        if wants_log && replay.is_none() {
+            warnings.extend(missing_replay_warning(&store, &request, &all));
+        }
         let found = match &replay {
             Some(replay) => replay.base.clone(),
             None => choose_snapshot(&request, volume, &all, &mut warnings)?,
@@ -91,54 +96,60 @@ impl Api {
         })
     }
 
-    /// Chooses the log that brings a database to the request's time, or a lost database to its end.
+    /// Lists a database's snapshots, and chooses the log that brings it to `at` or to its end.
     async fn choose_replay(
         &self,
         store: &Store,
-        request: &RestoreVolumeRequest,
-        all: &VolumeSnapshots,
-        warnings: &mut Vec<String>,
-    ) -> Result<Option<Replay>, Status> {
-        let source = request.source.clone().unwrap_or_default();
-        let volume = record_of(store, &source);
-        let declared = match volume {
-            Some(volume) => backup_policy::declared_for(store, volume),
-            None => backup_policy::declared(store, &source.volume),
-        };
-        let is_continuous = declared.is_some_and(|(_, policy)| policy.is_continuous());
-        let wants_log = request.at.is_some() || replay::is_lost(store, volume);
-        if !wants_log {
-            return Ok(None);
-        }
-        if !is_continuous {
-            let has_log = all.snapshots.last().is_some_and(|last| last.wal_base.is_some());
-            let warning = "the saved log is not replayed, because no stack asks for a continuous \
-                           backup of the volume; for a removed stack, use \"ctl stack restore\"";
-            warnings.extend(has_log.then(|| warning.to_owned()));
-            return Ok(None);
-        }
-        if let Some((volume, at)) = volume.zip(request.at) {
+        source: &BackupSource,
+        at: Option<Timestamp>,
+    ) -> Result<(VolumeSnapshots, Option<Replay>), Status> {
+        if let Some((volume, at)) = record_of(store, source).zip(at) {
             self.save_log(store, volume, at).await;
         }
 
+        // The record is read first, so the listings have all that it names.
         let store = &self.store().await?;
-        let (node, repository) = self.repository_query(store, &source)?;
-        let log = self.read_log(node, &repository).await?;
-        // The cluster's record is about the volume's own repository.
-        let volume = record_of(store, &source).filter(|_| source.repository.is_none());
+        let (node, repository) = self.repository_query(store, source)?;
+        let (all, log) =
+            tokio::try_join!(self.volume_snapshots(source), self.read_log(node, &repository))?;
+        // The record is about the volume's own repository.
+        let volume = record_of(store, source).filter(|_| source.repository.is_none());
         let archive = Archive::new((&source.volume, volume), store, all.snapshots.clone(), &log);
 
-        let chosen = match (request.at, select(&all.snapshots, "", &all.instance)) {
+        let chosen = match (at, select(&all.snapshots, "", &all.instance)) {
             (Some(at), _) => archive.until(at, SystemTime::now()),
             (None, Ok(latest)) => archive.to_end(latest),
             (None, Err(_)) => Ok(None),
         };
-        let chosen = chosen.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        if let Some(at) = request.at.filter(|_| chosen.is_none()) {
-            warnings.push(format!("the saved log begins after {at}, so this restores a snapshot"));
-        }
-        Ok(chosen)
+        Ok((all, chosen.map_err(|error| Status::failed_precondition(error.to_string()))?))
     }
+}
+
+fn is_continuous(store: &Store, source: &BackupSource) -> bool {
+    let declared = match record_of(store, source) {
+        Some(volume) => backup_policy::declared_for(store, volume),
+        None => backup_policy::declared(store, &source.volume),
+    };
+    declared.is_some_and(|(_, policy)| policy.is_continuous())
+}
+
+/// Explains why a restore that asks for a time, or for lost data, gets only a snapshot of a database.
+fn missing_replay_warning(
+    store: &Store,
+    request: &RestoreVolumeRequest,
+    all: &VolumeSnapshots,
+) -> Option<String> {
+    if is_continuous(store, request.source.as_ref()?) {
+        return Some(format!(
+            "the saved log begins after {}, so this restores a snapshot",
+            request.at?
+        ));
+    }
+
+    all.snapshots.last()?.wal_base.as_ref()?;
+    let warning = "the saved log is not replayed, because no stack asks for a continuous backup of the \
+                   volume; for a removed stack, use \"ctl stack restore\"";
+    Some(warning.to_owned())
 }
 
 fn record_of<'a>(store: &'a Store, source: &BackupSource) -> Option<&'a Volume> {

@@ -44,10 +44,43 @@ const SETTINGS: [&str; 7] = [
 /// The first version in which replication origins have a limit of their own.
 const ORIGIN_LIMIT_SINCE: u32 = 18;
 
+/// The downloaded parts of a log. They are deleted when this is dropped.
+pub(crate) struct SavedLog {
+    _scratch: Scratch,
+    dirs: Vec<PathBuf>,
+}
+
+/// Downloads the log that the job of `volume` replays, if any.
+pub(crate) async fn download_log(
+    node: &Node,
+    volume: &str,
+    (job, secrets): (&BackupJob, &BackupSecrets),
+) -> Result<Option<SavedLog>, BackupError> {
+    let Some(plan) = &job.replay else { return Ok(None) };
+    let repository = wal::repository(location(job), secrets);
+    let location = &repository.location;
+    let secrets = &repository.secrets.unwrap_or_default();
+    let scratch = Scratch::new(&node.data_dir);
+
+    let download = async |(index, id): (usize, String)| {
+        let dir = scratch.subdir(&index.to_string())?;
+        match extract(node, location, secrets, &id, &[], &dir).await {
+            Ok(()) => Ok(dir),
+            Err(error) => {
+                let reason = format!("cannot read its part {id:.8}: {error}");
+                Err(BackupError::Replay { volume: volume.to_owned(), reason })
+            }
+        }
+    };
+    let downloads: Vec<_> = plan.parts.iter().cloned().enumerate().map(download).collect();
+    let dirs = stream::iter(downloads).buffer_unordered(MAX_DOWNLOADS).try_collect().await?;
+    Ok(Some(SavedLog { _scratch: scratch, dirs }))
+}
+
 /// Brings the snapshot in the staging directory to the time of the job's replay. Returns warnings.
 pub(crate) async fn replay(
     node: &Node,
-    (job, secrets): (&BackupJob, &BackupSecrets),
+    (job, log): (&BackupJob, &SavedLog),
     loader: DumpLoader,
     staged: Staged,
 ) -> Result<Vec<String>, BackupError> {
@@ -59,7 +92,11 @@ pub(crate) async fn replay(
 
     let work = async {
         let graft = block_in_place(|| Graft::open(&dir))?;
-        download(node, (location(job), secrets), &plan, &graft).await?;
+        for part in &log.dirs {
+            block_in_place(|| graft.add_chunks(part))?;
+            // This lets a full disk or a cancellation end the work.
+            tokio::task::yield_now().await;
+        }
         recover(node, &graft, &plan, loader, staged).await
     };
     let done = tokio::select! {
@@ -67,28 +104,6 @@ pub(crate) async fn replay(
         () = until_disk_full(&dir) => return Err(BackupError::DiskFull),
     };
     done.map_err(|error| BackupError::Replay { volume, reason: format!("{error:#}") })
-}
-
-/// Adds the parts of the log to the snapshot's `pg_wal`.
-async fn download(
-    node: &Node,
-    (location, secrets): (&str, &BackupSecrets),
-    plan: &WalReplay,
-    graft: &Graft,
-) -> anyhow::Result<()> {
-    let repository = wal::repository(location, secrets);
-    let location = &repository.location;
-    let secrets = &repository.secrets.unwrap_or_default();
-    let scratch = &Scratch::new(&node.data_dir);
-
-    let downloads = stream::iter(plan.parts.clone().into_iter().enumerate());
-    let downloads = downloads.map(|(index, id)| async move {
-        let dir = scratch.subdir(&index.to_string())?;
-        let extracted = extract(node, location, secrets, &id, &[], &dir).await;
-        extracted.with_context(|| format!("cannot read the part {id:.8} of the log"))?;
-        anyhow::Ok(block_in_place(|| graft.add_chunks(&dir))?)
-    });
-    downloads.buffer_unordered(MAX_DOWNLOADS).try_collect().await
 }
 
 /// Cuts the log, lets PostgreSQL replay it, and verifies the result.

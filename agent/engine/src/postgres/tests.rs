@@ -180,7 +180,7 @@ fn repair_checksums(input: &mut [u8]) {
 fn fuzz_postgres_files() {
     let target = Target {
         test: shoal_fuzz::test!(),
-        corpus: PathBuf::new(),
+        corpus: Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus/postgres/fuzz"),
         memory: 16 << 20,
         words: &[b"\xff\xff\xff\xff", b"\x18\xd1\x08\x00", b"\x18\0\0\0", b"\xfd", b"\xfe"],
         block: 8,

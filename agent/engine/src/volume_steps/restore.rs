@@ -12,7 +12,7 @@ use shoal_proto::v1::{BackupResult, DumpLoader};
 use tokio::sync::Semaphore;
 
 use super::{Job, StepError};
-use crate::backup::{self, BackupError, Restored, Staged};
+use crate::backup::{self, BackupError, Restored, SavedLog, Staged};
 
 /// The only file in the snapshot of a dump.
 const DUMP_FILE: &str = "dump";
@@ -28,12 +28,12 @@ pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
         let permits = Semaphore::new(MAX_DOWNLOADS);
         let names = job.step.volumes.keys();
         let downloads: Vec<_> = names.clone().map(|name| download(job, name, &permits)).collect();
-        for (name, (dir, restored)) in names.zip(try_join_all(downloads).await?) {
+        for (name, (dir, restored, log)) in names.zip(try_join_all(downloads).await?) {
             dirs.insert(name.clone(), dir);
-            snapshots.push((name, restored));
+            snapshots.push((name, restored, log));
         }
         // A database may need the files of the other volumes.
-        for (name, Restored { snapshot, warnings, .. }) in &snapshots {
+        for (name, Restored { snapshot, warnings, .. }, log) in &snapshots {
             let mut result = BackupResult {
                 snapshot_id: snapshot.id.clone(),
                 warnings: warnings.clone(),
@@ -42,8 +42,8 @@ pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
             if snapshot.dump {
                 result.warnings.extend(load(job, name, &mut dirs).await?);
             }
-            if let Some(plan) = &job.parameters(name)?.0.replay {
-                result.warnings.extend(replay(job, name, &dirs).await?);
+            if let Some((plan, log)) = job.parameters(name)?.0.replay.as_ref().zip(log.as_ref()) {
+                result.warnings.extend(replay(job, name, log, &dirs).await?);
                 result.replayed_until = plan.time;
             }
             if snapshot.inconsistent {
@@ -54,26 +54,29 @@ pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
             job.set_result(name, result);
         }
         let first =
-            snapshots.first().map(|(_, first)| first.snapshot.id.clone()).unwrap_or_default();
+            snapshots.first().map(|(_, first, _)| first.snapshot.id.clone()).unwrap_or_default();
         let marker = marker.clone();
         job.blocking(move |_| finish_restore(dirs.into_values(), &marker, first)).await
     })
     .await
 }
 
-/// Fills a volume's staging directory. Returns the directory and the snapshot.
+/// Fills a volume's staging directory. Returns the directory, the snapshot and any log to replay.
 async fn download(
     job: &Job,
     name: &str,
     permits: &Semaphore,
-) -> Result<(PathBuf, Restored), StepError> {
+) -> Result<(PathBuf, Restored, Option<SavedLog>), StepError> {
     let _permit = permits.acquire().await;
     let (parameters, secrets) = job.parameters(name)?;
     let dir = job.empty_staging_dir(name).await?;
-    let restored = backup::restore(job.node(), parameters, secrets, &dir).await?;
+    let (restored, log) = tokio::try_join!(
+        backup::restore(job.node(), parameters, secrets, &dir),
+        backup::download_log(job.node(), name, (parameters, secrets))
+    )?;
     let delivered = &restored.delivered_files;
     job.node().volumes.set_staged_delivered_files(&job.operation.id, name, delivered)?;
-    Ok((dir, restored))
+    Ok((dir, restored, log))
 }
 
 /// Replaces a staged dump with the files of the database that has loaded it. Returns any warning.
@@ -105,6 +108,7 @@ async fn load(
 async fn replay(
     job: &Job,
     name: &str,
+    log: &SavedLog,
     dirs: &BTreeMap<String, PathBuf>,
 ) -> Result<Vec<String>, StepError> {
     let loader = loader(job, name).ok_or_else(|| BackupError::Replay {
@@ -112,7 +116,7 @@ async fn replay(
         reason: "it needs the image of the database's service; deploy the stack first".to_owned(),
     })?;
     let staged = Staged { target: name.to_owned(), dirs: dirs.clone() };
-    Ok(backup::replay(job.node(), job.parameters(name)?, loader, staged).await?)
+    Ok(backup::replay(job.node(), (job.parameters(name)?.0, log), loader, staged).await?)
 }
 
 fn loader(job: &Job, name: &str) -> Option<DumpLoader> {

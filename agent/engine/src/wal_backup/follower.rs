@@ -134,6 +134,9 @@ impl Follower {
             let start = progress.cursor.end;
             let (ranges, end) = read_batch(reader, &mut progress, budget.max(1), settled)?;
             if !ranges.is_empty() {
+                if !self.spool.can_take(ranges.iter().map(|range| range.end - range.start).sum())? {
+                    return Err(FollowError::SpoolFull);
+                }
                 self.spool.append((reader, control.segments), start, &ranges, &progress)?;
                 self.progress = Some(progress.clone());
             }

@@ -120,6 +120,12 @@ impl Spool {
         Ok(max_bytes.saturating_sub(self.used_bytes()).min(max_part_bytes))
     }
 
+    /// Returns whether the disk can spare `bytes`. One record may exceed the spool's limit, because the
+    /// chain could not pass it otherwise.
+    pub(super) fn can_take(&self, bytes: u64) -> io::Result<bool> {
+        Ok(bytes <= spare_bytes(&self.data_dir)? / 2)
+    }
+
     /// Appends the `ranges` of the log, with which a chain advances from `start` to `progress`.
     pub(super) fn append(
         &mut self,

@@ -1,6 +1,7 @@
 //! Restores a database and its client, which have volumes on two nodes. A new leader takes every
 //! step.
 
+mod exact_time;
 mod unnamed_data;
 
 use std::collections::BTreeSet;
