@@ -94,7 +94,8 @@ impl Database<'_> {
         let service = self.image.service(arguments);
         let text = format!("services: {{db: {service}}}\nvolumes: {{data: {volume}}}");
         let file = self.agent.file("app.yml", &text);
-        self.agent.must(&["stack", "deploy", "-f", &file, "--monitor", "0s", "app"]);
+        let deploy = format!("stack deploy -f {file} --monitor 0s --accept backup-removal app");
+        self.agent.must(&Vec::from_iter(deploy.split(' ')));
     }
 
     /// Runs SQL in the original database, and returns the output.

@@ -93,7 +93,7 @@ pub(crate) fn measure(runs: usize) {
     }
 }
 
-fn measure_load(database: Database, pairs: usize) {
+fn measure_load(database: Database<'_>, pairs: usize) {
     let (mut with, mut without) = (Vec::new(), Vec::new());
     // The order without, with, with, without cancels a steady drift, such as that of growing tables.
     for has_key in [false, true, true, false].into_iter().cycle().take(2 * pairs) {
@@ -128,7 +128,7 @@ fn record_largest(name: &str, megabytes: impl Iterator<Item = u32>, limit: &str)
     figure.shoal(&[largest.into()]).note(limit).record();
 }
 
-fn run_pgbench(database: Database) -> Load {
+fn run_pgbench(database: Database<'_>) -> Load {
     database.query("checkpoint");
     let wal = database.volume_dir("app_data").join(IMAGE.data()).join("pg_wal");
     let script = format!("pgbench -c 4 --time {LOAD_SECONDS}");

@@ -67,39 +67,39 @@ impl Lab {
 const NOTES: &str = "select string_agg(text, ' ' order by id) from notes";
 
 /// Deploys a database with the table `notes`, and waits for its window.
-fn deploy_notes(database: Database, arguments: &str) {
+fn deploy_notes(database: Database<'_>, arguments: &str) {
     database.deploy(arguments);
     database.query("create table notes (id serial primary key, text text)");
     database.await_window();
 }
 
 /// Commits a note. Returns a second after that commit and before any later one.
-fn note(database: Database, text: &str) -> Second {
+fn note(database: Database<'_>, text: &str) -> Second {
     database.query(&format!("insert into notes (text) values ('{text}')"));
     Second::await_next()
 }
 
 /// Asserts that a clone of `time` has exactly the `expected` notes.
 #[track_caller]
-fn assert_clone_has(database: Database, time: Second, expected: &str) {
+fn assert_clone_has(database: Database<'_>, time: Second, expected: &str) {
     let notes = database.with_clone(time, || database.query_in("copy", NOTES));
     assert_eq!(notes, expected, "in the clone of {time}");
 }
 
 /// Starts two clients of pgbench with 40 transactions per second, for at most 15 minutes. Each
 /// transaction locks the only branch, so the order of the commit times is that of the log.
-fn start_pgbench(database: Database) {
+fn start_pgbench(database: Database<'_>) {
     database.shell("app", "pgbench --initialize --quiet");
     ctl(database.agent, 0, "exec -d app_db pgbench --no-vacuum -c 2 --rate 40 --time 900");
     until("pgbench runs", || pgbench_clients(database), |clients| clients == "2");
 }
 
 /// Counts the clients of pgbench. A client ends at its first error.
-fn pgbench_clients(database: Database) -> String {
+fn pgbench_clients(database: Database<'_>) -> String {
     database.query("select count(*) from pg_stat_activity where application_name = 'pgbench'")
 }
 
-fn stop_pgbench(database: Database) {
+fn stop_pgbench(database: Database<'_>) {
     database.query(
         "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'pgbench'",
     );
@@ -107,7 +107,7 @@ fn stop_pgbench(database: Database) {
 }
 
 /// Checks the tables and indexes of `stack`, and that the balances are the sum of the transfers.
-fn assert_intact(database: Database, stack: &str) {
+fn assert_intact(database: Database<'_>, stack: &str) {
     let difference = "select (select sum(abalance) from pgbench_accounts) - \
                       (select coalesce(sum(delta), 0) from pgbench_history)";
     assert_eq!(database.query_in(stack, difference), "0");
@@ -123,7 +123,7 @@ fn assert_intact(database: Database, stack: &str) {
 
 /// Asserts that a clone of `time` has exactly the transactions of pgbench that the original has
 /// committed by then.
-fn assert_clone_is_exact(database: Database, time: Second) {
+fn assert_clone_is_exact(database: Database<'_>, time: Second) {
     let commits = "select count(*), md5(string_agg(xmin || ' ' || delta, ',' order by xmin::text)) \
                    from pgbench_history";
     let expected =
@@ -135,7 +135,7 @@ fn assert_clone_is_exact(database: Database, time: Second) {
 }
 
 /// Describes the running tasks and the server process, which a restart changes.
-fn processes(database: Database) -> String {
+fn processes(database: Database<'_>) -> String {
     let started = database.query("select pg_postmaster_start_time()");
     format!("{:?} since {started}", database.agent.running("app"))
 }

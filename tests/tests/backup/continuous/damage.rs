@@ -14,10 +14,11 @@ use super::{
 
 /// The text of the note whose record gets damaged.
 const VICTIM: &str = "victim-of-the-damage";
-/// Saves the directory `data` under the path `/data`, as a node does. `$0` is a static restic.
+/// Saves the directory `data` under the path `/data`, as a node does. `$0` is restic.
 const UPLOAD: &str = r#"
     mkdir -p tmp
     cp "$0" restic
+    cp --parents $(ldd /bin/sh | grep -o '/[^ ]*') .
     if [ -d "$RESTIC_REPOSITORY" ]; then
         mkdir -p ".$RESTIC_REPOSITORY"
         mount --bind "$RESTIC_REPOSITORY" ".$RESTIC_REPOSITORY"
@@ -82,7 +83,7 @@ impl<'a> Part<'a> {
     }
 }
 
-fn snapshots(repository: &Repository) -> Vec<Value> {
+fn snapshots(repository: &Repository<'_>) -> Vec<Value> {
     serde_json::from_str(&repository.restic(&["snapshots", "--json"])).unwrap()
 }
 
@@ -98,7 +99,7 @@ fn identity(snapshot: &Value) -> Vec<String> {
 
 /// Asserts that a restore to `time` fails with `reason`, and leaves the stack as it was.
 #[track_caller]
-fn assert_restore_fails(database: Database, time: Second, reason: &str) {
+fn assert_restore_fails(database: Database<'_>, time: Second, reason: &str) {
     let before = (processes(database), database.query(NOTES));
     let failed = database.try_restore(time);
     eprintln!("{}", failed.stderr);
@@ -148,7 +149,7 @@ fn damage_log(setup: Setup) {
     refuse_minimal_level(database);
 }
 
-fn refuse_minimal_level(database: Database) {
+fn refuse_minimal_level(database: Database<'_>) {
     database.deploy("-c wal_level=minimal -c max_wal_senders=0");
     let time = note(database, "minimal");
     let is_refused = |window: &RestoreWindow| window.state() == RestoreWindowState::Unsupported;

@@ -45,7 +45,7 @@ fn assert_loss_is_bounded(client: &Host, agent: &Agent, placed: &[(String, Insta
     assert!(loss <= MAX_LOSS);
 }
 
-fn deploy_site(database: Database) {
+fn deploy_site(database: Database<'_>) {
     let Database { agent, image } = database;
     _ = agent.file("shop.py", include_str!("shop.py"));
     let text = format!(
@@ -56,7 +56,7 @@ fn deploy_site(database: Database) {
     ctl(agent, 0, &format!("stack deploy -f {} app", agent.file("app.yml", &text)));
 }
 
-fn recover_deleted_orders(database: Database, client: &Host) {
+fn recover_deleted_orders(database: Database<'_>, client: &Host) {
     let send = |method| request(client, method, database.agent.host.address());
     until("the site responds", || send("GET"), Option::is_some);
     let orders = Vec::from_iter((0..15).map(|_| send("POST").unwrap())).join(" ");

@@ -47,7 +47,7 @@ fn clone_random_seconds(setup: Setup) {
 }
 
 /// Kills a backend that has written about 48 MiB of a record of 256 MiB, and awaits the recovery.
-fn crash_inside_a_record(database: Database) {
+fn crash_inside_a_record(database: Database<'_>) {
     let start = database.query("select pg_current_wal_insert_lsn()");
     let position = format!("to_hex(('{start}'::pg_lsn - '0/0')::bigint + (48 << 20))");
     let segment = database.query(&format!("select pg_walfile_name(('0/' || {position})::pg_lsn)"));

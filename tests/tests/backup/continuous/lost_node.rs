@@ -14,7 +14,7 @@ const ALERT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Waits until shortly before the second upload after `start`, when the loss is largest. By then, a
 /// restore that has no log after `start` exceeds [`MAX_LOSS`].
-pub(super) fn await_worst_moment(database: Database, start: Second) {
+pub(super) fn await_worst_moment(database: Database<'_>, start: Second) {
     let uploaded = database.await_window_end(Second(start.0 + 25));
     Second(uploaded.0 + 55).await_start();
 }

@@ -20,7 +20,7 @@ const MAX_WAL_MEGABYTES: u32 = 128 + 64;
 const LAG_TIMEOUT: Duration = Duration::from_secs(420);
 
 /// Writes 400 MiB of log, slowly enough for the node to read it while the spool has room.
-fn overflow_spool(database: Database) {
+fn overflow_spool(database: Database<'_>) {
     let filler = format!("repeat('x', {RECORD_MEGABYTES} << 20)");
     let (mut spool, mut wal) = (0, 0);
     for _ in 0..50 {
