@@ -48,7 +48,7 @@ fn lose_node(setup: Setup) {
     let alerts = until_within(ALERT_TIMEOUT, "an alert recommends a restore", alerts, |alerts| {
         recommended_restore(alerts).is_some()
     });
-    ctl(manager, 0, &format!("{} --force", recommended_restore(&alerts).unwrap()));
+    ctl(manager, 0, &recommended_restore(&alerts).unwrap());
 
     // An upload just before the loss may have commits that the query has not seen.
     let restored = database.query(&commits);
