@@ -15,7 +15,7 @@ mod segment;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use auto_conf::{AUTO_CONF, set_keep_size};
+pub(crate) use auto_conf::{AUTO_CONF, reset_copy, set_keep_size};
 pub(crate) use control::{Control, Parameters, WalLevel};
 pub(crate) use data_dir::DataDir;
 pub(crate) use error::{PostgresError, Unsupported};

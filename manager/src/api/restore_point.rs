@@ -92,7 +92,7 @@ impl Api {
             let archive = Archive::new(volume, store, listed.snapshots, &log);
             point.choose_log(index, archive, at, SystemTime::now()).map_err(point_status)?;
         }
-        point.make_exact(store, purpose);
+        point.make_exact(store, at, purpose);
         Ok(())
     }
 

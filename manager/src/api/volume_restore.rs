@@ -71,13 +71,20 @@ impl Api {
         let volume = record_of(&store, &source);
         let wants_log = is_latest && (request.at.is_some() || replay::is_lost(&store, volume));
         let mut warnings = Vec::new();
-        let (all, replay) = if wants_log && is_continuous(&store, &source) {
-            self.choose_replay(&store, &source, request.at).await?
-        } else {
-            (self.volume_snapshots(&source).await?, None)
+        let (all, replay) = match volume.map(|volume| volume.backup.wal.is_some()) {
+            Some(true) if wants_log => self.choose_replay(&store, &source, request.at).await?,
+            _ => {
+                let all = self.volume_snapshots(&source).await?;
+                // A volume that has been deleted, or is another cluster's, may have a log too.
+                match wants_log && has_bases(&all) {
+                    true => self.choose_replay(&store, &source, request.at).await?,
+                    false => (all, None),
+                }
+            }
         };
-        if wants_log && replay.is_none() {
-            warnings.extend(missing_replay_warning(&store, &request, &all));
+        if let Some(at) = request.at.filter(|_| replay.is_none() && has_bases(&all)) {
+            warnings
+                .push(format!("the saved log does not reach {at}, so this restores a snapshot"));
         }
         let found = match &replay {
             Some(replay) => replay.base.clone(),
@@ -125,31 +132,8 @@ impl Api {
     }
 }
 
-fn is_continuous(store: &Store, source: &BackupSource) -> bool {
-    let declared = match record_of(store, source) {
-        Some(volume) => backup_policy::declared_for(store, volume),
-        None => backup_policy::declared(store, &source.volume),
-    };
-    declared.is_some_and(|(_, policy)| policy.is_continuous())
-}
-
-/// Explains why a restore that asks for a time, or for lost data, gets only a snapshot of a database.
-fn missing_replay_warning(
-    store: &Store,
-    request: &RestoreVolumeRequest,
-    all: &VolumeSnapshots,
-) -> Option<String> {
-    if is_continuous(store, request.source.as_ref()?) {
-        return Some(format!(
-            "the saved log begins after {}, so this restores a snapshot",
-            request.at?
-        ));
-    }
-
-    all.snapshots.last()?.wal_base.as_ref()?;
-    let warning = "the saved log is not replayed, because no stack asks for a continuous backup of the \
-                   volume; for a removed stack, use \"ctl stack restore\"";
-    Some(warning.to_owned())
+fn has_bases(all: &VolumeSnapshots) -> bool {
+    all.snapshots.iter().any(|snapshot| snapshot.wal_base.is_some())
 }
 
 fn record_of<'a>(store: &'a Store, source: &BackupSource) -> Option<&'a Volume> {

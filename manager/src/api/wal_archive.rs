@@ -27,11 +27,11 @@ impl Api {
         let saved_until = status.chains.last().and_then(|chain| chain.saved_until);
         let is_saved = saved_until.is_some_and(|until| system_time(&until) >= time);
         let node = volume.node.and_then(|id| store.node(id)).filter(|node| node.is_connected());
-        let Some(node) = node.filter(|_| !is_saved && time <= SystemTime::now()) else { return };
+        let Some(node) = node.filter(|_| !is_saved) else { return };
 
         // A commit of that time may not have reached the log yet.
         let settling = (time + COMMIT_DELAY).duration_since(SystemTime::now());
-        tokio::time::sleep(settling.unwrap_or_default()).await;
+        tokio::time::sleep(settling.unwrap_or_default().min(COMMIT_DELAY)).await;
 
         let request = &SaveWalRequest { volume_id: volume.id.to_string() };
         let send =

@@ -41933,6 +41933,13 @@ pub struct StackRevision {
     /// The revision that a rollback has restored.
     #[prost(uint64, tag = "32")]
     pub restored_revision: u64,
+    /// When the one-shot services of the previous revision had completed, by full service name. Only
+    /// set in a stack with a continuous backup.
+    #[prost(btree_map = "string, message", tag = "420")]
+    pub earlier_completions: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost_types::Timestamp,
+    >,
 }
 impl ::prost::Name for StackRevision {
     const NAME: &'static str = "StackRevision";

@@ -83,7 +83,7 @@ pub(crate) enum BackupError {
     #[error("the repository has no snapshot with the full ID {0:.64}")]
     NoSnapshot(String),
     #[error(
-        "snapshot {0:.8} is a dump; add \"load\" beside \"dump\" in x-shoal-backup and deploy the \
+        "snapshot {0:.8} is a dump; add a \"load\" command to x-shoal-backup and deploy the \
          stack, or restore the dump as a file with --as NEW_VOLUME"
     )]
     IsDump(String),

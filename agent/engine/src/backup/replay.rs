@@ -20,7 +20,7 @@ use super::save::DEFAULT_TIMEOUT;
 use super::{BackupError, extract, location, until_disk_full};
 use crate::helper::scratch::Scratch;
 use crate::node::Node;
-use crate::postgres::{AUTO_CONF, Graft, Parameters, WalLevel, set_keep_size};
+use crate::postgres::{AUTO_CONF, Graft, Parameters, WalLevel};
 
 /// Maximum number of parts that are downloaded at once.
 const MAX_DOWNLOADS: usize = 3;
@@ -143,7 +143,6 @@ fn prepare(
     volume: &str,
 ) -> anyhow::Result<DataOwner> {
     let data = &graft.data;
-    set_keep_size(data, None)?;
     // The user's settings may name a recovery target, or libraries that need the entrypoint.
     rename(graft, AUTO_CONF, AUTO_CONF_ASIDE)?;
     // These describe the server that was running, and a base backup that it was making.

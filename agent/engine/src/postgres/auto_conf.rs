@@ -4,6 +4,7 @@
 //! therefore marks the line as Shoal's.
 
 use std::io::{self, Write};
+use std::path::Path;
 
 use super::DataDir;
 
@@ -28,6 +29,13 @@ pub(crate) fn set_keep_size(data: &DataDir, mebibytes: Option<u64>) -> io::Resul
     }
     rustix::fs::renameat(&data.dir, TEMPORARY, &data.dir, AUTO_CONF)?;
     Ok(true)
+}
+
+/// Removes Shoal's value from the new copy of a volume at `root`, if that has a database. Nothing would
+/// lower it there when the disk fills.
+pub(crate) fn reset_copy(root: &Path) -> io::Result<()> {
+    let Ok(data) = DataDir::find(root) else { return Ok(()) };
+    set_keep_size(&data, None).map(drop)
 }
 
 fn edited(text: &[u8], mebibytes: Option<u64>) -> Vec<u8> {

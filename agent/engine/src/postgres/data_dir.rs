@@ -1,10 +1,8 @@
 //! Finds the data directory in a volume, and opens its files.
 
 use std::collections::VecDeque;
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::fchown;
 use std::path::{Path, PathBuf};
 
@@ -17,8 +15,8 @@ use super::{Control, PostgresError, Unsupported, WalLevel};
 /// How deep below the volume's root the search goes. The official image of version 18 uses
 /// `18/docker`.
 const MAX_DEPTH: usize = 3;
-/// Maximum number of directory entries that a search examines.
-const MAX_SEARCHED: usize = 256;
+/// Maximum number of directories that a search opens.
+const MAX_SEARCHED: usize = 10_000;
 /// Maximum size of a text file or the control file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -38,22 +36,29 @@ impl DataDir {
         let mut found: Option<Self> = None;
 
         while let Some(path) = pending.pop_front() {
-            // This skips files and symlinks.
             let Ok(dir) = root.open_dir_nofollow(&path) else { continue };
-            let global = dir.open_dir_nofollow(Path::new("global"));
-            if global.is_ok_and(|global| global.lstat("pg_control".as_ref()).is_ok()) {
+            if is_data_dir(&dir) {
                 if let Some(first) = found {
                     let [first, second] = [first.path, path].map(|path| path.display().to_string());
                     return Err(Unsupported::SeveralDirectories(first, second).into());
                 }
                 found = Some(Self { dir, path });
             } else if path.components().count() <= MAX_DEPTH {
-                let children = names(&dir, remaining)?;
+                // An archive or dumps next to the data directory can have any number of files.
+                let may_be_dir = |kind| matches!(kind, FileType::Directory | FileType::Unknown);
+                let children = list(&dir, remaining, may_be_dir)?;
                 remaining -= children.len();
                 pending.extend(children.iter().map(|name| path.join(name)));
             }
         }
         found.ok_or(PostgresError::NoData)
+    }
+
+    /// Opens the data directory at `path` below `root`, where a search has found it before.
+    pub(crate) fn reopen(root: &Path, path: &Path) -> Option<Self> {
+        let dir =
+            SafeDir::from_path(root).ok()?.open_dir_nofollow(path).ok().filter(is_data_dir)?;
+        Some(Self { dir, path: path.to_owned() })
     }
 
     /// Reads the control file.
@@ -166,16 +171,26 @@ fn read(dir: &SafeDir, name: &str) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
+fn is_data_dir(dir: &SafeDir) -> bool {
+    let global = dir.open_dir_nofollow(Path::new("global"));
+    global.is_ok_and(|global| global.lstat("pg_control".as_ref()).is_ok())
+}
+
 /// Lists up to `limit` entries of a directory.
 pub(super) fn names(dir: &SafeDir, limit: usize) -> io::Result<Vec<String>> {
+    list(dir, limit, |_| true)
+}
+
+fn list(dir: &SafeDir, limit: usize, is_wanted: fn(FileType) -> bool) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(dir)? {
         if names.len() >= limit {
             break;
         }
-        let name = OsStr::from_bytes(entry?.file_name().to_bytes()).to_string_lossy().into_owned();
-        if name != "." && name != ".." {
-            names.push(name);
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy();
+        if is_wanted(entry.file_type()) && name != "." && name != ".." {
+            names.push(name.into_owned());
         }
     }
     Ok(names)

@@ -153,6 +153,9 @@ fn data_directory_is_found_below_the_root_unless_there_are_two() {
     fs::create_dir(recording.path("18")).unwrap();
     fs::rename(recording.path("base"), recording.path("18/docker")).unwrap();
     symlink("18/docker", recording.path("data")).unwrap();
+    for number in 0..300 {
+        fs::write(recording.path(&format!("dump-{number}")), "").unwrap();
+    }
     assert_eq!(DataDir::find(&root).unwrap().path, Path::new("./18/docker"));
 }
 

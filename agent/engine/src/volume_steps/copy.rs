@@ -7,6 +7,7 @@ use shoal_files::{SafeDir, atomic};
 
 use super::capture::{self, CaptureError, Limits, Pair};
 use super::{Job, StepError};
+use crate::postgres;
 
 /// Captures the originals into the staging directories and syncs them.
 pub(super) async fn fill(job: &Job) -> Result<(), StepError> {
@@ -37,6 +38,7 @@ pub(super) async fn fill(job: &Job) -> Result<(), StepError> {
             pairs.push(Pair { is_on_device, ..Pair::new(job.current_dir(&original.name)?, sync) });
         }
         copy(job, &mut pairs, limits)?;
+        dirs.iter().try_for_each(|dir| postgres::reset_copy(dir))?;
 
         for ((name, original), root) in originals.iter().zip(&roots) {
             // Another operation may have replaced the original meanwhile.

@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 
 use super::{Job, StepError};
 use crate::backup::{self, BackupError, Restored, SavedLog, Staged};
+use crate::postgres;
 
 /// The only file in the snapshot of a dump.
 const DUMP_FILE: &str = "dump";
@@ -146,6 +147,7 @@ fn finish_restore(
     for dir in dirs {
         let root = SafeDir::from_path(&dir)?;
         tree_sync::neutralize_devices(&root)?;
+        postgres::reset_copy(&dir)?;
         syncfs(&root).map_err(io::Error::from)?;
     }
     atomic::replace(marker, |file| file.write_all(snapshot.as_bytes()))?;

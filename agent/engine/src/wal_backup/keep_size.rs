@@ -1,7 +1,7 @@
 //! Raises `wal_keep_size`, so that PostgreSQL keeps the log that the node has yet to read.
 //!
 //! Unlike a replication slot or an archive command, this setting has a bound that PostgreSQL itself
-//! enforces. A backup that fails therefore cannot fill the disk.
+//! enforces. The value shrinks with the free space, so that the kept log never fills the disk.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -21,6 +21,8 @@ use crate::task;
 const MAX_KEPT_MEBIBYTES: u64 = 1024;
 /// The kept log takes at most this fraction of the volume's disk.
 const DISK_DIVISOR: u64 = 20;
+/// The value is set to at most this fraction of the free space, and lowered at twice that.
+const FREE_DIVISOR: u64 = 4;
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT_MILLIS: u64 = 10_000;
 const MAX_OUTPUT_BYTES: usize = 16 << 10;
@@ -53,6 +55,8 @@ pub(super) struct KeepSize {
     checked: Option<Fingerprint>,
     /// When to repeat the last check, if it has found no server or has failed.
     retry_at: Option<Instant>,
+    /// The value that the disk allows, in MiB.
+    wanted: u64,
     /// The service that has last run the database.
     pub(super) service: String,
     /// Why PostgreSQL may keep less than it should.
@@ -63,17 +67,22 @@ impl KeepSize {
     /// Raises the setting of the database in the volume `name`, unless nothing has changed.
     pub(super) async fn maintain(&mut self, node: &Node, name: &str, data: &DataDir) {
         let Ok(fingerprint) = block_in_place(|| Fingerprint::of(data)) else { return };
+        let Ok(disk) = block_in_place(|| rustix::fs::fstatvfs(&data.dir)) else { return };
+        let mebibytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize) >> 20;
+        let wanted = size_for(self.wanted, mebibytes(disk.f_blocks), mebibytes(disk.f_bavail));
+
         let is_retry_due = self.retry_at.is_some_and(|at| at <= Instant::now());
-        if self.checked.as_ref() == Some(&fingerprint) && !is_retry_due {
+        if self.checked.as_ref() == Some(&fingerprint) && self.wanted == wanted && !is_retry_due {
             return;
         }
 
+        self.wanted = wanted;
         self.retry_at = Some(Instant::now() + RETRY_INTERVAL);
         self.checked = Some(fingerprint);
         let Some(server) = block_in_place(|| Server::find(node, name, data)) else { return };
         self.service.clone_from(&server.service);
 
-        match raise(node, &server, data).await {
+        match raise(node, &server, data, wanted).await {
             Ok(()) => {
                 self.warning.clear();
                 self.retry_at = None;
@@ -93,30 +102,36 @@ impl KeepSize {
 /// Removes Shoal's setting from the database in the volume `name`. Blocks.
 pub(super) fn reset(node: &Node, name: &str, data: &DataDir) -> io::Result<()> {
     let has_changed = set_keep_size(data, None)?;
-    match Server::find(node, name, data).filter(|_| has_changed) {
+    match has_changed.then(|| Server::find(node, name, data)).flatten() {
         Some(server) => server.reload(),
         None => Ok(()),
     }
 }
 
-async fn raise(node: &Node, server: &Server, data: &DataDir) -> anyhow::Result<()> {
-    let disk = rustix::fs::fstatvfs(&data.dir)?;
-    let of_disk = (disk.f_blocks.saturating_mul(disk.f_frsize) / DISK_DIVISOR) >> 20;
-    let wanted = MAX_KEPT_MEBIBYTES.min(of_disk);
+/// Returns the value for a disk with these sizes, all in MiB. It keeps the `current` value while that
+/// is near, because the kept log itself changes the free space.
+fn size_for(current: u64, disk: u64, free: u64) -> u64 {
+    let limit = MAX_KEPT_MEBIBYTES.min(disk / DISK_DIVISOR);
+    let best = limit.min(free / FREE_DIVISOR);
+    let is_near = current > best / 2 && current <= limit.min(2 * free / FREE_DIVISOR);
+    if is_near { current } else { best }
+}
 
+async fn raise(node: &Node, server: &Server, data: &DataDir, wanted: u64) -> anyhow::Result<()> {
     // Shoal's line would hide a higher value that the user has set since.
+    let before = block_in_place(|| data.read(AUTO_CONF))?;
     let was_raised = block_in_place(|| set_keep_size(data, None))?;
     let own = server.keep_size(node, data).await;
     let needs_raise = own.as_ref().map_or(was_raised, |own| *own < wanted);
     if needs_raise {
         block_in_place(|| set_keep_size(data, Some(wanted)))?;
     }
-    own?;
 
-    // A reload also applies the user's pending edits, so it is avoided while the value stays.
-    if needs_raise != was_raised {
+    // A reload also applies the user's pending edits, so it is avoided while the file stays.
+    if block_in_place(|| data.read(AUTO_CONF))? != before {
         server.reload()?;
     }
+    own?;
     if needs_raise {
         let effective = server.keep_size(node, data).await?;
         ensure!(effective >= wanted, "the server's command line sets it to {effective} MB");
@@ -199,5 +214,26 @@ impl Server {
         let output = String::from_utf8_lossy(&done.output);
         let value = output.lines().find_map(|line| line.parse().ok());
         value.context("\"postgres -C\" printed no number")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kept_log_never_takes_more_than_half_of_the_free_space() {
+        for (current, disk, free, expected) in [
+            (0, 100_000, 50_000, 1024),
+            (0, 2000, 1500, 100),
+            (0, 2000, 62, 15),
+            (100, 2000, 200, 100),
+            (100, 2000, 62, 15),
+            (100, 2000, 0, 0),
+            (15, 2000, 100, 15),
+            (15, 2000, 1500, 100),
+        ] {
+            assert_eq!(size_for(current, disk, free), expected, "{current} with {free} free");
+        }
     }
 }

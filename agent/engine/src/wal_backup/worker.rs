@@ -54,8 +54,16 @@ struct Worker {
 struct Reading {
     follower: Follower,
     keep_size: KeepSize,
+    /// Where the data directory is in the volume. Each round searches again.
+    data_path: Option<PathBuf>,
     /// Why the last read has failed.
     error: Option<FollowError>,
+}
+
+impl Reading {
+    fn is_unsupported(&self) -> bool {
+        matches!(self.error, Some(FollowError::Postgres(PostgresError::Unsupported(_))))
+    }
 }
 
 /// The state of the uploading loop.
@@ -84,7 +92,12 @@ impl Handle {
         let worker = Arc::new(Worker {
             node,
             assignment: watch::Sender::new(assignment),
-            reading: Mutex::new(Reading { follower, keep_size: KeepSize::default(), error: None }),
+            reading: Mutex::new(Reading {
+                follower,
+                keep_size: KeepSize::default(),
+                data_path: None,
+                error: None,
+            }),
             wake: Notify::new(),
             finished_round: watch::Sender::new(Instant::now()),
             is_turned_off: AtomicBool::new(false),
@@ -138,12 +151,15 @@ impl Worker {
     }
 
     /// Opens the database, after checking that the volume is still the assigned copy. Blocks.
-    fn open_database(&self) -> Result<DataDir, PostgresError> {
+    fn open_database(&self, known: Option<PathBuf>) -> Result<DataDir, PostgresError> {
         let (name, copy_id) = {
             let assignment = self.assignment.borrow();
             (assignment.name.clone(), assignment.copy_id.clone())
         };
-        DataDir::find(&self.volume_dir(&name, &copy_id).map_err(std::io::Error::other)?)
+        let root = self.volume_dir(&name, &copy_id).map_err(std::io::Error::other)?;
+        known
+            .and_then(|path| DataDir::reopen(&root, &path))
+            .map_or_else(|| DataDir::find(&root), Ok)
     }
 
     fn volume_dir(&self, name: &str, copy_id: &str) -> anyhow::Result<PathBuf> {
@@ -173,19 +189,19 @@ impl Worker {
 
     /// Spools the new log. Holds no file open afterwards, so that the volume can be unmounted.
     async fn read(&self, reading: &mut Reading) {
-        let data = match block_in_place(|| self.open_database()) {
+        let data = match block_in_place(|| self.open_database(reading.data_path.take())) {
             Ok(data) => data,
             Err(error) => return reading.error = Some(error.into()),
         };
+        reading.data_path = Some(data.path.clone());
         reading.error = block_in_place(|| reading.follower.follow(&data, SystemTime::now())).err();
 
         let name = self.assignment.borrow().name.clone();
-        if self.is_turned_off.load(Ordering::Relaxed) {
-            if let Err(error) = block_in_place(|| keep_size::reset(&self.node, &name, &data)) {
-                tracing::warn!(volume = name, %error, "cannot reset wal_keep_size");
-            }
-        } else if reading.follower.progress.is_some() {
+        let is_needed = !self.is_turned_off.load(Ordering::Relaxed) && !reading.is_unsupported();
+        if is_needed {
             reading.keep_size.maintain(&self.node, &name, &data).await;
+        } else if let Err(error) = block_in_place(|| keep_size::reset(&self.node, &name, &data)) {
+            tracing::debug!(volume = name, %error, "cannot reset wal_keep_size");
         }
     }
 
@@ -211,7 +227,11 @@ impl Worker {
 
     /// Reads, uploads and reports. Returns whether the repository and the leader have all that was read.
     async fn round(&self, uploading: &mut Uploading) -> bool {
-        self.read(&mut *self.reading.lock().await).await;
+        let mut reading = self.reading.lock().await;
+        reading.data_path = None;
+        self.read(&mut reading).await;
+        drop(reading);
+
         let assignment = self.assignment.borrow().clone();
         let uploaded = self.upload(&assignment, uploading).await;
 
@@ -227,8 +247,7 @@ impl Worker {
             (Ok(()), Some(error)) => error.to_string(),
             (Ok(()), None) => String::new(),
         };
-        report.unsupported = uploaded.is_ok()
-            && matches!(reading.error, Some(FollowError::Postgres(PostgresError::Unsupported(_))));
+        report.unsupported = uploaded.is_ok() && reading.is_unsupported();
         if let Some(gap) = reading.follower.gap.take() {
             report.gap_reason = gap.to_string();
         }

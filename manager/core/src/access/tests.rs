@@ -465,6 +465,7 @@ fn revision_records_only_builds_of_tags_that_the_deployer_may_write() {
         container(&mut snapshot, "web").image = format!("{tag}@{digest}");
         let builds = vec![v1::SourceBuild { digest: digest.clone(), ..Default::default() }];
         let mut object = Object::from(StackRevision {
+            earlier_completions: Default::default(),
             id: StackRevisionId { stack, number: 9 },
             meta: Meta::default(),
             snapshot,

@@ -216,7 +216,7 @@ fn finish_service(
     new.image_platforms = crate::rules::placement::image_platforms::merged(store, new, found);
 
     let has_results = match original.backup {
-        Some(point) => point.has_results(old, |source| point.has(source)),
+        Some(point) => point.completion(old, |source| point.has(source)).is_some(),
         None => finished_work::is_in_copy(store, old, |_| true),
     };
     if has_results {

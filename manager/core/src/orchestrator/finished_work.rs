@@ -59,11 +59,15 @@ pub(crate) fn is_in_copy(
     service: &Service,
     is_copied: impl Fn(&str) -> bool,
 ) -> bool {
+    is_complete(store, service) && writes_to_copy(service, is_copied)
+}
+
+/// Works like [`is_in_copy`], for a service that is known to have completed.
+pub(crate) fn writes_to_copy(service: &Service, is_copied: impl Fn(&str) -> bool) -> bool {
     let mut written = mounts::of_service(service)
         .filter(|mount| !mount.read_only && mount.is_node_local())
         .peekable();
-    is_complete(store, service)
-        && (written.peek().is_none() || written.any(|mount| is_copied(&mount.source)))
+    written.peek().is_none() || written.any(|mount| is_copied(&mount.source))
 }
 
 /// Makes the service count as complete until its spec changes.

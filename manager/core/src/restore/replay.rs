@@ -27,13 +27,16 @@ use crate::volume_operation::reachable_node;
 #[allow(missing_docs)] // the messages describe the variants
 pub enum ReplayError {
     #[error("{volume} cannot be restored to {at}, which is {place}; {alternatives}")]
-    Uncovered { volume: String, at: Timestamp, place: &'static str, alternatives: String },
+    Uncovered { volume: String, at: Timestamp, place: String, alternatives: String },
     #[error(
         "a part of the saved log of {volume} is missing from its repository; select an earlier time \
          with --at (at most {until}), or a backup by its ID"
     )]
     MissingPart { volume: String, until: Timestamp },
-    #[error("no service of the stack mounts {0}, so there is no image to replay its log with")]
+    #[error(
+        "no service mounts {0}, so there is no image to replay its log with; for a removed stack, use \
+         \"ctl stack restore\", or select a snapshot by its ID"
+    )]
     NoService(String),
 }
 
@@ -50,6 +53,10 @@ pub struct Archive {
     recorded: Vec<RestoreInterval>,
     /// The service that has last run the database.
     service: String,
+    /// Whether the log is still being saved.
+    is_enabled: bool,
+    /// Why it is not being saved at present, if a node has reported that.
+    problem: String,
 }
 
 /// A base, and the log to replay on it.
@@ -101,6 +108,8 @@ impl Archive {
             chains: status.chains,
             recorded: recorded.unwrap_or_default(),
             service: status.service,
+            problem: status.problem,
+            is_enabled: status.enabled_at.is_some(),
         }
     }
 
@@ -115,7 +124,8 @@ impl Archive {
         self.snapshots.retain(|snapshot| volume.is_source_of(snapshot));
     }
 
-    /// Returns the replay of all commits up to `at`, or `None` if that time precedes the window.
+    /// Returns the replay of all commits up to `at`, or `None` if that time precedes the window. It
+    /// is also `None` if ordinary snapshots have taken the place of the log by then.
     ///
     /// # Errors
     ///
@@ -140,7 +150,11 @@ impl Archive {
             |reach: &&Reach<'_>| reach.start() <= reach.until || reach.start() + WINDOW > now;
         let listed_starts = reaches.iter().filter(opens_window).map(Reach::start);
         let recorded_starts = self.recorded.iter().map(|interval| time_of(interval.start));
-        if listed_starts.chain(recorded_starts).all(|start| time < start) {
+        let precedes_window = listed_starts.chain(recorded_starts).all(|start| time < start);
+        let latest = self.snapshots.iter().rfind(|snapshot| time_of(snapshot.created_at) <= time);
+        let is_turned_off =
+            !self.is_enabled && latest.is_some_and(|latest| latest.wal_base.is_none());
+        if precedes_window || is_turned_off {
             return Ok(None);
         }
         Err(self.refusal(at, &intervals(reaches.iter().map(|reach| reach.start()..=reach.until))))
@@ -174,7 +188,7 @@ impl Archive {
             return Err(ReplayError::MissingPart { volume: self.subject(), until });
         }
 
-        let time = Some(timestamp(reach.until));
+        let time = Some(Timestamp { nanos: 0, ..timestamp(reach.until) });
         let plan = WalReplay { time, whole: true, ..plan(&reach.parts) };
         Ok(Some(self.replay(reach.base, &reach.parts, plan)))
     }
@@ -228,9 +242,12 @@ impl Archive {
             .any(|interval| (time_of(interval.start)..=time_of(interval.end)).contains(&time));
 
         let place = match after {
-            _ if was_offered => "in a part of the log that is missing from its repository",
-            Some(_) => "in a gap of its saved log",
-            None => "after the end of its saved log",
+            _ if was_offered => {
+                "in a part of the log that is missing from its repository".to_owned()
+            }
+            Some(_) => "in a gap of its saved log".to_owned(),
+            None if self.problem.is_empty() => "after the end of its saved log".to_owned(),
+            None => format!("after the end of its saved log ({})", self.problem),
         };
         let alternatives = match (before, after) {
             (Some(before), Some(after)) => {

@@ -186,12 +186,20 @@ impl RestorePoint {
         self.volumes.iter().map(|saved| &saved.volume).chain(kept)
     }
 
-    /// Returns whether the point's data has the results of a one-shot service in its store.
-    /// `has_data` tests a mount source.
-    pub(crate) fn has_results(&self, service: &Service, has_data: impl Fn(&str) -> bool) -> bool {
-        let completed_at = finished_work::completed_at(&self.store, service);
-        finished_work::is_in_copy(&self.store, service, has_data)
-            && self.exact.iter().all(|exact| time_of(completed_at) <= time_of(Some(exact.time)))
+    /// Returns when a one-shot service in the point's store has completed, if the point's data has its
+    /// results. `has_data` tests a mount source.
+    pub(crate) fn completion(
+        &self,
+        service: &Service,
+        has_data: impl Fn(&str) -> bool,
+    ) -> Option<Timestamp> {
+        let completed_at = match self.exact.as_ref().and_then(|exact| exact.completions.as_ref()) {
+            Some(completions) => *completions.get(&service.spec.name)?,
+            None => finished_work::completed_at(&self.store, service)?,
+        };
+        let is_in_time =
+            self.exact.iter().all(|exact| time_of(Some(completed_at)) <= time_of(Some(exact.time)));
+        (is_in_time && finished_work::writes_to_copy(service, has_data)).then_some(completed_at)
     }
 
     /// Returns whether `volume`, a record in the backup, had data that the backup neither has nor was

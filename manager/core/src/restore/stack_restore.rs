@@ -48,7 +48,7 @@ pub enum RestoreError {
     Superseded(String),
     #[error(
         "the backup of {0} is a dump, and no service of the restored revision has a command to load \
-         it; add \"load\" beside \"dump\" in x-shoal-backup and deploy the stack, then restore it"
+         it; add a \"load\" command to x-shoal-backup and deploy the stack, then restore it"
     )]
     NoLoad(String),
     #[error(

@@ -18,9 +18,11 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message;
+use shoal_proto::Timestamp;
 use shoal_proto::v1::{
     Author, ComposeProject, ObjectDiff, StackRolloutState, StackSource, StackSpec, UpdateState,
 };
@@ -34,6 +36,7 @@ pub use rollback::{
 pub(crate) use rollback::{restored_spec, rules_kept_after_failure, unrestored_paths};
 
 use crate::clock_random::Context;
+use crate::orchestrator::finished_work;
 use crate::store::{
     Changes, Conflict, Meta, Object, RevisionKind, Stack, StackRevision, StackRevisionId, Store,
 };
@@ -206,8 +209,22 @@ fn add_revisions(
         changes.delete(&Object::StackRevision(Arc::clone(expired)));
     }
     for revision in added {
-        changes.create(context, revision);
+        let earlier_completions = completions(store, stack);
+        changes.create(context, StackRevision { earlier_completions, ..revision });
     }
+}
+
+/// Returns when the one-shot services of a stack have completed, if it has a continuous backup.
+fn completions(store: &Store, stack: &Stack) -> BTreeMap<String, Timestamp> {
+    let volumes = store.stack(stack.id).into_iter().flat_map(|old| &old.spec.volumes);
+    if !volumes.flat_map(|volume| &volume.backup).any(|policy| policy.is_continuous()) {
+        return BTreeMap::new();
+    }
+
+    let completed = store.stack_services(stack.id).filter_map(|service| {
+        Some((service.spec.name.clone(), finished_work::completed_at(store, service)?))
+    });
+    completed.collect()
 }
 
 /// Returns whether the latest revision is stuck behind a migration, or in an update of its own. A
@@ -370,5 +387,6 @@ fn revision(
         origin: cause.origin.to_owned(),
         kind: cause.kind,
         description: diff::describe(before, after),
+        earlier_completions: BTreeMap::new(),
     }
 }

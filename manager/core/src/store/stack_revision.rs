@@ -1,9 +1,11 @@
 //! A recorded state of a stack. See [`crate::stack::history`].
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use shoal_proto::Timestamp;
 use shoal_proto::v1::{self, Author, ServiceSpec, StackSource, StackSpec};
 use shoal_proto::{IdError, StackId};
 
@@ -101,6 +103,9 @@ pub struct StackRevision {
     pub kind: RevisionKind,
     /// The changes in one line.
     pub description: String,
+    /// When the one-shot services of the previous revision had completed, by full service name. A
+    /// restore to an exact time needs that, so it is empty in a stack without a continuous backup.
+    pub earlier_completions: BTreeMap<String, Timestamp>,
 }
 
 impl StackRevision {
@@ -173,6 +178,7 @@ impl From<&StackRevision> for v1::StackRevision {
             origin: revision.origin.clone(),
             kind: kind.into(),
             restored_revision,
+            earlier_completions: revision.earlier_completions.clone(),
             description: revision.description.clone(),
         }
     }
@@ -193,6 +199,7 @@ impl TryFrom<v1::StackRevision> for StackRevision {
             edits: revision.edits.unwrap_or_default(),
             origin: revision.origin,
             description: revision.description,
+            earlier_completions: revision.earlier_completions,
         })
     }
 }

@@ -47,7 +47,9 @@ pub(crate) fn choices_with_consent(
 
     let mut choices = Vec::new();
     if let Some(at) = wal::end_of_log(store, volume) {
-        let restore = command("restore", " --force", Some(at));
+        // Without a time, the command would go back to the last snapshot once the node has returned.
+        let at = Timestamp { nanos: 0, ..at };
+        let restore = command("restore", &format!(" --at {at} --force"), Some(at));
         choices.push(format!("restore the database as of {} with {restore}", age(at, lost_at)));
     } else if let Some(at) = volume.backup.succeeded_at {
         let restore = command("restore", " --force", Some(at));

@@ -118,7 +118,10 @@ pub(crate) fn end_of_log(store: &Store, volume: &Volume) -> Option<Timestamp> {
     let window = Window::of(store, volume)?;
     let chain = window.current_chain(volume)?;
     let end = time_of(chain.saved_until);
-    let is_ahead =
-        end > time_of(volume.backup.succeeded_at) && !window.bases(chain, end).is_empty();
+    let has_base_before = |base: &&RecordedSnapshot| {
+        base.created_at.unwrap_or_default().seconds < chain.saved_until.unwrap_or_default().seconds
+    };
+    let is_ahead = end > time_of(volume.backup.succeeded_at)
+        && window.bases(chain, end).iter().any(has_base_before);
     chain.saved_until.filter(|_| is_ahead)
 }

@@ -1,6 +1,7 @@
 //! Judges each continuous backup, and suggests one for the databases that have none.
 
 use std::collections::BTreeSet;
+use std::iter::once;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::Timestamp;
@@ -10,7 +11,7 @@ use super::{Inactive, active_policy, declaring_stack};
 use crate::backup::run;
 use crate::backup_policy::{self, PolicyError};
 use crate::store::{Store, Volume};
-use crate::volume::wal::{Window, time_of};
+use crate::volume::wal::{Window, intervals, time_of};
 
 /// How far the saved log may be behind the present. Nodes upload it every minute.
 const MAX_LAG: Duration = Duration::from_secs(240);
@@ -83,7 +84,10 @@ fn judge(
     let mut runs = run::unfinished(store).map(|record| record.run.stack.as_str());
     let is_base_coming = status.base_requested_at.is_none() || runs.any(|other| other == stack);
     match window.bases(chain, now).first() {
-        Some(base) if time_of(base.created_at) <= time_of(chain.saved_until) => {
+        Some(base)
+            if !intervals(once(time_of(base.created_at)..=time_of(chain.saved_until)))
+                .is_empty() =>
+        {
             (State::Current, problem_or(&status.warning))
         }
         Some(_) => (State::Starting, problem_or("waiting for the log after the base")),

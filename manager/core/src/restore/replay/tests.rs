@@ -59,6 +59,8 @@ fn archive() -> Archive {
         }],
         recorded: vec![interval(10, 40), interval(50, 80)],
         service: String::new(),
+        is_enabled: true,
+        problem: String::new(),
     }
 }
 
@@ -76,7 +78,17 @@ type Edit = fn(&mut Archive);
 
 #[test]
 fn time_is_exact_in_the_window_and_refused_in_a_gap_or_after_it() {
-    let cases: [(u64, Edit, &str); 13] = [
+    let cases: [(u64, Edit, &str); 16] = [
+        (95, |archive| archive.snapshots.push(snapshot("later", 90, "")), "after the end"),
+        (95, |archive| archive.is_enabled = false, "after the end"),
+        (
+            95,
+            |archive| {
+                archive.is_enabled = false;
+                archive.snapshots.push(snapshot("later", 90, ""))
+            },
+            "no log",
+        ),
         (9, |_| {}, "no log"),
         (10, |_| {}, "first [5-20] to 10"),
         (24, |_| {}, "first [5-20 20-30] to 24"),

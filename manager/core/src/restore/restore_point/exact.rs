@@ -1,20 +1,25 @@
 //! Turns a restore point into an exact time, to which the logs of its databases are replayed
 //! (docs/internals/continuous-backups.md#the-rest-of-the-stack).
 
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use shoal_proto::Timestamp;
-use shoal_proto::v1::{BackupSummary, VolumeSnapshot};
+use shoal_proto::v1::{BackupSummary, Mount, ServiceSpec, VolumeSnapshot};
 use shoal_proto::volume::snapshot;
 
 use super::select::describe_time;
 use super::{PointError, RestorePoint, VolumePoint, images_of, inconsistency_warning};
 use crate::backup::run;
 use crate::backup_policy;
+use crate::orchestrator::finished_work;
 use crate::restore::replay::{self, Archive};
 use crate::stack::history;
 use crate::store::{StackRevision, Store, Volume};
 use crate::volume::wal::time_of;
+
+/// When one-shot services have completed, by full service name.
+type Completions = BTreeMap<String, Timestamp>;
 
 /// What a restore point is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,28 +37,43 @@ pub struct ExactTime {
     pub time: Timestamp,
     /// The volumes without a log that keep their present data.
     pub kept: Vec<Volume>,
+    /// When the revision's one-shot services had completed, unless the point's store tells that.
+    pub(super) completions: Option<Completions>,
     /// The backup that may have the images which no node has, if the point has no backup.
     pub image_backup: Option<BackupSummary>,
 }
 
 impl RestorePoint {
-    /// Returns the stack with the revision that ran at `at`, or that runs now, and with the volumes that
-    /// have been backed up. Returns `None` if the stack or that revision is gone.
+    /// Returns the stack with the revision that ran at `at`, or that runs now, and with its present
+    /// volumes. Returns `None` if that revision is gone, or has a service or a mount that is.
     #[must_use]
     pub fn from_history(store: &Store, stack: &str, at: Option<Timestamp>) -> Option<Self> {
         let mut point = Self::new(store, stack)?;
         if let Some(at) = at {
-            point.revision = revision_at(store, &point.revision, time_of(Some(at)))?;
+            let (revision, _) = revision_at(store, stack, time_of(Some(at)))?;
+            point.revision = Some(revision).filter(|revision| fits(revision, store))?;
         }
         point.images = images_of(&point.revision);
 
         for volume in store.volumes().filter(|volume| run::is_in_scope(store, volume, stack)) {
             let Ok(policy) = backup_policy::effective(store, volume, None) else { continue };
-            if volume.backup.succeeded_at.is_some() {
+            if is_used_by(&point.revision, volume) {
                 point.volumes.push(VolumePoint::new(volume, policy, store.instance()));
             }
         }
         Some(point)
+    }
+
+    /// Returns whether a one-shot service that stays as it is has completed after the exact time.
+    pub(crate) fn precedes_results(&self, current: &Store) -> bool {
+        let Some(exact) = &self.exact else { return false };
+        specs(&self.revision).any(|spec| {
+            let service = current.service_by_name(&spec.name);
+            let unchanged = service.filter(|service| service.spec.task == spec.task);
+            let completed_at =
+                unchanged.and_then(|service| finished_work::completed_at(current, service));
+            time_of(completed_at) > time_of(Some(exact.time))
+        })
     }
 
     /// Returns the indexes of the volumes whose log is to be replayed. Without a time, those are the
@@ -67,7 +87,10 @@ impl RestorePoint {
     ) -> Vec<usize> {
         let is_replayed = |point: &VolumePoint| {
             let is_lost = || replay::is_lost(current, record_of(current, &point.volume));
-            point.job.policy.iter().any(|policy| policy.is_continuous())
+            // The log of a backup that has been turned off can still be replayed.
+            let has_log = point.is_continuous() || point.volume.backup.wal.is_some();
+            has_log
+                && point.has_snapshots()
                 && (at.is_some() || (purpose == Purpose::Restore && is_lost()))
         };
         (0..self.volumes.len()).filter(|index| is_replayed(&self.volumes[*index])).collect()
@@ -100,13 +123,14 @@ impl RestorePoint {
         };
         let Some(chosen) = chosen else {
             self.warnings.extend(at.map(|at| {
-                format!("the saved log of {volume} begins after {at}, so it gets a backup instead")
+                format!(
+                    "the saved log of {volume} does not reach {at}, so it gets a backup instead"
+                )
             }));
             return Ok(());
         };
 
-        let specs = self.revision.snapshot.services.iter().flat_map(|service| &service.spec);
-        let service = chosen.service(specs, &volume.source)?;
+        let service = chosen.service(specs(&self.revision), &volume.source)?;
         point.job.snapshot.clone_from(&chosen.base.id);
         point.created_at = chosen.plan.time;
         replay::add_to_job(&mut point.job, chosen.plan, service);
@@ -114,26 +138,20 @@ impl RestorePoint {
     }
 
     /// Makes the point exact if a log has been chosen, and decides what becomes of the other volumes.
-    /// Those that have no snapshot afterwards need [`Self::choose`].
-    pub fn make_exact(&mut self, current: &Store, purpose: Purpose) {
+    /// Those that have no snapshot afterwards need [`Self::choose`]. `at` is the user's selection.
+    pub fn make_exact(&mut self, current: &Store, at: Option<Timestamp>, purpose: Purpose) {
         let replayed = self.volumes.iter().filter(|point| point.job.replay.is_some());
         let times = replayed.filter_map(|point| point.created_at);
         let Some(time) = times.max_by_key(|time| time_of(Some(*time))) else { return };
+        let completions = self.choose_revision(current, at, time);
 
-        if let Some(backup) = &self.backup {
-            self.warnings.push(format!(
-                "the revision that ran at {} is no longer known, so the stack gets revision {} from \
-                 the backup of {}; the data has the migrations of any deploy in between",
-                describe_time(Some(time)),
-                self.revision.id.number,
-                describe_time(backup.created_at)
-            ));
-        }
-
-        // A file without a row is harmless, but a row without its file is a fault.
+        // A file without a row is harmless, but a row without its file is a fault. A database whose
+        // log lacks the requested time returns to a snapshot.
         let stays = |point: &mut VolumePoint| {
+            let needs_snapshot = at.is_some() && point.is_continuous() && point.has_snapshots();
             point.job.replay.is_none()
                 && purpose == Purpose::Restore
+                && !needs_snapshot
                 && !replay::is_lost(current, record_of(current, &point.volume))
         };
         let kept: Vec<Volume> =
@@ -145,10 +163,44 @@ impl RestorePoint {
             )
         }));
 
+        // A clone starts without data that was never saved, and says so. A restore fails.
+        self.volumes.retain(|point| {
+            point.has_snapshots() || (purpose == Purpose::Restore && point.volume.holds_data())
+        });
         for point in self.volumes.iter_mut().filter(|point| point.job.replay.is_none()) {
             point.job.snapshot.clear();
         }
-        self.exact = Some(ExactTime { time, kept, image_backup: None });
+        self.exact = Some(ExactTime { time, kept, completions, image_backup: None });
+    }
+
+    /// Gives the point the revision that ran at `time`, if that is known and suits the point's store.
+    /// Returns the completions of its one-shot services, unless that store has them.
+    fn choose_revision(
+        &mut self,
+        current: &Store,
+        at: Option<Timestamp>,
+        time: Timestamp,
+    ) -> Option<Completions> {
+        // The lost data of a stack that still runs gets the present revision.
+        if at.is_none() && self.backup.is_none() {
+            return None;
+        }
+        let found = revision_at(current, &self.revision.snapshot.name, time_of(Some(time)));
+        if let Some((revision, completions)) = found.filter(|(found, _)| fits(found, &self.store)) {
+            self.images = images_of(&revision);
+            self.revision = revision;
+            return completions;
+        }
+
+        let backup = self.backup.as_ref()?;
+        self.warnings.push(format!(
+            "the stack gets revision {} from the backup of {}, because a later one is no longer known; \
+             the data has the migrations of any deploy from then until {}",
+            self.revision.id.number,
+            describe_time(backup.created_at),
+            describe_time(Some(time))
+        ));
+        None
     }
 
     /// Chooses the first snapshot after the exact time for the volume at `index`, or else the last.
@@ -198,6 +250,14 @@ impl VolumePoint {
     pub fn current_record<'a>(&self, current: &'a Store) -> Option<&'a Volume> {
         record_of(current, &self.volume)
     }
+
+    fn is_continuous(&self) -> bool {
+        self.job.policy.iter().any(|policy| policy.is_continuous())
+    }
+
+    fn has_snapshots(&self) -> bool {
+        self.volume.backup.succeeded_at.is_some() || !self.job.snapshot.is_empty()
+    }
 }
 
 fn record_of<'a>(current: &'a Store, saved: &Volume) -> Option<&'a Volume> {
@@ -205,10 +265,50 @@ fn record_of<'a>(current: &'a Store, saved: &Volume) -> Option<&'a Volume> {
     record.map(|record| &**record)
 }
 
-/// Returns the revision of the stack that ran at `time`, unless it has expired. `running` is the stack
-/// as it runs now.
-fn revision_at(store: &Store, running: &StackRevision, time: SystemTime) -> Option<StackRevision> {
-    let mut revisions = store.stack_revisions(running.id.stack).rev();
-    let found = revisions.find(|revision| time_of(Some(revision.meta.created_at)) <= time)?;
-    Some(if found.id == running.id { running.clone() } else { history::with_data(store, found) })
+/// Returns the revision of the stack that ran at `time`, unless it has expired. For an earlier revision
+/// than the latest, also returns when its one-shot services had completed.
+fn revision_at(
+    store: &Store,
+    stack: &str,
+    time: SystemTime,
+) -> Option<(StackRevision, Option<Completions>)> {
+    let mut next: Option<&StackRevision> = None;
+    for revision in store.stack_revisions(store.stack_by_name(stack)?.id).rev() {
+        if time_of(Some(revision.meta.created_at)) > time {
+            next = Some(revision);
+            continue;
+        }
+
+        let Some(next) = next else { return Some((history::as_running(store, stack)?, None)) };
+        // A revision that undoes a deploy outlives those after it, of which any may have run then.
+        let is_last_by_then = next.id.number == revision.id.number + 1;
+        let completions = Some(next.earlier_completions.clone());
+        return is_last_by_then.then(|| (history::with_data(store, revision), completions));
+    }
+    None
+}
+
+fn specs(revision: &StackRevision) -> impl Iterator<Item = &ServiceSpec> {
+    revision.snapshot.services.iter().flat_map(|service| &service.spec)
+}
+
+fn mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    spec.task().container().mounts.iter().filter(|mount| !mount.source.is_empty())
+}
+
+/// Returns whether `store` has all services of `revision` with their mounts. It then has the records
+/// of their volumes, and the limits of those services.
+fn fits(revision: &StackRevision, store: &Store) -> bool {
+    specs(revision).all(|spec| {
+        let Some(service) = store.service_by_name(&spec.name) else { return false };
+        mounts(spec).all(|wanted| mounts(&service.spec).any(|mount| mount.source == wanted.source))
+    })
+}
+
+fn is_used_by(revision: &StackRevision, volume: &Volume) -> bool {
+    specs(revision).any(|spec| {
+        let mut anonymous = volume.anonymous_mounts.iter();
+        mounts(spec).any(|mount| mount.source == volume.source)
+            || anonymous.any(|mount| mount.service == spec.name)
+    })
 }

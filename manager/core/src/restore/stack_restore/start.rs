@@ -18,7 +18,6 @@ use crate::clock_random::Context;
 use crate::conflict::{self, Action, Scope, Turn};
 use crate::consequence::{self, Request};
 use crate::git_source::{self, Caller};
-use crate::orchestrator::finished_work;
 use crate::restore::restore_point::{RestorePoint, VolumePoint};
 use crate::restore::volume_restore::{self, Fill};
 use crate::rules::lookup;
@@ -105,8 +104,9 @@ pub fn start(
             continue;
         }
 
-        // Without a revision, the present services must work with the data.
-        if plan.spec.is_none() {
+        // Without a revision, the present services must work with the data. The same holds for a
+        // time at which their migration had not completed.
+        if plan.spec.is_none() || (saved.job.replay.is_some() && point.precedes_results(store)) {
             fill.job.data_time = saved.created_at.or(Some(data_time::UNKNOWN));
         }
         let loader = checked_loader(&next, &fill, requester.access)?;
@@ -371,9 +371,7 @@ fn mark_completed_work(
 ) {
     for service in spec.services.iter_mut().flat_map(|service| &mut service.spec) {
         let Some(old) = point.store.service_by_name(&service.name) else { continue };
-        if point.has_results(old, &has_data)
-            && let Some(at) = finished_work::completed_at(&point.store, old)
-        {
+        if let Some(at) = point.completion(old, &has_data) {
             service.labels.insert(commit::COMPLETE_LABEL.to_owned(), at.to_string());
         }
     }

@@ -65,7 +65,7 @@ fn point(site: &Site, time: Timestamp, purpose: Purpose) -> RestorePoint {
     let log = [VolumeSnapshot { labels: part.labels(), ..snapshot("part", time, 0) }];
     let archive = Archive::new(("app_data", None), store, vec![base], &log);
     point.choose_log(index, archive, Some(time), site.0.now).unwrap();
-    point.make_exact(store, purpose);
+    point.make_exact(store, Some(time), purpose);
     point
 }
 
@@ -122,4 +122,50 @@ fn restore_without_a_time_replays_the_log_only_of_a_lost_database() {
 
     site.set_state(site.volume("app_data").node.unwrap(), NodeState::Down);
     assert!(replays(&site, Purpose::Restore) && !replays(&site, Purpose::Clone));
+}
+
+#[test]
+fn revision_with_a_service_or_mount_that_is_gone_needs_a_backup() {
+    type Edit = fn(&mut StackSpec);
+    let edits: [Edit; 2] = [
+        |spec| spec.services.retain(|service| service.name != "web"),
+        |spec| {
+            let task = declared(spec, "web").task.get_or_insert_default();
+            task.container.get_or_insert_default().mounts.clear();
+        },
+    ];
+    for edit in edits {
+        let (mut site, time) = site();
+        let mut spec = backed_up_app(5);
+        edit(&mut spec);
+        site.deploy(&spec);
+        assert!(RestorePoint::from_history(&site.0.store, "app", Some(time)).is_none());
+    }
+}
+
+#[test]
+fn one_shot_counts_as_complete_if_it_was_at_that_time() {
+    for (completed_after_seconds, is_complete) in [(-10, true), (10, false)] {
+        let (mut site, _) = site();
+        let time = timestamp(site.0.now + HOUR);
+        let completed_at = Timestamp { seconds: time.seconds + completed_after_seconds, ..time };
+        let mut web = store::Service::clone(site.0.store.service_by_name("app_web").unwrap());
+        web.job.skipped = true;
+        web.job.ended_at = Some(completed_at);
+        site.0.put(web);
+
+        let completion = |site: &Site| {
+            let point = point(site, time, Purpose::Restore);
+            point.completion(point.store.service_by_name("app_web").unwrap(), |_| true)
+        };
+        site.0.now += 2 * HOUR;
+        assert_eq!(completion(&site).is_some(), is_complete);
+        assert_eq!(
+            point(&site, time, Purpose::Restore).precedes_results(&site.0.store),
+            !is_complete
+        );
+
+        site.deploy(&backed_up_app(5));
+        assert_eq!(completion(&site).is_some(), is_complete, "after another deploy");
+    }
 }

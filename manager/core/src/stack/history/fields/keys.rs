@@ -132,6 +132,7 @@ const KEYS: &[(&str, &str)] = &[
 /// Enum fields, and the prefixes of their values.
 const ENUMS: &[(&str, &str)] = &[
     ("mounts.type", "MOUNT_TYPE_"),
+    ("continuous", "CONTINUOUS_BACKUP_"),
     ("mounts.replicas", "VOLUME_REPLICAS_"),
     ("strategy", "PLACEMENT_STRATEGY_"),
     ("pull", "PULL_POLICY_"),
