@@ -52,6 +52,11 @@ const WRONG_CREDENTIALS: [&str; 3] =
     ["does not match the signature you provided", "does not exist in our records", "Unauthorized"];
 /// The answers to a `HEAD` request that is signed for another region. They have no body.
 const WRONG_REGION: [&str; 2] = ["400 Bad Request", "301 Moved Permanently"];
+/// Parts of Go's messages for a refused mapping. Go grows its heap within reserved address space,
+/// which can exceed `RLIMIT_DATA` without an error. The next mapping fails instead, and in a restic
+/// that is linked to libc, that may be the stack of a new thread.
+const FAILED_ALLOCATION: [&str; 3] =
+    ["out of memory", "runtime: cannot allocate memory", "pthread_create failed"];
 /// The commands that do not load the repository's index.
 const QUERIES: [&str; 6] = ["cat", "init", "key", "list", "snapshots", "unlock"];
 /// Allowance for thread stacks and for heap that Go has released but keeps mapped.
@@ -401,7 +406,7 @@ fn groups_repositories(dir: &Path) -> bool {
 
 /// Returns whether Go's runtime reports that the kernel has refused it memory.
 fn reports_failed_allocation(stderr: &str) -> bool {
-    stderr.contains("out of memory") || stderr.contains("runtime: cannot allocate memory")
+    FAILED_ALLOCATION.iter().any(|text| stderr.contains(text))
 }
 
 async fn is_uninitialized(repository: &Path) -> bool {
@@ -451,5 +456,17 @@ mod tests {
         let json = r#"{"message_type":"error","error":{"message":"denied"},"item":"/data/x"}
 {"message_type":"exit_error","code":1,"message":"Fatal: bad key abc\nIs there a repository?"}"#;
         assert_eq!(summarize(json, &secrets).unwrap(), "/data/x: denied; bad key ***");
+    }
+
+    #[test]
+    fn refused_heap_metadata_and_thread_stacks_are_failed_allocations() {
+        for message in [
+            "fatal error: runtime: out of memory\n",
+            "fatal error: runtime: cannot allocate memory\n",
+            "runtime/cgo: pthread_create failed: Resource temporarily unavailable\n",
+        ] {
+            assert!(reports_failed_allocation(message), "{message}");
+        }
+        assert!(!reports_failed_allocation("fatal error: concurrent map writes\n"));
     }
 }
