@@ -36,6 +36,8 @@ const QUEUE = `services:
       rollback_config: {monitor: 100ms}
 `;
 
+const CRASH_LOOP_ALERT = "Service queue_worker keeps failing";
+
 export async function deployFromEditor(ui: Dashboard) {
   await ui.link("Deploy a stack").click();
   await ui.field("Stack name").fill("shop");
@@ -151,6 +153,7 @@ export async function breakAndRollBack(ui: Dashboard) {
   await ui.visit("/services/queue_worker");
   await ui.sees("Crash loop", ui.page.locator(".page-header"));
   await ui.sees("no database", ui.card("Problems"));
+  await ui.sees(CRASH_LOOP_ALERT);
 
   await ui.visit("/stacks/queue/revisions");
   await ui.sees(/^\+ .*no database/, ui.card("Changes in revision 2"));
@@ -159,6 +162,11 @@ export async function breakAndRollBack(ui: Dashboard) {
   await ui.audit();
   await ui.confirm("Roll back");
   await ui.sees(/^Complete$/, ui.card("Rollout of revision 3"));
+
+  // The alert lasts for another minute, but the service no longer crashes.
+  await ui.visit("/services/queue_worker");
+  await ui.sees("Recovering", ui.page.locator(".page-header"));
+  await ui.sees(CRASH_LOOP_ALERT);
 }
 
 const BROKEN = `services:
@@ -194,6 +202,13 @@ export async function restart(ui: Dashboard) {
   await ui.button("Stop").click();
   await ui.confirm("Stop");
   await ui.sees("Stopped", ui.row("worker"));
+
+  // A stop resolves the alert, but only when the leader next evaluates the alerts.
+  await ui.link("queue_worker").click();
+  await ui.page.getByRole("heading", { name: "queue_worker", level: 1 }).waitFor();
+  await ui.page.getByText(CRASH_LOOP_ALERT).waitFor({ state: "detached" });
+  await ui.visit("/stacks/queue");
+  await ui.page.getByRole("heading", { name: "queue", exact: true }).waitFor();
   await ui.button("Start").click();
   await ui.confirm("Start");
   await ui.sees("Running", ui.row("worker"));

@@ -29,6 +29,7 @@ import {
   VolumeProtection,
   VolumeState,
 } from "@/generated";
+import { isPastCrashLoop } from "@/model/crashLoop";
 import { plural, sentenceCase } from "@/model/format";
 import { describeOomKills } from "@/model/oomKills";
 import { describeKill } from "@/model/progress";
@@ -202,11 +203,12 @@ export function serviceStatus(service: LiveService): Status {
       ? status("busy", "Stopping")
       : status("neutral", "Stopped");
   }
-  const tasks = tasksOfService(service.id).filter(isCurrent).map(taskStatus).filter(isProblem);
-  return mostUrgent(progressStatus(service), [
-    ...alertsAbout(service.id).map(alertStatus),
-    ...tasks,
-  ]);
+  const tasks = tasksOfService(service.id).filter(isCurrent);
+  const alerts = alertsAbout(service.id).map((alert) =>
+    isPastCrashLoop(alert, tasks) ? status("busy", "Recovering") : alertStatus(alert),
+  );
+  const problems = tasks.map(taskStatus).filter(isProblem);
+  return mostUrgent(progressStatus(service), [...alerts, ...problems]);
 }
 
 export function stackStatus(stack: Stack): Status {

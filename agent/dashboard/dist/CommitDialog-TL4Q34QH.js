@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-SJFX73BI.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-MLBTUC3G.js";import"/assets/chunk-JM4IE2QB.js";import"/assets/chunk-LPK7OIKA.js";import"/assets/chunk-G767HZCL.js";export{o as CommitDialog};
