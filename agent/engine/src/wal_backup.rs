@@ -7,10 +7,10 @@
 mod expiry;
 mod follower;
 mod keep_size;
+mod repository;
 mod spool;
 #[cfg(test)]
 mod tests;
-mod uploader;
 mod worker;
 
 use std::collections::BTreeMap;

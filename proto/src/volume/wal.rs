@@ -19,7 +19,7 @@ pub const WINDOW: Duration = Duration::from_secs(7 * 24 * 3600);
 /// by default (PostgreSQL manual, "Asynchronous Commit").
 pub const COMMIT_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns what opens the log's repository, given the location and secrets of the volume's.
+/// Returns the location and the secrets of the log's repository, given those of its volume.
 #[must_use]
 pub fn repository(location: &str, secrets: &BackupSecrets) -> ReadSnapshotsRequest {
     let mut secrets = secrets.clone();

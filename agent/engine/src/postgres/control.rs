@@ -5,7 +5,7 @@ use shoal_proto::v1::WalCursor;
 use super::segment::PAGE_BYTES;
 use super::{PostgresError, Segments, Unsupported, bytes_at, u32_at, u64_at};
 
-/// What differs between PostgreSQL's major versions.
+/// The constants that differ between PostgreSQL's major versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) major: u32,

@@ -19,7 +19,7 @@ const TRANSACTION: u8 = 1;
 const TABLESPACE: u8 = 5;
 const FIRST_CUSTOM: u8 = 128;
 
-/// What a record means for a backup.
+/// The meaning of a record for a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RecordKind {
     /// A transaction has committed at this time.

@@ -1,7 +1,7 @@
 //! Raises `wal_keep_size`, so that PostgreSQL keeps the log that the node has yet to read.
 //!
 //! Unlike a replication slot or an archive command, this setting has a bound that PostgreSQL itself
-//! enforces. The value shrinks with the free space, so that the kept log never fills the disk.
+//! enforces. The value shrinks with the free space, and PostgreSQL frees the log at its next checkpoint.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT_MILLIS: u64 = 10_000;
 const MAX_OUTPUT_BYTES: usize = 16 << 10;
 
-/// What changes when the server restarts or its configuration is edited.
+/// A summary that changes when the server restarts or its configuration is edited.
 #[derive(PartialEq, Eq)]
 struct Fingerprint {
     /// The PID, the directory and the start time in `postmaster.pid`.

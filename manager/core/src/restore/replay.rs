@@ -40,7 +40,7 @@ pub enum ReplayError {
     NoService(String),
 }
 
-/// What the repositories and the cluster know about a database's log.
+/// The facts about a database's log, from its repositories and the cluster.
 #[derive(Debug, Default)]
 pub struct Archive {
     /// The volume's name or host path.

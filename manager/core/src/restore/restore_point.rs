@@ -2,6 +2,7 @@
 //! snapshot per volume. Every part that is not from the selected backup comes with a warning.
 
 mod exact;
+mod past_revision;
 mod select;
 
 use std::collections::BTreeSet;
@@ -335,8 +336,8 @@ impl RestorePoint {
 }
 
 fn images_of(revision: &StackRevision) -> Vec<String> {
-    let specs = revision.snapshot.services.iter().flat_map(|service| &service.spec);
-    let images = specs.flat_map(|spec| &spec.task).flat_map(contents::images_of);
+    let images =
+        past_revision::specs(revision).flat_map(|spec| &spec.task).flat_map(contents::images_of);
     images.map(|(name, _)| name.to_owned()).collect()
 }
 

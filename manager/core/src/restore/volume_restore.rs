@@ -100,7 +100,7 @@ fn target_name(request: &RestoreVolumeRequest) -> &str {
     }
 }
 
-/// What a listing has told about the data that a volume's restore asks for.
+/// The data that a listing has selected for a volume's restore.
 #[derive(Debug, Clone, Default)]
 pub struct Selection {
     /// The time of the data. Without it, the data counts as older than the results of all one-shot

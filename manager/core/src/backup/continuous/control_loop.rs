@@ -18,7 +18,7 @@ use crate::volume::wal::{Window, time_of};
 
 /// Minimum time between two requests for a base. Each pauses the database.
 pub(super) const BASE_INTERVAL: Duration = Duration::from_secs(3600);
-/// The same, after a backup has failed.
+/// Minimum time between two requests for a base after a backup has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 pub(in crate::backup) fn reconcile(

@@ -33,7 +33,7 @@ pub struct Expiry {
     pub retained: Vec<VolumeSnapshot>,
 }
 
-/// What decides which snapshots stay.
+/// The reasons for which snapshots stay.
 #[derive(Clone, Copy)]
 struct Rules<'a> {
     policy: &'a BackupPolicy,

@@ -1,13 +1,13 @@
 //! Turns a restore point into an exact time, to which the logs of its databases are replayed
 //! (docs/internals/continuous-backups.md#the-rest-of-the-stack).
 
-use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use shoal_proto::Timestamp;
-use shoal_proto::v1::{BackupSummary, Mount, ServiceSpec, VolumeSnapshot};
+use shoal_proto::v1::{BackupSummary, ServiceSpec, VolumeSnapshot};
 use shoal_proto::volume::snapshot;
 
+use super::past_revision::{Completions, fits, is_used_by, revision_at, specs};
 use super::select::describe_time;
 use super::{PointError, RestorePoint, VolumePoint, images_of, inconsistency_warning};
 use crate::backup::run;
@@ -15,13 +15,10 @@ use crate::backup_policy;
 use crate::orchestrator::finished_work;
 use crate::restore::replay::{self, Archive};
 use crate::stack::history;
-use crate::store::{StackRevision, Store, Volume};
+use crate::store::{Store, Volume};
 use crate::volume::wal::time_of;
 
-/// When one-shot services have completed, by full service name.
-type Completions = BTreeMap<String, Timestamp>;
-
-/// What a restore point is used for.
+/// The use of a restore point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// The stack's own data is replaced.
@@ -66,14 +63,16 @@ impl RestorePoint {
 
     /// Returns whether a one-shot service that stays as it is has completed after the exact time.
     pub(crate) fn precedes_results(&self, current: &Store) -> bool {
-        let Some(exact) = &self.exact else { return false };
-        specs(&self.revision).any(|spec| {
-            let service = current.service_by_name(&spec.name);
-            let unchanged = service.filter(|service| service.spec.task == spec.task);
-            let completed_at =
-                unchanged.and_then(|service| finished_work::completed_at(current, service));
-            time_of(completed_at) > time_of(Some(exact.time))
-        })
+        let running = history::as_running(current, &self.revision.snapshot.name);
+        let Some((exact, running)) = self.exact.as_ref().zip(running) else { return false };
+
+        let is_unchanged = |now: &&ServiceSpec| {
+            specs(&self.revision).any(|then| (&then.name, &then.task) == (&now.name, &now.task))
+        };
+        let unchanged = specs(&running).filter(is_unchanged);
+        let services = unchanged.filter_map(|spec| current.service_by_name(&spec.name));
+        let mut completions = services.map(|service| finished_work::completed_at(current, service));
+        completions.any(|completed_at| time_of(completed_at) > time_of(Some(exact.time)))
     }
 
     /// Returns the indexes of the volumes whose log is to be replayed. Without a time, those are the
@@ -138,7 +137,7 @@ impl RestorePoint {
     }
 
     /// Makes the point exact if a log has been chosen, and decides what becomes of the other volumes.
-    /// Those that have no snapshot afterwards need [`Self::choose`]. `at` is the user's selection.
+    /// Volumes that have no snapshot afterwards need [`Self::choose`]. `at` is the user's selection.
     pub fn make_exact(&mut self, current: &Store, at: Option<Timestamp>, purpose: Purpose) {
         let replayed = self.volumes.iter().filter(|point| point.job.replay.is_some());
         let times = replayed.filter_map(|point| point.created_at);
@@ -263,52 +262,4 @@ impl VolumePoint {
 fn record_of<'a>(current: &'a Store, saved: &Volume) -> Option<&'a Volume> {
     let record = current.volume(saved.id).or_else(|| current.volume_by_name(&saved.unique_name()));
     record.map(|record| &**record)
-}
-
-/// Returns the revision of the stack that ran at `time`, unless it has expired. For an earlier revision
-/// than the latest, also returns when its one-shot services had completed.
-fn revision_at(
-    store: &Store,
-    stack: &str,
-    time: SystemTime,
-) -> Option<(StackRevision, Option<Completions>)> {
-    let mut next: Option<&StackRevision> = None;
-    for revision in store.stack_revisions(store.stack_by_name(stack)?.id).rev() {
-        if time_of(Some(revision.meta.created_at)) > time {
-            next = Some(revision);
-            continue;
-        }
-
-        let Some(next) = next else { return Some((history::as_running(store, stack)?, None)) };
-        // A revision that undoes a deploy outlives those after it, of which any may have run then.
-        let is_last_by_then = next.id.number == revision.id.number + 1;
-        let completions = Some(next.earlier_completions.clone());
-        return is_last_by_then.then(|| (history::with_data(store, revision), completions));
-    }
-    None
-}
-
-fn specs(revision: &StackRevision) -> impl Iterator<Item = &ServiceSpec> {
-    revision.snapshot.services.iter().flat_map(|service| &service.spec)
-}
-
-fn mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
-    spec.task().container().mounts.iter().filter(|mount| !mount.source.is_empty())
-}
-
-/// Returns whether `store` has all services of `revision` with their mounts. It then has the records
-/// of their volumes, and the limits of those services.
-fn fits(revision: &StackRevision, store: &Store) -> bool {
-    specs(revision).all(|spec| {
-        let Some(service) = store.service_by_name(&spec.name) else { return false };
-        mounts(spec).all(|wanted| mounts(&service.spec).any(|mount| mount.source == wanted.source))
-    })
-}
-
-fn is_used_by(revision: &StackRevision, volume: &Volume) -> bool {
-    specs(revision).any(|spec| {
-        let mut anonymous = volume.anonymous_mounts.iter();
-        mounts(spec).any(|mount| mount.source == volume.source)
-            || anonymous.any(|mount| mount.service == spec.name)
-    })
 }
