@@ -155,7 +155,7 @@ impl RestorePoint {
         };
         let kept: Vec<Volume> =
             self.volumes.extract_if(.., stays).map(|point| point.volume).collect();
-        self.warnings.extend(kept.iter().map(|volume| {
+        self.warnings.extend(kept.iter().filter(|volume| volume.holds_data()).map(|volume| {
             format!(
                 "{volume} keeps its present data, because no log is replayed for it; to restore a \
                  snapshot, use \"ctl volume restore\""
