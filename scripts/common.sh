@@ -28,6 +28,14 @@ as_root() {
 # Downloads that run in parallel may call this at the same time, which apt does not allow.
 update_package_lists() { as_root flock /etc/apt apt-get update -q >/dev/null; }
 
+# with_package_lists COMMAND...: runs a command while no update replaces the package lists. Without
+# them, apt-cache names no dependencies, and a download silently lacks libraries.
+with_package_lists() (
+    exec 9</etc/apt
+    flock --shared 9
+    "$@"
+)
+
 # need COMMAND_OR_FILE PACKAGE...: installs each Debian package whose command or file is missing.
 need() {
     local missing=() install=(env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends)
@@ -68,7 +76,8 @@ unpack() {
     mkdir -p "$dir.new"/{debs,usr/{bin,sbin,lib}}
     ln -s usr/{bin,sbin,lib} "$dir.new"
     # The package lists may be missing or stale.
-    download "$@" 2>/dev/null || { update_package_lists && download "$@"; } ||
+    with_package_lists download "$@" 2>/dev/null ||
+        { update_package_lists && with_package_lists download "$@"; } ||
         fail "cannot download these packages (see above): $*"
     for package in "$dir.new"/debs/*.deb; do
         dpkg-deb --fsys-tarfile "$package" | tar -C "$dir.new" -x --keep-directory-symlink --no-same-owner

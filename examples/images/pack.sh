@@ -102,7 +102,7 @@ download() {
 }
 say "downloading ${names[*]}"
 # The package lists may be missing or stale.
-download 2>/dev/null || { update_package_lists && download; }
+with_package_lists download 2>/dev/null || { update_package_lists && with_package_lists download; }
 
 # Creates a root directory with the merged-/usr symlinks.
 make_root() {
