@@ -364,8 +364,9 @@ impl StandaloneContainers {
             _ if state.status() == Restarting => {
                 return self.change(container, |record| record.restarting = false);
             }
-            // The container was killed while starting.
-            _ if record.stopped_by_user => {
+            // The container was killed while starting, or is to be removed. No start follows, so a
+            // removal must not wait for its end.
+            _ if record.stopped_by_user || is_to_be_removed(&record) => {
                 self.release(container).await;
                 return self.change(container, |record| record.restarting = false);
             }
@@ -391,6 +392,11 @@ impl StandaloneContainers {
             self.shared.sync_needed.notify_one();
         }
     }
+}
+
+/// Returns whether a restarted agent removes the container.
+fn is_to_be_removed(record: &ContainerRecord) -> bool {
+    !record.debug_target.is_empty() || record.removal() != Removal::None
 }
 
 /// Returns whether a starting container was killed. Only kills bypass the start lock.
