@@ -3,9 +3,9 @@
 
 mod answers;
 mod configure;
-mod follow;
 mod forge;
 mod host_keys;
+mod progress;
 mod review;
 mod settings;
 mod show;
@@ -23,7 +23,7 @@ use shoal_rpc::client::Transport;
 use tonic::Status;
 
 pub(super) use self::configure::{ProjectFiles, RolloutSettings, deploy};
-pub(super) use self::follow::FollowArgs;
+pub(super) use self::progress::ProgressArgs;
 pub(super) use self::settings::SourceSettings;
 pub(crate) use self::show::print_status;
 pub(super) use self::show::summary;
@@ -91,14 +91,14 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = follow::EXIT_CODES_HELP)]
+#[command(after_help = progress::EXIT_CODES_HELP)]
 pub(crate) struct SyncArgs {
     /// Stack name
     stack: String,
     #[command(flatten)]
     choices: ConflictChoices,
     #[command(flatten)]
-    follow: FollowArgs,
+    progress: ProgressArgs,
     #[command(flatten)]
     timeout: TimeoutFlag,
 }
@@ -108,7 +108,7 @@ impl SyncArgs {
         let choices = Some(self.choices.for_sync());
         let request = SyncGitSourceRequest { stack: self.stack.clone(), resume, choices };
         sources(client).sync_git_source(request).await?;
-        self.timeout.limit(self.follow.wait(client, &self.stack)).await
+        self.timeout.limit(self.progress.wait(client, &self.stack)).await
     }
 }
 
@@ -122,7 +122,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
                 false => show::inspect(found)?,
             }
         }
-        Command::Logs { stack, follow } => follow::print_log(client, stack, follow).await?,
+        Command::Logs { stack, follow } => progress::print_log(client, stack, follow).await?,
         Command::Update(args) => return args.run(client).await,
         Command::Key { stack } => {
             let key = get(client, &stack).await?.source.unwrap_or_default().deploy_key;

@@ -8,7 +8,7 @@ use shoal_proto::v1::VolumeReplicas;
 
 use super::{Deploy, ResolvePolicy};
 use crate::client::Client;
-use crate::command::stack::git::{self, FollowArgs, RolloutSettings, SourceSettings};
+use crate::command::stack::git::{self, ProgressArgs, RolloutSettings, SourceSettings};
 
 impl Deploy {
     pub(crate) async fn run_from_git(
@@ -68,7 +68,7 @@ impl Deploy {
         let stack = name.context("--git needs a stack name: ctl stack deploy --git URL NAME")?;
         let rollout =
             RolloutSettings { prune, timeout: wait.given_timeout(), monitor: wait.monitor };
-        let follow = FollowArgs { detach: wait.is_detached(), quiet: wait.quiet };
-        git::deploy(client, &stack, settings, files, rollout, choices.for_sync(), follow).await
+        let progress = ProgressArgs { detach: wait.is_detached(), quiet: wait.quiet };
+        git::deploy(client, &stack, settings, files, rollout, choices.for_sync(), progress).await
     }
 }

@@ -14,7 +14,7 @@ use shoal_proto::v1::{
 };
 use tonic::Code;
 
-use super::follow::FollowArgs;
+use super::progress::ProgressArgs;
 use super::settings::SourceSettings;
 use super::{get, host_keys, show, sources};
 use crate::client::Client;
@@ -65,7 +65,7 @@ pub(crate) struct Update {
     #[arg(long)]
     rotate_deploy_key: bool,
     #[command(flatten)]
-    follow: FollowArgs,
+    progress: ProgressArgs,
     #[command(flatten)]
     settings: SourceSettings,
 }
@@ -152,13 +152,13 @@ impl Update {
             rotate_deploy_key: self.rotate_deploy_key,
             ..prepared
         };
-        let source = submit(client, request, self.follow).await?;
+        let source = submit(client, request, self.progress).await?;
 
         output::line(format!("Updated the Git source of {}", self.stack))?;
         if matches!(source.state(), GitSourceState::Suspended | GitSourceState::Held) {
             output::note(format!("The change is not deployed yet: {}", show::explain(&source)));
         } else if source.generation != current.generation {
-            return self.follow.wait(client, &self.stack).await;
+            return self.progress.wait(client, &self.stack).await;
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -172,7 +172,7 @@ pub(crate) async fn deploy(
     files: ProjectFiles,
     rollout: RolloutSettings,
     mut choices: GitSyncChoices,
-    follow: FollowArgs,
+    progress: ProgressArgs,
 ) -> anyhow::Result<ExitCode> {
     let current = match get(client, stack).await {
         Err(status) if status.code() == Code::NotFound => {
@@ -188,13 +188,13 @@ pub(crate) async fn deploy(
     let request = prepare(client, &current, settings, edit).await?;
     // The first sync also asks for the variables that would be empty.
     choices.ask_for_unset_variables |=
-        current.generation == 0 && !follow.detach && super::answers::can_ask();
-    submit(client, SetGitSourceRequest { sync: Some(choices), ..request }, follow).await?;
+        current.generation == 0 && !progress.detach && super::answers::can_ask();
+    submit(client, SetGitSourceRequest { sync: Some(choices), ..request }, progress).await?;
 
     if !current.suspension.is_empty() {
         output::note(format!("Resuming the source, which was suspended ({})", current.suspension));
     }
-    follow.wait(client, stack).await
+    progress.wait(client, stack).await
 }
 
 /// Returns the request that applies `settings` and `edit` to the `current` source.
@@ -222,7 +222,7 @@ async fn prepare(
 async fn submit(
     client: &Client,
     request: SetGitSourceRequest,
-    follow: FollowArgs,
+    progress: ProgressArgs,
 ) -> anyhow::Result<GitSource> {
     let choices = request.sync.clone();
     let response = sources(client).set_git_source(request).await?.into_inner();
@@ -232,7 +232,7 @@ async fn submit(
     }
     output::note("Add this deploy key to the repository, with read-only access:");
     output::line(&source.deploy_key)?;
-    if std::io::stdin().is_terminal() && !follow.detach && source.suspension.is_empty() {
+    if std::io::stdin().is_terminal() && !progress.detach && source.suspension.is_empty() {
         output::prompt("Press Enter when you have added it. ")?;
         std::io::stdin().read_line(&mut String::new())?;
         let request = SyncGitSourceRequest { stack: source.stack.clone(), resume: false, choices };

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use shoal_proto::v1::{GitSource, GitSourceState, GitSync, ReviewGitSyncRequest, StackPlan};
 
-use super::follow::{EXIT_CODES_HELP, FollowArgs};
+use super::progress::{EXIT_CODES_HELP, ProgressArgs};
 use super::{answers, get, show, sources};
 use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
@@ -43,7 +43,7 @@ pub(crate) struct Approve {
     #[arg(long)]
     trust_edits: bool,
     #[command(flatten)]
-    follow: FollowArgs,
+    progress: ProgressArgs,
     #[command(flatten)]
     timeout: TimeoutFlag,
 }
@@ -131,7 +131,7 @@ impl Approve {
             }
             self.waiting.review(client, &sync, decision).await?;
         }
-        self.timeout.limit(self.follow.wait(client, &self.waiting.stack)).await
+        self.timeout.limit(self.progress.wait(client, &self.waiting.stack)).await
     }
 }
 

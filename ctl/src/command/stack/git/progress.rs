@@ -29,7 +29,7 @@ const REOPEN_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_AWAITED_ATTEMPTS: u32 = 5;
 
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct FollowArgs {
+pub(crate) struct ProgressArgs {
     /// Exit immediately instead of waiting for the sync
     #[arg(short, long)]
     pub(crate) detach: bool,
@@ -38,7 +38,7 @@ pub(crate) struct FollowArgs {
     pub(crate) quiet: bool,
 }
 
-impl FollowArgs {
+impl ProgressArgs {
     /// Waits for the sync that is due or running, and reports its result.
     pub(super) async fn wait(self, client: &mut Client, stack: &str) -> anyhow::Result<ExitCode> {
         if self.detach {
