@@ -59,6 +59,7 @@ pub use error::{ImageError, IndexError};
 pub use layer::{Compression, ExtractError, LayerError, PackError, TarError, decompress};
 pub use local_images::expire::ImageExpiry;
 pub use local_images::registry_blobs::{BlobUpload, RegistryBlobs};
+pub use local_images::stack_removal::StackRemains;
 pub use local_images::{Details, LayerDetails, PruneOptions, Pruned};
 pub use oci::digest::{Algorithm, Digest, DigestError};
 pub use oci::image::{HealthCheck, Image, ImageSummary};

@@ -3,6 +3,7 @@
 pub(crate) mod evict;
 pub(crate) mod expire;
 pub(crate) mod registry_blobs;
+pub(crate) mod stack_removal;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -46,7 +46,7 @@ pub use cache_mounts::CachedDir;
 pub use index::Removed;
 pub use snapshot::{Parents, Snapshot};
 
-pub(crate) use build_cache::StepResult;
+pub(crate) use build_cache::{PREVIEW_SCOPE_KEY, StepOrigin, StepResult};
 pub(crate) use cache_mounts::{CacheGuard, DirAttrs, Fill, Sharing};
 pub(crate) use content::{Content, LayerBlob, use_now};
 pub(crate) use index::{Index, Record};

@@ -2,5 +2,6 @@
 //!
 //! The local build cache itself is part of the store.
 
+pub(super) mod preview;
 pub(super) mod remote;
 pub(super) mod step_dedup;

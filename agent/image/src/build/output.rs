@@ -1,6 +1,5 @@
 //! Exports a build result to the local image store or as an archive.
 
-use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use shoal_files::Packer;
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::BuildSpec;
 
+use super::cache::preview;
 use super::error::BuildError;
 use super::merged_layers::Tree;
 use super::solve::solver::{HistoryEntry, Stage};
@@ -22,8 +22,8 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
-use crate::store::Inner;
 use crate::store::assemble::{Documents, index};
+use crate::store::{Inner, PREVIEW_SCOPE_KEY};
 
 /// A built image that has not been stored or exported yet.
 pub(super) struct BuiltImage {
@@ -36,7 +36,7 @@ impl BuiltImage {
     /// Creates the image for `stage`, waiting for its layer digests.
     pub(super) async fn from_stage(stage: &Stage, spec: &BuildSpec) -> Result<Self, BuildError> {
         let layers = stage.files.diff_ids().await?;
-        let config = configuration(stage, &layers, &spec.labels, spec.source_date_epoch);
+        let config = configuration(stage, &layers, spec);
         let platform = stage.platform.clone();
         Ok(Self { config: (Digest::of(&config), config.into()), layers, platform })
     }
@@ -52,13 +52,9 @@ fn format_time(time: SystemTime) -> Value {
     jiff::Timestamp::try_from(time).map_or(Value::Null, |time| time.to_string().into())
 }
 
-/// Serializes the image config. `labels` override those of the Dockerfile.
-fn configuration(
-    stage: &Stage,
-    layers: &[Digest],
-    labels: &BTreeMap<String, String>,
-    epoch: Option<i64>,
-) -> Vec<u8> {
+/// Serializes the image config. The labels of `spec` override those of the Dockerfile.
+fn configuration(stage: &Stage, layers: &[Digest], spec: &BuildSpec) -> Vec<u8> {
+    let labels = &spec.labels;
     let mut run: RunConfig = stage.state.config().clone();
     if !labels.is_empty() {
         let from_dockerfile = match run.remove("Labels") {
@@ -72,7 +68,7 @@ fn configuration(
         );
     }
 
-    let epoch = epoch.and_then(|epoch| u64::try_from(epoch).ok());
+    let epoch = spec.source_date_epoch.and_then(|epoch| u64::try_from(epoch).ok());
     let epoch = epoch.map(|epoch| format_time(UNIX_EPOCH + Duration::from_secs(epoch)));
     let history = history(&stage.history, epoch.as_ref());
     let last = history.last().and_then(|entry| entry.get("created")).cloned();
@@ -86,6 +82,10 @@ fn configuration(
     document.insert("config".to_owned(), run.into());
     document.insert("history".to_owned(), history.into());
     document.insert("rootfs".to_owned(), json!({"type": "layers", "diff_ids": layers}));
+    // A fully cached build would otherwise have another stack's image ID, and so share its owners.
+    if let Some(scope) = preview::scope(spec) {
+        document.insert(PREVIEW_SCOPE_KEY.to_owned(), scope.into());
+    }
     // Sort the keys so that the image ID is reproducible.
     document.sort_keys();
     Value::from(document).to_string().into_bytes()

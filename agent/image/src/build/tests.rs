@@ -2,6 +2,7 @@
 
 mod buildkit_compat;
 mod cache_keys;
+mod previews;
 
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};

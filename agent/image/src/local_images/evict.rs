@@ -107,7 +107,7 @@ impl Inner {
             }
             // Frequent builds can fill the disk with steps that are not yet idle.
             if freed < target {
-                freed += store.prune_unused_steps(|_| true);
+                freed += store.prune_unused_steps(|_, _| true);
             }
             Ok((freed, if freed < target { store.idle() } else { Vec::new() }))
         };

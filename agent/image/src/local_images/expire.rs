@@ -11,10 +11,11 @@ use shoal_proto::backoff::doubled;
 use shoal_proto::v1::BuiltImage;
 
 use crate::error::ImageError;
+use crate::oci::config_json;
 use crate::oci::digest::Digest;
 use crate::store::peer_client::Removal;
 use crate::store::retention::{COMMIT_TIMEOUT, Retention};
-use crate::store::{ImageStore, Index, Inner};
+use crate::store::{ImageStore, Index, Inner, PREVIEW_SCOPE_KEY};
 
 /// Delay of the second check after a local change. It doubles with each further check.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -194,6 +195,7 @@ impl Inner {
         reason: &'static str,
     ) -> Result<u64, ImageError> {
         let id = &image.id;
+        let preview_scope = self.preview_scope(id);
         let (removed, freed) = self.remove_and_collect(|index| {
             if !self.is_removable(index, image) {
                 return Ok(None);
@@ -203,10 +205,19 @@ impl Inner {
         })?;
         let Some((removed, layers)) = removed else { return Ok(0) };
 
-        let freed = freed + self.prune_unused_steps(|layer| layers.contains(layer));
+        // A preview's image can have the layers of steps that it has only read.
+        let is_own = |scope: &str| preview_scope.as_ref().is_none_or(|own| own == scope);
+        let freed =
+            freed + self.prune_unused_steps(|scope, layer| is_own(scope) && layers.contains(layer));
         tracing::info!(%id, bytes = freed, reason, "built image removed");
         self.report_removed([Removal::new(id.clone(), &removed, reason)]);
         Ok(freed)
+    }
+
+    /// Returns the cache scope of the preview that has built the image `id`, if any.
+    fn preview_scope(&self, id: &Digest) -> Option<String> {
+        let config = config_json::read(&self.content.read_blob(id).ok()?).ok()?;
+        config[PREVIEW_SCOPE_KEY].as_str().map(str::to_owned)
     }
 }
 

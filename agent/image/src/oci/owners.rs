@@ -78,6 +78,20 @@ impl Owners {
         self.0.extend(more.0);
     }
 
+    /// Returns whether a deployer or the Git source of `stack` has built the image.
+    pub(crate) fn has_stack(&self, stack: &str) -> bool {
+        self.0.iter().any(|owner| owner.stack == stack)
+    }
+
+    /// Returns the owners other than those that name `stack`.
+    pub(crate) fn without_stack(&self, stack: &str) -> Self {
+        Self(self.0.iter().filter(|owner| owner.stack != stack).cloned().collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns whether the image is known, and known only, to have been built in the cluster.
     pub(crate) fn is_private(&self) -> bool {
         !self.0.is_empty() && self.0.iter().all(|owner| !owner.shared)

@@ -26,6 +26,8 @@ const DISK_DIVISOR: u64 = 10;
 const MIN_SIZE_LIMIT: u64 = 2 << 30;
 /// The file that holds the highest sequence number known to be on disk.
 const SYNCED: &str = "synced";
+/// The key of the image config that has the cache scope of a preview's build.
+pub(crate) const PREVIEW_SCOPE_KEY: &str = "shoal.build.scope";
 
 /// The result of a build step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,10 +44,21 @@ pub(crate) struct StepResult {
     pub(crate) about: Digest,
 }
 
+/// Who has written a cache entry, and who else may read it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct StepOrigin {
+    /// The cache scope of the build.
+    pub(crate) scope: String,
+    /// Whether a preview may reuse the result.
+    pub(crate) is_shareable: bool,
+}
+
 /// A persisted cache entry.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Entry {
     result: StepResult,
+    #[serde(default)]
+    origin: StepOrigin,
     /// All cache keys that map to this result.
     keys: BTreeSet<Digest>,
     used: SystemTime,
@@ -244,6 +257,13 @@ impl Inner {
         Some(entry.result.clone())
     }
 
+    /// Returns the result for the first key whose entry is shareable. Changes no entry.
+    pub(crate) fn find_shareable_step(&self, keys: &[Digest]) -> Option<StepResult> {
+        let state = self.steps.state();
+        let mut entries = keys.iter().filter_map(|key| state.entries.get(state.ids.get(key)?));
+        entries.find(|entry| entry.origin.is_shareable).map(|entry| entry.result.clone())
+    }
+
     /// Persists new aliases and last-use times with hourly granularity. With `persist_all`,
     /// persists all usage data. Usage that has not been persisted is lost in a crash.
     pub(crate) fn persist_usage(&self, persist_all: bool) {
@@ -261,7 +281,12 @@ impl Inner {
     }
 
     /// Caches a result, replacing any entries for `keys`. Its layer must be stored and leased.
-    pub(crate) fn cache_step(&self, keys: &[Digest], result: StepResult) -> Result<(), ImageError> {
+    pub(crate) fn cache_step(
+        &self,
+        keys: &[Digest],
+        result: StepResult,
+        origin: StepOrigin,
+    ) -> Result<(), ImageError> {
         let Some(id) = keys.first().cloned() else { return Ok(()) };
         let mut state = self.steps.state();
         self.content.pin(result.layer.as_slice());
@@ -274,6 +299,7 @@ impl Inner {
         state.number += 1;
         let entry = Entry {
             result,
+            origin,
             keys: keys.iter().cloned().collect(),
             used: SystemTime::now(),
             uses: 0,
@@ -352,14 +378,32 @@ impl Inner {
         (removed, self.content.collected() - before)
     }
 
-    /// Removes the entries whose layer `is_selected` and has no other user. Returns the bytes freed.
-    pub(crate) fn prune_unused_steps(&self, is_selected: impl Fn(&Digest) -> bool) -> u64 {
+    /// Removes all entries that the builds of `scope` have written.
+    pub(crate) fn remove_steps_of(&self, scope: &str) {
+        let mut state = self.steps.state();
+        let own = state.entries.iter().filter(|(_, entry)| entry.origin.scope == scope);
+        let ids: Vec<Digest> = own.map(|(id, _)| id.clone()).collect();
+        for id in &ids {
+            if let Some(entry) = state.remove(id) {
+                self.delete_step(id, &entry);
+            }
+        }
+        drop(state);
+
+        if !ids.is_empty() {
+            self.collect_garbage();
+        }
+    }
+
+    /// Removes the entries whose layer has no other user, if `is_selected` accepts their scope and
+    /// layer. Returns the bytes freed.
+    pub(crate) fn prune_unused_steps(&self, is_selected: impl Fn(&str, &Digest) -> bool) -> u64 {
         let before = self.content.collected();
         let mut has_removed = false;
         for step in self.cached_steps().iter().filter(|step| !step.in_use) {
             let mut state = self.steps.state();
-            let layer = state.entries.get(&step.id).and_then(|entry| entry.result.layer.as_ref());
-            if layer.is_some_and(&is_selected)
+            let Some(Entry { result, origin, .. }) = state.entries.get(&step.id) else { continue };
+            if result.layer.as_ref().is_some_and(|layer| is_selected(&origin.scope, layer))
                 && let Some(entry) = state.remove(&step.id)
             {
                 self.delete_step(&step.id, &entry);

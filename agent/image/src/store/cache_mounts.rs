@@ -226,6 +226,11 @@ impl Inner {
 
     /// Lists all cache mounts and context mirrors, least recently used first.
     pub(crate) fn cached_dirs(&self) -> Result<Vec<CachedDir>, ImageError> {
+        self.cached_dirs_of("")
+    }
+
+    /// Lists the cache mounts and context mirrors of a cache scope, with which their names start.
+    pub(crate) fn cached_dirs_of(&self, scope: &str) -> Result<Vec<CachedDir>, ImageError> {
         let root = root(self.content.layout());
         if !root.is_dir() {
             return Ok(Vec::new());
@@ -234,10 +239,13 @@ impl Inner {
         let mut found = Vec::new();
         for id in names(&root)? {
             let dir = root.join(&id);
+            let name = fs::read_to_string(dir.join(NAME)).unwrap_or_default();
+            if !name.starts_with(scope) {
+                continue;
+            }
+
             let numbers = names(&dir)?.into_iter().filter_map(|name| name.parse::<usize>().ok());
             let time = |path: &Path| fs::metadata(path).and_then(|found| found.modified()).ok();
-            let name = fs::read_to_string(dir.join(NAME)).unwrap_or_default();
-
             for number in numbers {
                 let path = dir.join(number.to_string());
                 let used = time(&use_mark(&path)).unwrap_or(SystemTime::UNIX_EPOCH);

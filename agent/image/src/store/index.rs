@@ -4,6 +4,7 @@
 //! digest of a name is the manifest or multi-platform index that the name resolves to.
 
 mod stack_builds;
+mod stack_removal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;

@@ -39,6 +39,8 @@ pub(in crate::build) struct StepOutcome {
     pub(in crate::build) is_cached: bool,
     /// Whether the result is already recorded in the build cache.
     pub(in crate::build) is_recorded: bool,
+    /// Whether the step has run here with nothing that a preview lacks.
+    pub(in crate::build) is_shareable: bool,
 }
 
 /// Builds the layer for one COPY, ADD or WORKDIR step.
@@ -57,6 +59,8 @@ pub(in crate::build) struct CopyLayerBuilder {
     pub(in crate::build) needs_current_times: bool,
     /// The cache keys of the step.
     pub(in crate::build) keys: Vec<Digest>,
+    /// The cache scope of a preview. Other builds share their layers across all scopes.
+    pub(in crate::build) preview_scope: Option<String>,
     pub(in crate::build) cache_records: CacheRecords,
     /// Results imported with `--cache-from`.
     pub(in crate::build) imported: Arc<ImportedCache>,
@@ -76,15 +80,32 @@ impl CopyLayerBuilder {
         }
         let result = self.store.find_step(&self.keys);
         let result = result.or_else(|| self.imported.find(&self.keys))?;
-        let StepResult { id, layer, created, .. } = result.clone();
+        let found = self.reuse(result.clone())?;
+        self.cache_records.lock().push(CacheRecord { keys: self.keys.clone(), result });
+        Some(StepOutcome { is_recorded: true, ..found })
+    }
+
+    /// Looks up a shareable result under the `keys` of other scopes. The caller must record it.
+    pub(in crate::build) fn find_shareable(&self, keys: &[Digest]) -> Option<StepOutcome> {
+        self.reuse(self.store.find_shareable_step(keys)?)
+    }
+
+    /// Leases the layer of a cached result.
+    fn reuse(&self, result: StepResult) -> Option<StepOutcome> {
+        let StepResult { id, layer, created, .. } = result;
         let layer = match layer {
             // The layer may just have been garbage collected.
             Some(layer) => Some(Layer::existing(&self.store, &layer)?),
             None => None,
         };
-        let record = CacheRecord { keys: self.keys.clone(), result };
-        self.cache_records.lock().push(record);
-        Some(StepOutcome { id, layer, created, is_cached: true, is_recorded: true })
+        Some(StepOutcome {
+            id,
+            layer,
+            created,
+            is_cached: true,
+            is_recorded: false,
+            is_shareable: false,
+        })
     }
 
     /// Builds the layer for COPY or ADD. Archives are keyed by their contents after extraction to a
@@ -139,9 +160,13 @@ impl CopyLayerBuilder {
         let files = plan.key(&self.shared.hashes)?;
         let id = json!({"parent": self.parent, "files": files, "epoch": self.epoch});
         let id = Digest::of(id.to_string().as_bytes());
-        let key = match self.needs_current_times {
+        let shared_key = match self.needs_current_times {
             true => Digest::of(json!([id, plan.times_key()]).to_string().as_bytes()),
             false => id.clone(),
+        };
+        let key = match &self.preview_scope {
+            Some(scope) => Digest::of(format!("{scope}{shared_key}").as_bytes()),
+            None => shared_key.clone(),
         };
         self.keys.push(key.clone());
 
@@ -151,6 +176,11 @@ impl CopyLayerBuilder {
             return Ok((StepOutcome { is_cached: true, ..done }, self));
         }
         if let Some(done) = self.find_cached() {
+            return Ok((done, self));
+        }
+        // The keys of later steps cover the layer's digest, and so its modification times.
+        let may_read_others = self.preview_scope.is_some() && !self.no_cache;
+        if may_read_others && let Some(done) = self.find_shareable(&[shared_key]) {
             return Ok((done, self));
         }
 
@@ -172,6 +202,13 @@ impl CopyLayerBuilder {
     }
 
     fn outcome(&self, id: Digest, layer: Option<Arc<Layer>>) -> StepOutcome {
-        StepOutcome { id, layer, created: self.created, is_cached: false, is_recorded: false }
+        StepOutcome {
+            id,
+            layer,
+            created: self.created,
+            is_cached: false,
+            is_recorded: false,
+            is_shareable: true,
+        }
     }
 }

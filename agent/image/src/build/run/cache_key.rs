@@ -3,17 +3,23 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use shoal_dockerfile::{Instruction, Process, Run};
 
 use super::NetworkMode;
 use super::inputs::Inputs;
 use crate::build::cache::step_dedup::InflightStep;
+use crate::build::copy::layer::StepOutcome;
 use crate::build::solve::builtin_args;
 use crate::build::solve::stage::StageBuilder;
 use crate::build::solve::stage_rootfs::StageRootfs;
 use crate::error::ImageError;
 use crate::oci::digest::{Algorithm, Digest, Hasher};
+
+/// Identifies the command `description` in a cache scope, regardless of its input files.
+pub(super) fn operation_digest(scope: &str, description: &Value) -> Digest {
+    Digest::of(format!("{scope}{description}").as_bytes())
+}
 
 /// Computes a command's cache key from its operation digest, rootfs and mounted files.
 pub(super) async fn cache_key(
@@ -35,26 +41,48 @@ pub(super) async fn cache_key(
 }
 
 impl StageBuilder<'_> {
-    /// Hashes everything that affects the command's result, except for the contents of files.
-    pub(super) fn operation_digest(
+    /// Describes everything that affects the command's result, except for the contents of files.
+    pub(super) fn describe_operation(
         &self,
         instruction: &Instruction,
         run: &Run,
         process: &Process,
         inputs: &Inputs,
         network: &NetworkMode,
-    ) -> Digest {
+    ) -> Value {
         let scope = self.state.scope();
         let script = process.script.as_ref().map(|script| &script.content);
-        let operation = json!({
+        json!({
             "args": process.args, "script": script,
             "env": scope.used(instruction), "in": self.state.working_dir(), "as": self.user(),
             "mounts": inputs.key_parts, "network": format!("{network:?}"), "insecure": run.insecure,
             "hosts": self.solver.spec.extra_hosts, "platform": self.platform.to_string(),
             "epoch": self.solver.spec.source_date_epoch,
             "hostname": builtin_args::hostname(&self.solver.spec),
-        });
-        Digest::of(format!("{}{operation}", self.solver.spec.cache_scope).as_bytes())
+        })
+    }
+
+    /// Looks up the result that a readable cache scope has for the command `description`.
+    pub(super) async fn find_in_readable_scopes(
+        &self,
+        description: &Value,
+        inputs: &[StageRootfs],
+    ) -> Result<Option<StepOutcome>, ImageError> {
+        let store = &self.solver.store;
+        let mut keys = Vec::new();
+        for scope in &self.solver.spec.readable_cache_scopes {
+            let operation = operation_digest(scope, description);
+            // A key waits for pending layer digests, so it is only computed if a hit is possible.
+            if store.knows_step(&operation) {
+                keys.extend(cache_key(operation, self.files.clone(), inputs.to_vec()).await?);
+            }
+        }
+        if keys.is_empty() {
+            return Ok(None);
+        }
+
+        let builder = self.layer_builder(Vec::new(), "");
+        store.blocking("the build cache", move |_| Ok(builder.find_shareable(&keys))).await
     }
 
     /// Returns the dedup entry for this command and its inputs, shared across builds. Layers are

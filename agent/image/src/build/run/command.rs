@@ -6,12 +6,13 @@ use serde_json::{Value, json};
 use shoal_dockerfile::{Instruction, Network, Run, SourceLocation};
 use tokio::sync::mpsc;
 
-use super::cache_key::cache_key;
+use super::cache_key::{cache_key, operation_digest};
 use super::inputs::Inputs;
 use super::isolate_layer::{IsolatedLayer, exposure};
 use super::mount_stubs::{clamp_timestamps, remove_mount_stubs};
 use super::mounts::command_mounts;
 use super::{Command, NetworkMode, ResourceGuard, SnapshotGuard};
+use crate::build::cache::preview;
 use crate::build::copy::layer::StepOutcome;
 use crate::build::error::{BuildError, at};
 use crate::build::progress::StepReporter;
@@ -39,7 +40,10 @@ impl StageBuilder<'_> {
         let network = self.authorize_network(run, location)?;
         let process = self.state.process(run);
         let mut inputs = self.resolve_inputs(run, &process, location).await?;
-        let operation = self.operation_digest(instruction, run, &process, &inputs, &network);
+        let description = self.describe_operation(instruction, run, &process, &inputs, &network);
+        let operation = operation_digest(&self.solver.spec.cache_scope, &description);
+        let is_shareable =
+            preview::is_shareable(run, self.state.scope(), &network, inputs.has_private_mount);
         let mounted_files: Vec<StageRootfs> = inputs.files().cloned().collect();
 
         // Wait for pending layer digests only if this command has run before, so that a cache hit
@@ -51,6 +55,16 @@ impl StageBuilder<'_> {
             keys = cache_key(operation.clone(), self.files.clone(), mounted_files.clone()).await?;
         }
         if let Some(found) = self.find_cached(keys.clone()).await? {
+            return Ok(found);
+        }
+
+        // A preview keeps its own entry, so that its later builds do not depend on the other scope.
+        if is_shareable
+            && !self.no_cache
+            && let Some(found) = self.find_in_readable_scopes(&description, &mounted_files).await?
+        {
+            let keys = cache_key(operation.clone(), self.files.clone(), mounted_files);
+            self.cache_result(instruction, operation, &found, keys);
             return Ok(found);
         }
 
@@ -98,7 +112,8 @@ impl StageBuilder<'_> {
         // The time distinguishes two executions of one step, which can have different effects.
         let lineages: Vec<_> = mounted_files.iter().map(StageRootfs::lineage).collect();
         let id = Digest::of(json!([operation, lineages, created]).to_string().as_bytes());
-        let done = StepOutcome { id, layer, created, is_cached: false, is_recorded: false };
+        let done =
+            StepOutcome { id, layer, created, is_cached: false, is_recorded: false, is_shareable };
 
         let keys = cache_key(operation.clone(), self.files.clone(), mounted_files);
         self.cache_result(instruction, operation, &done, keys);

@@ -51,6 +51,9 @@ pub(super) struct Inputs {
     pub(super) secrets: Vec<Arc<[u8]>>,
     /// The number of mounts per secret ID.
     pub(super) mounted: BTreeMap<String, usize>,
+    /// Whether the command gets a secret, an SSH agent or a cache mount, whose contents are not in
+    /// the cache key.
+    pub(super) has_private_mount: bool,
 }
 
 impl Inputs {
@@ -130,6 +133,7 @@ impl StageBuilder<'_> {
                     Shared::Locked => Sharing::Locked,
                 };
                 let attrs = DirAttrs { mode: owner.mode, owner: (owner.uid, owner.gid) };
+                inputs.has_private_mount = true;
                 inputs.all.push(Input::Cache { name: id, sharing, target, writable, attrs, from });
             }
             Mount::Tmpfs { target, size } => {
@@ -140,6 +144,7 @@ impl StageBuilder<'_> {
                 let Some(data) = self.resolve_secret(&id, required, inputs, location).await? else {
                     return Ok(());
                 };
+                inputs.has_private_mount = true;
                 if let Some(name) = variable {
                     let value = secret_as_text(&id, &data, location)?;
                     inputs.env.push(format!("{name}={value}"));
@@ -153,6 +158,7 @@ impl StageBuilder<'_> {
                 else {
                     return Ok(());
                 };
+                inputs.has_private_mount = true;
                 let target = target.unwrap_or_else(|| format!("{SSH_AGENT}.{}", inputs.all.len()));
                 inputs.env.push(format!("SSH_AUTH_SOCK={target}"));
                 let Owner { uid, gid, mode } = owner;

@@ -91,6 +91,21 @@ impl Index {
         displaced.map(|(tag, _)| tag)
     }
 
+    /// Returns whether `stack` has a last build of any tag.
+    pub(super) fn has_builds_of(&self, stack: &str) -> bool {
+        self.stack_builds.values().any(|builds| builds.digests.contains_key(stack))
+    }
+
+    /// Forgets the last builds of `stack`.
+    pub(super) fn forget_builds_of(&mut self, stack: &str) {
+        for builds in self.stack_builds.values_mut() {
+            builds.digests.remove(stack);
+            if matches!(&builds.holder, Holder::Stack(holder) if holder == stack) {
+                builds.holder = Holder::Nobody;
+            }
+        }
+    }
+
     /// Forgets the builds whose image or tag has been removed.
     pub(super) fn prune_stack_builds(&mut self) {
         let Self { stack_builds, names, images, .. } = self;

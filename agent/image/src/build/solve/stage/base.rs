@@ -7,6 +7,7 @@ use shoal_dockerfile::{Origin, RunConfig, SourceLocation, StageState};
 use shoal_proto::spec::platform::Platform;
 
 use super::StepNamer;
+use crate::build::cache::preview;
 use crate::build::copy::instruction::CopyRequest;
 use crate::build::copy::layer::CopyLayerBuilder;
 use crate::build::error::BuildError;
@@ -45,7 +46,7 @@ pub(super) async fn initial_state(
                 Ok(base) => base,
                 Err(error) => {
                     let similar = solver.plan.similar_stage(name);
-                    let error = BuildError::of_image(location, &error, similar);
+                    let error = BuildError::of_pull(location, name, &error, similar);
                     step.fail(&error.reason()).await;
                     return Err(error);
                 }
@@ -89,7 +90,7 @@ async fn begin_with_context(
     let globals = &solver.plan.globals;
     if let Some(image) = solver.images.get(name) {
         let base = solver.load_image(image, platform, |_| {}).await;
-        let base = base.map_err(|error| BuildError::of_image(location, &error, None))?;
+        let base = base.map_err(|error| BuildError::of_pull(location, image, &error, None))?;
         let state = StageState::new(globals, base.config);
         return Ok((state, base.files, base.document, base.history));
     }
@@ -111,6 +112,7 @@ async fn begin_with_context(
         parent: None,
         needs_current_times: true,
         keys: Vec::new(),
+        preview_scope: preview::scope(&solver.spec).map(str::to_owned),
         cache_records: Arc::clone(&solver.cache_records),
         imported: Arc::clone(&solver.imported),
         inflight: Arc::clone(&solver.inflight),

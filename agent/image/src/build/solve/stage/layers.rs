@@ -9,6 +9,7 @@ use shoal_dockerfile::{CopyArgs as Copied, Instruction, SourceLocation};
 use shoal_proto::v1::BuildWarning;
 
 use super::StageBuilder;
+use crate::build::cache::preview;
 use crate::build::copy::chmod::Chmod;
 use crate::build::copy::chown;
 use crate::build::copy::instruction::{CopyRequest, CopySource};
@@ -138,6 +139,7 @@ impl<'a> StageBuilder<'a> {
             parent: self.files.lineage().cloned(),
             needs_current_times: false,
             keys,
+            preview_scope: preview::scope(&self.solver.spec).map(str::to_owned),
             cache_records: Arc::clone(&self.solver.cache_records),
             imported: Arc::clone(&self.solver.imported),
             inflight: Arc::clone(&self.solver.inflight),

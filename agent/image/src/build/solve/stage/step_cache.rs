@@ -6,12 +6,13 @@ use std::time::Duration;
 use shoal_dockerfile::Instruction;
 
 use super::StageBuilder;
+use crate::build::cache::preview;
 use crate::build::cache::remote::{CacheRecord, CacheRecords};
 use crate::build::copy::layer::StepOutcome;
 use crate::build::error::BuildError;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
-use crate::store::StepResult;
+use crate::store::{StepOrigin, StepResult};
 
 /// How long a cancelled build waits for layer digests in order to cache its completed steps.
 const CACHE_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,6 +57,10 @@ impl<'a> StageBuilder<'a> {
     ) {
         let store = Arc::clone(&self.solver.store);
         let StepOutcome { id, layer, created, .. } = done.clone();
+        let spec = &self.solver.spec;
+        let is_shareable = done.is_shareable && preview::scope(spec).is_none();
+        let origin = StepOrigin { scope: spec.cache_scope.clone(), is_shareable };
+
         let work = async move {
             let layer = match layer {
                 Some(layer) => Some(layer.diff_id().await?),
@@ -65,7 +70,9 @@ impl<'a> StageBuilder<'a> {
             let result = StepResult { id, description, layer, created, about: operation };
             let record = CacheRecord { keys: keys.clone(), result: result.clone() };
             cache_records.lock().push(record);
-            store.blocking("the build cache", move |store| store.cache_step(&keys, result)).await
+            store
+                .blocking("the build cache", move |store| store.cache_step(&keys, result, origin))
+                .await
         };
 
         let mut alive = self.solver.alive.clone();
