@@ -12,6 +12,7 @@ mod network_volumes;
 mod node_loss;
 pub(crate) mod project;
 mod replicas;
+mod stack_data;
 mod undeclared;
 mod undeclared_run;
 mod writers;

@@ -60,7 +60,8 @@ impl ServiceSetup<'_> {
         let builds = BuildsApi::new(node.clone(), commands.clone(), stop.clone());
         let volume_steps = VolumeSteps::new(standalone.clone(), client_tls(credentials.clone()));
         let images = ImagesApi::new(standalone.clone());
-        let volumes = VolumesApi::new(standalone.clone(), volume_steps.clone());
+        let usage = UsageMonitor::open(standalone.clone());
+        let volumes = VolumesApi::new(standalone.clone(), volume_steps.clone(), usage.clone());
 
         let registry =
             Registry::new(node.clone(), role.clone(), managers.clone(), credentials.clone());
@@ -74,7 +75,6 @@ impl ServiceSetup<'_> {
             NodeDir::new(&config.data_dir),
             restart.clone(),
         );
-        let usage = UsageMonitor::open(standalone.clone());
         let stats = StatsApi { usage: usage.clone(), standalone: standalone.clone() };
         let projects = ProjectService::new(parser_limit(node));
         let templates = TemplatesApi::new(node.clone());

@@ -8,6 +8,7 @@ use super::volume_transfer::{respond, split_header};
 use super::{Reply, ResponseStream, caller_of, input, reply, reply_stream};
 use crate::backup::{self, BackupError};
 use crate::ops::VolumeOps;
+use crate::ops::usage::UsageMonitor;
 use crate::standalone::StandaloneContainers;
 use crate::volume_steps::VolumeSteps;
 
@@ -16,12 +17,13 @@ use crate::volume_steps::VolumeSteps;
 pub struct VolumesApi {
     ops: VolumeOps,
     pub(super) steps: VolumeSteps,
+    usage: UsageMonitor,
 }
 
 impl VolumesApi {
     /// Creates the service.
-    pub fn new(standalone: StandaloneContainers, steps: VolumeSteps) -> Self {
-        Self { ops: VolumeOps::new(standalone), steps }
+    pub fn new(standalone: StandaloneContainers, steps: VolumeSteps, usage: UsageMonitor) -> Self {
+        Self { ops: VolumeOps::new(standalone), steps, usage }
     }
 }
 
@@ -127,6 +129,13 @@ impl Volumes for VolumesApi {
     ) -> Reply<v1::PruneVolumesResponse> {
         let caller = caller_of(&request);
         reply(self.ops.prune_volumes(request.into_inner(), caller).await)
+    }
+
+    async fn remove_stack_data(
+        &self,
+        request: Request<v1::RemoveStackDataRequest>,
+    ) -> Reply<v1::RemoveStackDataResponse> {
+        reply(self.ops.remove_stack_data(request.into_inner(), &self.usage).await)
     }
 
     type ExportVolumeStream = ResponseStream<v1::VolumeChunk>;

@@ -160,6 +160,22 @@ impl UsageMonitor {
         }
     }
 
+    /// Deletes the history of the services of `stack` that were active in the last 24 hours. The
+    /// archive knows no stacks, so the files of earlier services only expire.
+    pub(crate) async fn forget_stack(&self, stack: &str) -> Result<(), OpError> {
+        let series = self.0.history.lock().remove_stack(stack);
+        if series.is_empty() {
+            return Ok(());
+        }
+
+        self.write_history().await;
+        let shared = Arc::clone(&self.0);
+        let remove = move || series.iter().try_for_each(|key| shared.archive.remove(key));
+        shoal_spawn::blocking(remove).await?.map_err(|error| {
+            OpError::Failed(format!("cannot delete the usage history of stack {stack}: {error}"))
+        })
+    }
+
     /// Reads the current counters of the host and its containers.
     pub async fn sample(&self) -> Result<Sample, OpError> {
         let (standalone, volumes) = (self.0.standalone.clone(), self.0.volumes.lock().clone());

@@ -2,6 +2,7 @@
 
 mod host_paths;
 mod prune;
+mod stack_data;
 mod sync;
 
 use std::collections::BTreeSet;

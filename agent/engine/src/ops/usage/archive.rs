@@ -44,6 +44,14 @@ impl Archive {
         self.path(key).map_or_else(|| Ok(Points::new()), |path| read_file(&path))
     }
 
+    /// Deletes the file of a series, if it has one.
+    pub(super) fn remove(&self, key: &SeriesKey) -> io::Result<()> {
+        match self.path(key).map(fs::remove_file) {
+            Some(Err(error)) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Adds the hours that the files lack, and deletes the files of services that are long gone.
     ///
     /// # Errors

@@ -79,6 +79,15 @@ impl History {
         }
     }
 
+    /// Removes the series of a stack's services, and returns their keys.
+    pub(super) fn remove_stack(&mut self, stack: &str) -> Vec<SeriesKey> {
+        let (own, others): (BTreeMap<_, _>, _) = std::mem::take(&mut self.services)
+            .into_iter()
+            .partition(|(_, series)| series.stack == stack);
+        self.services = others;
+        own.into_keys().map(SeriesKey::Service).collect()
+    }
+
     /// Returns the series that `request` asks for.
     pub(super) fn select(&self, request: &GetUsageHistoryRequest) -> Vec<SeriesKey> {
         if request.stack.is_empty() && request.service.is_empty() {

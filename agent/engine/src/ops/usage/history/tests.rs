@@ -99,6 +99,20 @@ fn requests(total: u64, server_errors: u64, latency_buckets: &[u64]) -> Option<R
 }
 
 #[test]
+fn removal_of_a_stack_deletes_its_series_and_their_files() {
+    let node = Node::new();
+    node.run(0..2 * HOUR, &["web1"]);
+    node.restart(2 * HOUR);
+
+    for (stack, is_kept) in [("other", true), ("app", false)] {
+        let removed = node.history.lock().remove_stack(stack);
+        removed.iter().for_each(|key| node.archive.remove(key).unwrap());
+        assert_eq!(node.history.lock().services.contains_key("web1"), is_kept, "{stack}");
+        assert_eq!(node.archive.dir.join("web1").exists(), is_kept, "{stack}");
+    }
+}
+
+#[test]
 fn thirty_one_days_return_720_points() {
     let node = Node::new();
     // The last hour is half over, so it comes from memory.
