@@ -18,9 +18,19 @@ const COMPOSE = `services:
 secrets: {key: {file: key.txt}}
 `;
 
-function commit(subject: string, command: string) {
+/** A project that several stacks can deploy, because it publishes no port. */
+const PIPELINE_COMPOSE = `services:
+  web:
+    build: .
+    command: sleep 1000
+    stop_grace_period: 0s
+    environment: [TEXT=$GREETING]
+    deploy: {update_config: {monitor: 1ms}}
+`;
+
+function commit(subject: string, command: string, compose = COMPOSE) {
   const cwd = setting("TEST_GIT_DIR");
-  writeFileSync(`${cwd}/compose.yaml`, COMPOSE);
+  writeFileSync(`${cwd}/compose.yaml`, compose);
   writeFileSync(`${cwd}/Dockerfile`, `FROM busybox\nRUN ${command}\n`);
   execFileSync("git", ["add", "--all"], { cwd });
   const author = ["-c", "user.name=Ann", "-c", "user.email=ann@example.com"];
@@ -30,6 +40,12 @@ function commit(subject: string, command: string) {
 async function act(ui: Dashboard, button: string, submit = button) {
   await ui.button(button).click();
   await ui.confirm(submit);
+}
+
+async function imageDigest(service: string) {
+  const [digest] = (await ctl("service", "inspect", service)).match(/sha256:\w{64}/) ?? [];
+  assert(digest, `${service} has no digest`);
+  return digest;
 }
 
 export const steps: Steps = {
@@ -159,14 +175,15 @@ export const steps: Steps = {
     await ui.capture("git-failed");
   },
 
-  "show a viewer only the state": async (ui) => {
+  "show a viewer the state and the reason, but not the log": async (ui) => {
     const browser = ui.page.context().browser();
     assert(browser);
     const viewer = await Dashboard.open(browser);
     await viewer.logIn(await createToken("viewer", "viewer"));
     await viewer.visit("/stacks/shop/git");
     await viewer.sees("The commit failed");
-    assert.doesNotMatch(await viewer.page.locator("main").innerText(), /errors|Sync now/);
+    await viewer.sees(/exit\w* .*3/, viewer.page.getByRole("alert"));
+    assert.doesNotMatch(await viewer.page.locator("main").innerText(), /4 errors|Sync now/);
     await viewer.page.close();
   },
 
@@ -190,5 +207,38 @@ export const steps: Steps = {
     await ui.confirm("Disconnect");
     await ui.visit("/stacks/shop/revisions");
     await ui.sees("Open the shop", ui.row("#1"));
+  },
+
+  "promote a commit and preview a branch": async (ui) => {
+    const environment = (name: string) => ui.page.getByRole("article", { name, exact: true });
+    commit("Add <b>tea</b>", "touch /tea", PIPELINE_COMPOSE);
+    const source = ["--git", setting("TEST_GIT_URL"), "--poll-interval", "1s"];
+    await ctl("stack", "deploy", ...source, "--var", "GREETING=test", "staging");
+    await ui.visit("/stacks/staging/git");
+    await ui.button("Set up previews").click();
+    await ui.field("Branches").fill("feature/*");
+    await ui.field("Preview domain").fill("preview.test");
+    await ui.field("Variables for previews").fill("GREETING=draft");
+    await ui.confirm("Save");
+    await ui.sees("internal CA", ui.dialog);
+    await ui.confirm("Close");
+
+    await ui.button("Add environment").click();
+    await ui.field("Stack name").fill("live");
+    await ui.field("Deploy").selectOption("What staging has deployed");
+    await ui.field("GREETING").fill("welcome");
+    await ui.confirm("Deploy");
+    await ui.sees("Awaiting approval", environment("live"));
+    execFileSync("git", ["branch", "feature/<i>x"], { cwd: setting("TEST_GIT_DIR") });
+    await act(ui, "Promote");
+    await ui.sees(/^Synced$/, environment("live"));
+    await ui.sees("Add <b>tea</b>", environment("live"));
+    assert.equal(await imageDigest("live_web"), await imageDigest("staging_web"));
+    assert.match(await ctl("exec", "live_web", "env"), /TEXT=welcome/);
+
+    await ui.sees(/^Synced$/, environment("feature/<i>x"));
+    await ui.capture("git-pipeline");
+    await act(ui, "Remove preview", "Remove");
+    await environment("feature/<i>x").waitFor({ state: "detached" });
   },
 };

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { parseVariables, sshServer } from "./git.ts";
+import { holdsDomainGrant, parseVariables, sshServer } from "./git.ts";
 
 test("only SSH URLs have an SSH server", () => {
   assert.equal(sshServer("git@example.com:acme/shop.git"), "example.com");
@@ -12,4 +12,18 @@ test("variables keep special characters", () => {
   const text = "# comment\nA=b=$c#d # note\r\n\nexport B=' #e '\nC=";
   assert.deepEqual(parseVariables(text), { A: "b=$c#d", B: " #e ", C: "" });
   assert.throws(() => parseVariables("A=1\npassword"), /Line 2 /);
+});
+
+test("a deployer passes on only the host names that it holds", () => {
+  const cases: [held: string, grant: string, expected: boolean][] = [
+    ["domain=shop.example.com", "domain=shop.example.com", true],
+    ["domain=*.example.com", "domain=shop.example.com", true],
+    ["domain=shop-*.example.com", "domain=shop-eu.example.com", true],
+    ["domain=*.example.com", "domain=example.com", false],
+    ["domain=shop.example.com", "domain=*.example.com", false],
+    ["port=80", "port=80", false],
+    ["host", "domain=shop.example.com", false],
+  ];
+  for (const [held, grant, expected] of cases)
+    assert.equal(holdsDomainGrant([held], grant), expected, `${held} for ${grant}`);
 });

@@ -1,5 +1,7 @@
 // Parses the inputs of the forms for Git sources.
 
+import { matchesPattern } from "./objects";
+
 /** Returns `HOST` or `HOST:PORT` for an ssh:// or scp-style URL, and "" for any other URL. */
 export function sshServer(url: string): string {
   const pattern = url.includes("://")
@@ -25,10 +27,13 @@ export function parseHost(text: string): string {
 
 /** Returns the grant that a route for `host` needs, unless `grants` include it. */
 export function missingDomainGrants(grants: string[], host: string): string[] {
-  const covers = (grant: string) =>
-    grant === `domain=${host}` ||
-    (grant.startsWith("domain=*") && host.endsWith(grant.slice("domain=*".length)));
-  return grants.some(covers) ? [] : [`domain=${host}`];
+  const grant = `domain=${host}`;
+  return holdsDomainGrant(grants, grant) ? [] : [grant];
+}
+
+/** Returns whether `grant` is for host names that the grants `held` include. */
+export function holdsDomainGrant(held: string[], grant: string): boolean {
+  return held.some((own) => own.startsWith("domain=") && matchesPattern(own.toLowerCase(), grant));
 }
 
 export function splitList(text: string): string[] {

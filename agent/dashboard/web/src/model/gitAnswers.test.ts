@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { create } from "@bufbuild/protobuf";
-import { GitMissingInputsSchema } from "@/generated";
-import { readAnswers, summarizeMissing } from "./gitAnswers";
+import { GitMissingInputsSchema, GitSourceSchema } from "@/generated";
+import { readAnswers, readCopiedValues, summarizeMissing } from "./gitAnswers";
 
 const missing = create(GitMissingInputsSchema, {
   grants: [{ grant: "port=80" }, { grant: "docker-socket", mustBeNamed: true }],
@@ -30,4 +30,17 @@ test("one answer has the grants, and only the values that were given", async () 
 
 test("accepting the list does not grant the Docker socket", async () => {
   await assert.rejects(answer({ "grant:docker-socket": "yes" }), /Type docker-socket/);
+});
+
+test("a copy of a source gets only the values that were entered", async () => {
+  const original = create(GitSourceSchema, {
+    variables: ["KEY", "LEVEL"],
+    secretFiles: ["typed", "uploaded", "skipped"],
+  });
+  const form: Record<string, string> = { "variable:KEY": "a=$b", "file:typed": "A" };
+  const uploads = new Map([["uploaded", new Blob(["B"])]]);
+  assert.deepEqual(await readCopiedValues(original, (name) => form[name] ?? "", uploads), {
+    setVariables: { KEY: "a=$b" },
+    setSecretFiles: { typed: Uint8Array.of(65), uploaded: Uint8Array.of(66) },
+  });
 });

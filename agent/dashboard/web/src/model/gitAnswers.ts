@@ -1,6 +1,6 @@
-// Turns a form's answers to what a commit lacks into the fields of its approval.
+// Turns a form's answers to what a commit or a new environment lacks into the fields of a request.
 
-import type { GitMissingInputs } from "@/generated";
+import type { GitMissingInputs, GitSource } from "@/generated";
 import { plural } from "./format";
 
 /** The files that the user has selected, by the path that the project names. */
@@ -26,12 +26,10 @@ export async function readAnswers(
   for (const grant of addGrants)
     if (field(`grant:${grant}`).trim() !== grant) throw new Error(`Type ${grant} to allow it.`);
 
-  const setVariables: Record<string, string> = {};
-  for (const { name } of missing.variables) {
-    const value = field(`variable:${name}`);
-    if (value) setVariables[name] = value;
-  }
-
+  const setVariables = readVariables(
+    missing.variables.map(({ name }) => name),
+    field,
+  );
   const hasVariables = Object.keys(setVariables).length > 0;
   const setSecretFiles: Record<string, Uint8Array> = {};
   for (const path of missing.files) {
@@ -43,4 +41,23 @@ export async function readAnswers(
 
   const acceptGrants = missing.grants.length > addGrants.length;
   return { acceptGrants, addGrants, setVariables, setSecretFiles };
+}
+
+/** Reads the variables and secret files for a copy of `original`. Empty values stay unset. */
+export async function readCopiedValues(
+  original: GitSource,
+  field: (name: string) => string,
+  uploads: Uploads,
+) {
+  const setSecretFiles: Record<string, Uint8Array> = {};
+  for (const path of original.secretFiles) {
+    const content = uploads.get(path) ?? new Blob([field(`file:${path}`)]);
+    if (content.size > 0) setSecretFiles[path] = new Uint8Array(await content.arrayBuffer());
+  }
+  return { setVariables: readVariables(original.variables, field), setSecretFiles };
+}
+
+function readVariables(names: string[], field: (name: string) => string): Record<string, string> {
+  const entries = names.map((name) => [name, field(`variable:${name}`)]);
+  return Object.fromEntries(entries.filter(([, value]) => value));
 }

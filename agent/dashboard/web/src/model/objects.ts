@@ -31,6 +31,12 @@ export function matchesQuery(text: string, query: string): boolean {
     .every((word) => haystack.includes(word));
 }
 
+/** Returns whether `name` matches a pattern of an access, in which "*" stands for any text. */
+export function matchesPattern(pattern: string, name: string): boolean {
+  const literals = pattern.split("*").map((part) => part.replace(/\W/g, "\\$&"));
+  return new RegExp(`^${literals.join(".*")}$`).test(name);
+}
+
 export function newestFirst(a: Task, b: Task): number {
   return Number((b.meta?.createdVersion ?? 0n) - (a.meta?.createdVersion ?? 0n));
 }

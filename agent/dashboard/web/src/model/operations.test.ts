@@ -10,6 +10,12 @@ test("an operation of an unknown kind still has a name", () => {
   assert.equal(name(999), "operation of stack shop");
 });
 
+test("the copy of a preview's data is not called a clone", () => {
+  const copy = { kind: OperationKind.CLONE, subject: "volume data" };
+  assert.equal(operationName(copy, true), "data copy of volume data");
+  assert.equal(operationName(copy), "clone of volume data");
+});
+
 test("a deployer cancels neither a move nor an operation outside its stacks", () => {
   assert.ok(needsAdmin({ kind: OperationKind.MOVE, stacks: ["shop"] }));
   assert.ok(needsAdmin({ kind: OperationKind.BACKUP, stacks: [] }));

@@ -1,7 +1,12 @@
 import { type Operation, OperationKind } from "@/generated";
 
 /** Names an operation, such as "image update of stack shop". */
-export function operationName({ kind, subject }: Pick<Operation, "kind" | "subject">): string {
+export function operationName(
+  { kind, subject }: Pick<Operation, "kind" | "subject">,
+  isForPreview = false,
+): string {
+  // A preview gets its data as a clone does.
+  if (kind === OperationKind.CLONE && isForPreview) return `data copy of ${subject}`;
   const name = (kind && OperationKind[kind]) || "operation";
   return `${name.toLowerCase().replaceAll("_", " ")} of ${subject}`;
 }

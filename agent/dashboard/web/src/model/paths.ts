@@ -3,6 +3,7 @@ const under = (prefix: string) => (name: string) => `${prefix}/${encodeURICompon
 /** URLs of the detail pages. Tasks and volumes are addressed by ID, other objects by name. */
 export const paths = {
   stack: under("/stacks"),
+  git: (stack: string) => `${under("/stacks")(stack)}/git`,
   editor: under("/deploy"),
   template: under("/catalog"),
   service: under("/services"),

@@ -102,6 +102,12 @@ export function stackOfTask(task: Task): string {
   return stackNameOf(cluster.services.get(task.serviceId));
 }
 
+/** Returns whether a stack is the preview of a branch. Its stack or its source may not exist. */
+export function isPreview(stack: string): boolean {
+  const origin = cluster.stacks.named(stack)?.spec?.cloneOrigin;
+  return Boolean(origin?.preview ?? cluster.gitSources.named(stack)?.preview);
+}
+
 export function servicesOnNetwork(id: string): LiveService[] {
   return cluster.services.list.filter(({ spec }) =>
     spec?.task?.networks.some(({ networkId }) => networkId === id),

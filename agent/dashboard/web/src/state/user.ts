@@ -2,6 +2,9 @@
 
 import { signal } from "@preact/signals";
 import { LoginMethod, UserRole, type WhoAmIResponse } from "@/generated";
+import { holdsDomainGrant } from "@/model/git";
+import { matchesPattern } from "@/model/objects";
+import { isPreview } from "./cluster";
 
 export const user = signal<WhoAmIResponse>();
 
@@ -18,16 +21,21 @@ export const isLimitedViewer = () =>
   role() === UserRole.VIEWER && Boolean(user.value?.access?.stacks.length);
 export const canDeploy = () => role() >= UserRole.DEPLOYER;
 
-function matchesPattern(pattern: string, name: string): boolean {
-  const literals = pattern.split("*").map((part) => part.replace(/\W/g, "\\$&"));
-  return new RegExp(`^${literals.join(".*")}$`).test(name);
-}
-
 /** Returns whether the user may change a stack. Only admins manage objects outside any stack. */
 export function canManage(stack: string): boolean {
   if (isAdmin()) return true;
   const patterns = user.value?.access?.stacks ?? [];
   return canDeploy() && stack !== "" && patterns.some((pattern) => matchesPattern(pattern, stack));
+}
+
+/** Returns whether the user may edit a stack's project and Git source, as nobody may for a preview. */
+export function canEdit(stack: string): boolean {
+  return canManage(stack) && !isPreview(stack);
+}
+
+/** Returns whether the user may give `grant` to a Git source that the user manages. */
+export function canGrant(grant: string): boolean {
+  return isAdmin() || holdsDomainGrant(user.value?.access?.grants ?? [], grant);
 }
 
 /** A viewer reads the logs of all stacks that it sees, and a deployer only its own. */

@@ -5,7 +5,7 @@ import { useAction, useDebounced, useQuery } from "@/api/hooks";
 import type { ComposeProject, ProjectDiagnostic } from "@/generated";
 import { paths } from "@/model/paths";
 import { GENERATED_FILES, OVERRIDE_FILE } from "@/model/source/storedFiles";
-import { canDeploy, canManage } from "@/state/user";
+import { canDeploy, canEdit } from "@/state/user";
 import { Button } from "@/ui/Button";
 import { openDialog } from "@/ui/Dialog";
 import { lazyDialog } from "@/ui/lazyDialog";
@@ -28,7 +28,7 @@ const CommitDialog = lazyDialog(
 const VALIDATION_DELAY_MS = 400;
 
 export function DeployPage({ stack = "" }: { stack?: string }) {
-  return (stack ? canManage(stack) : canDeploy()) ? (
+  return (stack ? canEdit(stack) : canDeploy()) ? (
     <DraftLoader stack={stack} />
   ) : (
     <NotFound what="This page" />

@@ -8,7 +8,7 @@ import {
 } from "lucide-preact";
 import type { GitSource } from "@/generated";
 import { formatBytes } from "@/model/format";
-import { canManage } from "@/state/user";
+import { canEdit, canManage } from "@/state/user";
 import { Badge, Tags } from "@/ui/Badge";
 import { Card, Properties, Property } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
@@ -18,18 +18,20 @@ import { CopyField, DisconnectDialog, SuspendDialog, SyncDialog, WebhookDialog }
 import { FORGES } from "./ForgeFields";
 import { SourceNotices } from "./notices";
 import { OverrideFile } from "./OverrideFile";
+import { Pipeline } from "./pipeline/Pipeline";
 import { SourceDialog } from "./SourceDialog";
 import { StoredValues } from "./StoredValues";
 import { SyncLog } from "./SyncLog";
-import { Commit, gitStatus } from "./summary";
+import { Commit, gitStatus, Reference } from "./summary";
 
 export function GitPanel({ source }: { source: GitSource }) {
-  const { stack, spec, sync, deployKey, forge } = source;
-  const isManaged = canManage(stack);
+  const { stack, spec, sync, deployKey, forge, follow } = source;
+  const isEditable = canEdit(stack);
   return (
     <>
       <SourceNotices source={source} />
-      {isManaged && <Actions source={source} />}
+      {canManage(stack) && !source.preview?.removal && <Actions source={source} />}
+      <Pipeline source={source} />
       <Properties>
         <Property name="State">
           <Badge {...gitStatus(source)} />
@@ -44,7 +46,13 @@ export function GitPanel({ source }: { source: GitSource }) {
           <Time value={sync?.updatedAt} />
         </Property>
         <Property name="Repository">{spec?.url}</Property>
-        <Property name="Branch or tag">{spec?.reference || "Default branch"}</Property>
+        {follow ? (
+          <Property name="Follows">{follow.stack}</Property>
+        ) : (
+          <Property name="Branch or tag">
+            <Reference source={source} />
+          </Property>
+        )}
         <Property name="Directory">{spec?.directory || null}</Property>
         <Property name="Grants">
           <Tags values={source.grants} />
@@ -59,8 +67,8 @@ export function GitPanel({ source }: { source: GitSource }) {
           {spec?.fetchLimitBytes ? formatBytes(spec.fetchLimitBytes) : "Default"}
         </Property>
       </Properties>
-      {isManaged && sync && <SyncLog source={source} />}
-      {isManaged && deployKey && (
+      {canManage(stack) && sync && <SyncLog source={source} />}
+      {isEditable && deployKey && (
         <Card title="Deploy key" padded>
           <CopyField
             label="Public key, which needs read access to the repository"
@@ -68,23 +76,27 @@ export function GitPanel({ source }: { source: GitSource }) {
           />
         </Card>
       )}
-      {isManaged && <Domains source={source} />}
-      {isManaged && <StoredValues source={source} />}
-      {isManaged && <OverrideFile source={source} />}
+      {isEditable && <Domains source={source} />}
+      {isEditable && <StoredValues source={source} />}
+      {isEditable && <OverrideFile source={source} />}
     </>
   );
 }
 
 function Actions({ source }: { source: GitSource }) {
-  const { stack, suspension } = source;
+  const { stack, suspension, preview } = source;
+  const sync = (
+    <DialogButton
+      icon={suspension ? PlayIcon : RefreshCwIcon}
+      dialog={<SyncDialog source={source} />}
+    >
+      {suspension ? "Resume" : "Sync now"}
+    </DialogButton>
+  );
+  if (preview) return <div class="row">{sync}</div>;
   return (
     <div class="row">
-      <DialogButton
-        icon={suspension ? PlayIcon : RefreshCwIcon}
-        dialog={<SyncDialog source={source} />}
-      >
-        {suspension ? "Resume" : "Sync now"}
-      </DialogButton>
+      {sync}
       {!suspension && (
         <DialogButton icon={PauseIcon} dialog={<SuspendDialog stack={stack} />}>
           Suspend

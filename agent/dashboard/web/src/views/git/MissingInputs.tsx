@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import type { GitMissingInputs, MissingGrant, MissingVariable } from "@/generated";
 import { capitalize } from "@/model/format";
 import { isEnvFile, type Uploads } from "@/model/gitAnswers";
-import { isAdmin } from "@/state/user";
+import { canGrant, isAdmin } from "@/state/user";
 import { InputField, TextField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 
@@ -27,7 +27,13 @@ export function MissingInputFields({ missing: { grants, variables, files }, uplo
         </div>
       )}
       {files.map((path) => (
-        <FileField key={path} path={path} uploads={uploads} />
+        <FileField
+          key={path}
+          path={path}
+          uploads={uploads}
+          required={!isEnvFile(path)}
+          hint="The project names this file, and the repository lacks it."
+        />
       ))}
       {variables.length + files.length > 0 && (
         <p class="muted">The cluster stores these values encrypted. They are not committed.</p>
@@ -38,7 +44,7 @@ export function MissingInputFields({ missing: { grants, variables, files }, uplo
 
 function Grants({ grants }: { grants: MissingGrant[] }) {
   const named = isAdmin() ? grants.filter(({ mustBeNamed }) => mustBeNamed) : [];
-  const title = isAdmin()
+  const title = grants.every(({ grant }) => canGrant(grant))
     ? "Everyone who can push to the repository gets these grants"
     : "An admin must accept these grants";
   return (
@@ -78,7 +84,14 @@ function VariableField({ variable: { name, hint, required } }: { variable: Missi
   );
 }
 
-function FileField({ path, uploads }: { path: string; uploads: Uploads }) {
+interface FileProps {
+  path: string;
+  uploads: Uploads;
+  required?: boolean;
+  hint?: string;
+}
+
+export function FileField({ path, uploads, required, hint }: FileProps) {
   const [isUploaded, setUploaded] = useState(false);
   const select = (file?: File) => {
     uploads.set(path, file);
@@ -90,9 +103,9 @@ function FileField({ path, uploads }: { path: string; uploads: Uploads }) {
         label={`Content of ${path}`}
         name={`file:${path}`}
         rows={3}
-        required={!isEnvFile(path)}
+        required={required}
         disabled={isUploaded}
-        hint="The project names this file, and the repository lacks it."
+        hint={hint}
       />
       <InputField
         label={`Or upload ${path}`}

@@ -6,16 +6,16 @@ import { api } from "@/api/client";
 import { GitBuildNodesSchema, type GitSource, GitSourceSpecSchema } from "@/generated";
 import { parseVariables, splitList, sshServer } from "@/model/git";
 import { paths } from "@/model/paths";
-import { cluster } from "@/state/cluster";
 import { isAdmin } from "@/state/user";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, InputField, SelectField, TextField } from "@/ui/fields";
-import { Notice } from "@/ui/states";
 import { DomainFields, readDomains } from "./Domains";
 import { ForgeFields, readForge } from "./ForgeFields";
 import { HostKeyField } from "./HostKeyField";
+import { NewStackField } from "./NewStackField";
 import { VariablesField } from "./StoredValues";
 import { useTrust } from "./trust";
+import { withInlineWarnings } from "./warnings";
 
 const MEBIBYTE = 2 ** 20;
 
@@ -83,9 +83,9 @@ export function SourceDialog({ source }: { source?: GitSource }) {
       forge: readForge(field),
       sync: source ? undefined : { askForUnsetVariables: true },
     });
-    await saved.catch(onError);
-    navigate(`${paths.stack(stack)}/git`);
-    return `Saved the Git source of ${stack}`;
+    const response = await saved.catch(onError);
+    navigate(paths.git(stack));
+    return withInlineWarnings(`Saved the Git source of ${stack}`, response);
   };
 
   return (
@@ -95,19 +95,7 @@ export function SourceDialog({ source }: { source?: GitSource }) {
       submitLabel={source ? "Save" : "Deploy"}
       onSubmit={save}
     >
-      {!source && (
-        <InputField
-          label="Stack name"
-          required
-          value={stack}
-          onInput={(event) => setStack(event.currentTarget.value.trim())}
-        />
-      )}
-      {!source && cluster.stacks.named(stack) && (
-        <Notice tone="warning" title={`Stack ${stack} exists`}>
-          <Checkbox required label="Replace its compose files and variables with this source" />
-        </Notice>
-      )}
+      {!source && <NewStackField value={stack} onChange={setStack} />}
       <InputField
         label="Repository URL"
         required
@@ -141,6 +129,11 @@ export function SourceDialog({ source }: { source?: GitSource }) {
           label="Branch or tag"
           name="reference"
           placeholder="The default branch"
+          hint={
+            source?.follow
+              ? `Unused while the source follows ${source.follow.stack}.`
+              : "Or a full commit ID."
+          }
           defaultValue={spec.reference}
         />
         <InputField

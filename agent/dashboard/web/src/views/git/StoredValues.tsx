@@ -10,6 +10,7 @@ import { Card } from "@/ui/Card";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, TextField } from "@/ui/fields";
 import { type Column, Table } from "@/ui/Table";
+import { withWarnings } from "./warnings";
 
 export const SYNC_EFFECT =
   "The newest commit is deployed again with this change, unless syncing is suspended.";
@@ -86,8 +87,9 @@ export function VariablesField({ required }: { required?: boolean }) {
 
 function VariablesDialog({ stack }: { stack: string }) {
   const save: SubmitHandler = async (field) => {
-    await api.gitSources.setGitSource({ stack, setVariables: parseVariables(field("variables")) });
-    return "Saved the variables";
+    const setVariables = parseVariables(field("variables"));
+    const response = await api.gitSources.setGitSource({ stack, setVariables });
+    return withWarnings("Saved the variables", response);
   };
   return (
     <FormDialog title="Set variables" submitLabel="Save" onSubmit={save}>
@@ -102,8 +104,11 @@ function SecretFileDialog({ stack }: { stack: string }) {
   const save: SubmitHandler = async (field) => {
     const path = field("path").trim().replace(/^\.\//, "");
     const content = new Uint8Array(await (file ?? new Blob([field("content")])).arrayBuffer());
-    await api.gitSources.setGitSource({ stack, setSecretFiles: { [path]: content } });
-    return `Saved ${path}`;
+    const response = await api.gitSources.setGitSource({
+      stack,
+      setSecretFiles: { [path]: content },
+    });
+    return withWarnings(`Saved ${path}`, response);
   };
   return (
     <FormDialog title="Set a secret file" submitLabel="Save" onSubmit={save}>

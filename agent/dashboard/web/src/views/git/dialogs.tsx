@@ -1,79 +1,11 @@
-import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import { type GitSource, type GitSync, SecretChoice } from "@/generated";
+import { type GitSource, SecretChoice } from "@/generated";
 import { splitList } from "@/model/git";
-import { readAnswers, type Uploads } from "@/model/gitAnswers";
-import { isAdmin } from "@/state/user";
 import { Button, CopyButton } from "@/ui/Button";
 import { closeDialog, Dialog, DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, SelectField } from "@/ui/fields";
-import { Loaded, Notice, Notices } from "@/ui/states";
-import { PlanView } from "@/views/deploy/PlanView";
-import { MissingInputFields } from "./MissingInputs";
-import { Commit } from "./summary";
-import { useTrust } from "./trust";
-
-interface ReviewProps {
-  stack: string;
-  /** The sync that waited when the dialog was opened. The decision applies to no other. */
-  sync: GitSync;
-}
-
-/** Approves the waiting commit, with the answers to everything that it lacks. */
-export function ApproveDialog({ stack, sync }: ReviewProps) {
-  const query = useQuery((options) => api.gitSources.getGitSource({ stack }, options), [stack]);
-  const isCurrent = query.data?.source?.sync?.number === sync.number;
-  const { missing } = sync;
-  const needsGrants = Boolean(missing?.grants.length);
-  const [uploads] = useState<Uploads>(() => new Map());
-  const { trustEdits, onError, question } = useTrust(stack);
-
-  const approve: SubmitHandler = async (field) => {
-    const answers = missing && (await readAnswers(missing, field, uploads));
-    await api.gitSources
-      .reviewGitSync({ stack, sync: sync.number, approve: true, ...answers, trustEdits })
-      .catch(onError);
-    return missing ? `Syncing ${stack}` : "Approved the commit";
-  };
-  return (
-    <FormDialog
-      wide
-      title={`Deploy this commit to ${stack}?`}
-      submitLabel={needsGrants ? "Grant and approve" : "Approve"}
-      destructive={sync.consequences.length > 0}
-      disabled={!isCurrent || (needsGrants && !isAdmin())}
-      onSubmit={approve}
-    >
-      <Commit commit={sync.commit} />
-      {missing && <MissingInputFields missing={missing} uploads={uploads} />}
-      <Notices tone="bad" messages={sync.consequences.map((effect) => `This commit ${effect}`)} />
-      <Loaded query={query}>
-        {({ plan }) =>
-          isCurrent ? (
-            plan && <PlanView plan={plan} />
-          ) : (
-            <Notice tone="warning">A newer sync has replaced this one.</Notice>
-          )
-        }
-      </Loaded>
-      {question}
-    </FormDialog>
-  );
-}
-
-export function RejectDialog({ stack, sync }: ReviewProps) {
-  const reject = async () => {
-    await api.gitSources.reviewGitSync({ stack, sync: sync.number, approve: false });
-    return "Rejected the commit";
-  };
-  return (
-    <FormDialog title="Reject this commit?" submitLabel="Reject" onSubmit={reject}>
-      <Commit commit={sync.commit} />
-      <p>The stack stays as it is until the next commit.</p>
-    </FormDialog>
-  );
-}
+import { Loaded } from "@/ui/states";
 
 export function SyncDialog({ source: { stack, suspension } }: { source: GitSource }) {
   const verb = suspension ? "Resume" : "Sync";

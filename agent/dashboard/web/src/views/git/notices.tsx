@@ -4,11 +4,12 @@ import { type GitSource, GitSourceState, type GitSync } from "@/generated";
 import { capitalize } from "@/model/format";
 import { summarizeMissing } from "@/model/gitAnswers";
 import { describeServiceVerdict } from "@/model/traffic";
-import { canManage } from "@/state/user";
+import { canEdit } from "@/state/user";
 import { DialogButton } from "@/ui/Dialog";
 import { Notice } from "@/ui/states";
 import { Message, Time } from "@/ui/text";
-import { ApproveDialog, RejectDialog } from "./dialogs";
+import { Removal } from "./pipeline/Removal";
+import { ApproveDialog, RejectDialog } from "./reviewDialogs";
 import { Commit, gitStatus } from "./summary";
 
 export function SourceNotices({ source }: { source: GitSource }) {
@@ -56,7 +57,7 @@ function WaitingNotice({ stack, sync }: { stack: string; sync: GitSync }) {
     >
       <div class="column">
         <Commit commit={sync.commit} />
-        {canManage(stack) && (
+        {canEdit(stack) && (
           <div class="row">
             <DialogButton variant="primary" dialog={<ApproveDialog stack={stack} sync={sync} />}>
               Review
@@ -84,7 +85,14 @@ function RetryNotice({ source: { sync, retryAt, maxAttempts } }: { source: GitSo
 }
 
 function StateNotice({ source }: { source: GitSource }) {
-  const { stack, sync, state } = source;
+  const { stack, sync, state, preview } = source;
+  if (preview?.removal) {
+    return (
+      <Notice tone="neutral" title="This preview is being removed">
+        <Removal preview={preview} />
+      </Notice>
+    );
+  }
   if (sync && state === GitSourceState.AWAITING_APPROVAL)
     return <WaitingNotice stack={stack} sync={sync} />;
   if (state === GitSourceState.RETRYING) return <RetryNotice source={source} />;

@@ -1,13 +1,15 @@
 // The parts of the Git views that other pages show. The rest loads on demand.
 
-import { GitBranchIcon } from "lucide-preact";
+import { GitBranchIcon, Trash2Icon } from "lucide-preact";
 import { Link } from "wouter-preact";
 import { type GitCommit, type GitSource, GitSourceState } from "@/generated";
 import { sentenceCase } from "@/model/format";
 import { paths } from "@/model/paths";
+import { describeRelations } from "@/model/pipeline";
 import { cluster } from "@/state/cluster";
 import type { Status, Tone } from "@/state/status";
 import { Badge } from "@/ui/Badge";
+import type { ButtonStyle } from "@/ui/Button";
 import { DialogButton } from "@/ui/Dialog";
 import { lazy } from "@/ui/lazy";
 import { lazyDialog } from "@/ui/lazyDialog";
@@ -16,6 +18,9 @@ import { Notice } from "@/ui/states";
 
 export const GitPanel = lazy(async () => (await import("./GitPanel")).GitPanel);
 const SourceDialog = lazyDialog(async () => (await import("./SourceDialog")).SourceDialog);
+const RemovePreviewDialog = lazyDialog(
+  async () => (await import("./pipeline/previewDialogs")).RemovePreviewDialog,
+);
 
 const TONES: Partial<Record<GitSourceState, Tone>> = {
   [GitSourceState.PENDING]: "busy",
@@ -29,7 +34,8 @@ const TONES: Partial<Record<GitSourceState, Tone>> = {
   [GitSourceState.UNREACHABLE]: "bad",
 };
 
-export function gitStatus({ state }: GitSource): Status {
+export function gitStatus({ state, preview }: GitSource): Status {
+  if (preview?.removal) return { tone: "neutral", label: "Removing" };
   return { tone: TONES[state] ?? "neutral", label: sentenceCase(GitSourceState[state]) };
 }
 
@@ -48,6 +54,11 @@ export function Commit({ commit }: { commit?: GitCommit }) {
   );
 }
 
+/** Shows the branch, tag or commit that a source deploys. */
+export function Reference({ source: { preview, spec } }: { source: GitSource }) {
+  return <bdi>{preview?.branch || spec?.reference || "Default branch"}</bdi>;
+}
+
 export function DeployFromGitButton() {
   return (
     <DialogButton icon={GitBranchIcon} dialog={<SourceDialog />}>
@@ -56,22 +67,57 @@ export function DeployFromGitButton() {
   );
 }
 
-export function gitBadge(stack: string) {
+export function RemovePreviewButton({ stack, variant }: ButtonStyle & { stack: string }) {
+  return (
+    <DialogButton
+      icon={Trash2Icon}
+      variant={variant}
+      dialog={<RemovePreviewDialog stack={stack} />}
+    >
+      Remove preview
+    </DialogButton>
+  );
+}
+
+/** Shows the state of a stack's source, with a link to its pipeline. */
+export function GitSummary({ stack }: { stack: string }) {
   const source = cluster.gitSources.named(stack);
-  return source && <Badge {...gitStatus(source)} />;
+  if (!source) return null;
+  return (
+    <div>
+      <Badge {...gitStatus(source)} />
+      {describeRelations(cluster.gitSources.list, source).map((relation) => (
+        <small key={relation}>
+          <Link href={paths.git(stack)}>{relation}</Link>
+        </small>
+      ))}
+    </div>
+  );
+}
+
+export function PreviewNotice({ source }: { source?: GitSource }) {
+  if (!source?.preview) return null;
+  const { parent, branch, data } = source.preview;
+  return (
+    <Notice tone="neutral" title={`This stack is a preview of ${parent}`}>
+      It deploys the branch <bdi>{branch}</bdi> and is removed with it.{" "}
+      {data && `Its data started as a copy from ${data}. `}
+      <Link href={paths.git(source.stack)}>Show the pipeline</Link>
+    </Notice>
+  );
 }
 
 /** Points to the Git tab, unless the stack runs its newest commit with all of its settings. */
 export function GitNotice({ source }: { source?: GitSource }) {
   if (!source) return null;
-  const isSynced = source.state === GitSourceState.SYNCED;
+  const isSynced = source.state === GitSourceState.SYNCED && !source.preview?.removal;
   if (isSynced && source.ineffectiveSettings.length === 0) return null;
   const { tone, label }: Status = isSynced
     ? { tone: "warning", label: "Some settings are unused or overridden" }
     : gitStatus(source);
   return (
     <Notice tone={tone} title={`Git source of ${source.stack}: ${label.toLowerCase()}`}>
-      <Link href={`${paths.stack(source.stack)}/git`}>Show the sync</Link>
+      <Link href={paths.git(source.stack)}>Show the sync</Link>
     </Notice>
   );
 }
@@ -91,7 +137,7 @@ export function UndeployedStackPage({ name }: { name: string }) {
     <Page
       title={name}
       parent={{ label: "Stacks", href: "/stacks" }}
-      status={{ tone: "neutral", label: "Not deployed yet" }}
+      status={{ tone: "neutral", label: source.preview?.removal ? "Removing" : "Not deployed yet" }}
     >
       <GitPanel source={source} />
     </Page>

@@ -3,6 +3,7 @@ import { useQuery } from "@/api/hooks";
 import type { Operation } from "@/generated";
 import { capitalize, formatBytes } from "@/model/format";
 import { needsAdmin, operationName } from "@/model/operations";
+import { isPreview } from "@/state/cluster";
 import { canManage, isAdmin, shortName } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
@@ -14,8 +15,11 @@ import { Time } from "@/ui/text";
 /** `Watch` does not deliver operations, because the leader keeps waiting requests in memory. */
 const POLL_INTERVAL_MS = 3000;
 
+const describe = (operation: Operation) =>
+  operationName(operation, operation.stacks.some(isPreview));
+
 const COLUMNS: Column<Operation>[] = [
-  { title: "Operation", kind: "text", cell: (operation) => capitalize(operationName(operation)) },
+  { title: "Operation", kind: "text", cell: (operation) => capitalize(describe(operation)) },
   { title: "Author", cell: ({ author }) => shortName(author) },
   { title: "Started", cell: ({ startedAt }) => <Time value={startedAt} /> },
   {
@@ -83,7 +87,7 @@ function TransferredBytes({ operationId, node }: { operationId: string; node: st
 }
 
 function CancelDialog({ operation }: { operation: Operation }) {
-  const name = operationName(operation);
+  const name = describe(operation);
   const cancel: SubmitHandler = async () => {
     const { notes } = await api.stacks.cancelOperation({ id: operation.id });
     const title = `Canceled the ${name}`;

@@ -6,7 +6,7 @@ import { describeProgress } from "@/model/progress";
 import { cluster, type LiveService, stackNameOf, tasksOfService } from "@/state/cluster";
 import { now } from "@/state/page";
 import { isCurrent, isJob, serviceStatus } from "@/state/status";
-import { canManage, canReadLogs } from "@/state/user";
+import { canEdit, canManage, canReadLogs } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { Meter } from "@/ui/Meter";
 import { NotFound, Page } from "@/ui/Page";
@@ -73,7 +73,7 @@ export function ServicePage({ name, tab }: { name: string; tab?: string }) {
           Terminal: canManage(stack) && <TerminalPanel tasks={tasks} />,
           Settings: (
             <>
-              {stack && canManage(stack) && <LazyServiceForms service={service} />}
+              {stack && canEdit(stack) && <LazyServiceForms service={service} />}
               <ServiceSettings service={service} />
             </>
           ),

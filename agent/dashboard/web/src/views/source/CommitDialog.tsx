@@ -7,7 +7,7 @@ import { readFile } from "@/model/source/files";
 import { gitChange } from "@/model/source/git";
 import type { Alternative } from "@/model/source/service";
 import { OVERRIDE_FILE } from "@/model/source/storedFiles";
-import { isAdmin } from "@/state/user";
+import { canGrant } from "@/state/user";
 import { Button, CopyButton } from "@/ui/Button";
 import { closeDialog } from "@/ui/Dialog";
 import { saveText } from "@/ui/download";
@@ -46,7 +46,7 @@ export function CommitDialog(props: Props) {
       request.overrideFile === undefined
         ? undefined
         : await generationWith(git.stack, readFile(original, OVERRIDE_FILE));
-    const addGrants = isAdmin() ? grants : [];
+    const addGrants = grants.filter(canGrant);
     await api.gitSources
       .setGitSource({ ...request, expectedGeneration, addGrants, trustEdits })
       .catch(onError);
@@ -85,7 +85,7 @@ export function CommitDialog(props: Props) {
       {overridePatch && <Patch text={overridePatch} />}
       {grants.length > 0 && (
         <Notice tone="neutral">
-          {isAdmin()
+          {grants.every(canGrant)
             ? `Saving also gives the source the grant ${grants.join(", ")}.`
             : `Syncs then wait until an admin accepts the grant ${grants.join(", ")}.`}
         </Notice>

@@ -20,7 +20,7 @@ import {
 } from "@/model/source/routes";
 import { cluster, stackNameOf } from "@/state/cluster";
 import { isJob } from "@/state/status";
-import { canManage } from "@/state/user";
+import { canEdit } from "@/state/user";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, InputField, SelectField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
@@ -31,7 +31,7 @@ const ADDRESS = /^(?:https?:\/\/)?((?:\*\.)?[\w.-]+)(\/[^\s:$?#]*)?$/;
 
 function routableServices(): Service[] {
   return cluster.services.list.filter(
-    (service) => service.stackId && !isJob(service) && canManage(stackNameOf(service)),
+    (service) => service.stackId && !isJob(service) && canEdit(stackNameOf(service)),
   );
 }
 

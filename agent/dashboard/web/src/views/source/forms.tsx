@@ -4,7 +4,7 @@ import { CalendarClockIcon, PlusIcon } from "lucide-preact";
 import type { ClusterVolume, HttpRoute } from "@/generated";
 import { nameOf, volumeUsers } from "@/model/objects";
 import { cluster, stackNameOf } from "@/state/cluster";
-import { canDeploy, canManage } from "@/state/user";
+import { canDeploy, canEdit } from "@/state/user";
 import { DialogButton } from "@/ui/Dialog";
 import { lazy } from "@/ui/lazy";
 import { lazyDialog } from "@/ui/lazyDialog";
@@ -33,7 +33,7 @@ export function ChangePortButton({ url }: { url: string }) {
 
   const service = cluster.services.list.find(({ spec }) => spec?.routes.some(isRoute));
   const route = service?.spec?.routes.find(isRoute);
-  if (!service?.stackId || !route || !canManage(stackNameOf(service))) return null;
+  if (!service?.stackId || !route || !canEdit(stackNameOf(service))) return null;
   return (
     <DialogButton dialog={<ChangePortDialog service={service} route={route} />}>
       Change port
@@ -48,7 +48,7 @@ export function VolumeBackupButton({ volume }: { volume: ClusterVolume }) {
     ),
   );
   const stack = nameOf(owner) || stackNameOf(cluster.services.named(volumeUsers(volume)[0] ?? ""));
-  if (!stack || !canManage(stack) || cluster.stacks.named(stack)?.spec?.cloneOrigin) return null;
+  if (!stack || !canEdit(stack) || cluster.stacks.named(stack)?.spec?.cloneOrigin) return null;
   return (
     <DialogButton icon={CalendarClockIcon} dialog={<BackupDialog volume={volume} stack={stack} />}>
       Backup settings

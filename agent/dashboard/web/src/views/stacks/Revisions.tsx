@@ -6,7 +6,7 @@ import type { Stack } from "@/generated";
 import { type HistoryRow, historyRows } from "@/model/history";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
-import { canManage } from "@/state/user";
+import { canEdit, canManage } from "@/state/user";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
@@ -32,7 +32,7 @@ export function Revisions({ stack }: { stack: Stack }) {
       cell: ({ number, kind }) =>
         kind !== "manual" && (
           <span class="row">
-            {canManage(name) && kind !== "expired" ? (
+            {kind !== "expired" ? (
               <Link href={`?revision=${number}`}>#{number}</Link>
             ) : (
               `#${number}`
@@ -60,7 +60,7 @@ export function Revisions({ stack }: { stack: Stack }) {
       title: "Actions",
       kind: "actions",
       cell: ({ number, kind }) =>
-        canManage(name) &&
+        canEdit(name) &&
         kind === "retained" && (
           <DialogButton
             variant="quiet"
@@ -81,22 +81,30 @@ export function Revisions({ stack }: { stack: Stack }) {
           )}
         </Loaded>
       </Card>
-      {canManage(name) && <RevisionChanges stack={name} revision={selected} />}
+      <RevisionChanges stack={name} revision={selected} />
     </>
   );
 }
 
 function RevisionChanges({ stack, revision }: { stack: string; revision: string }) {
+  const isManaged = canManage(stack);
   const query = useQuery(
     (options) =>
-      api.stacks.getStackRevision({ stack, revision: BigInt(revision), reveal: true }, options),
+      api.stacks.getStackRevision(
+        { stack, revision: BigInt(revision), reveal: isManaged },
+        options,
+      ),
     [stack, revision],
   );
   return (
     <Card
       title={`Changes in revision ${revision}`}
       padded
-      actions={<Link href={`${paths.stack(stack)}/source?revision=${revision}`}>View source</Link>}
+      actions={
+        isManaged && (
+          <Link href={`${paths.stack(stack)}/source?revision=${revision}`}>View source</Link>
+        )
+      }
     >
       <Loaded query={query}>
         {({ revision, manualChanges, changes }) => (

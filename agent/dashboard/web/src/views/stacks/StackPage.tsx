@@ -2,9 +2,9 @@ import { CopyPlusIcon, PencilIcon, Trash2Icon, Undo2Icon } from "lucide-preact";
 import { RunState } from "@/generated";
 import { hasRoutes, nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
-import { cluster, servicesOfStack } from "@/state/cluster";
+import { cluster, isPreview, servicesOfStack } from "@/state/cluster";
 import { isStopped, stackStatus } from "@/state/status";
-import { canManage, canReadLogs, isAdmin } from "@/state/user";
+import { canEdit, canManage, canReadLogs, isAdmin } from "@/state/user";
 import { LinkButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
@@ -14,7 +14,13 @@ import { Notice } from "@/ui/states";
 import { Tabs } from "@/ui/Tabs";
 import { Rollout } from "@/views/deploy/Rollout";
 import { EventTable } from "@/views/events/EventTable";
-import { GitNotice, GitPanel, UndeployedStackPage } from "@/views/git/summary";
+import {
+  GitNotice,
+  GitPanel,
+  PreviewNotice,
+  RemovePreviewButton,
+  UndeployedStackPage,
+} from "@/views/git/summary";
 import { ImageUpdates } from "@/views/images/ImageUpdates";
 import { RequestedRouteCheck } from "@/views/ingress/actions";
 import { RouteCard } from "@/views/ingress/RouteTable";
@@ -44,15 +50,19 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
 
   const actions = canManage(name) && !stack.removing && (
     <>
-      <DialogButton icon={Trash2Icon} dialog={<RemoveStackDialog stack={stack} />}>
-        Remove
-      </DialogButton>
-      {isAdmin() && (
+      {isPreview(name) ? (
+        <RemovePreviewButton stack={name} />
+      ) : (
+        <DialogButton icon={Trash2Icon} dialog={<RemoveStackDialog stack={stack} />}>
+          Remove
+        </DialogButton>
+      )}
+      {isAdmin() && !isPreview(name) && (
         <DialogButton icon={CopyPlusIcon} dialog={<CloneDialog stack={name} />}>
           Clone
         </DialogButton>
       )}
-      {stack.revision > 1 && (
+      {canEdit(name) && stack.revision > 1 && (
         <DialogButton icon={Undo2Icon} dialog={<RollbackStackDialog stack={name} />}>
           Roll back
         </DialogButton>
@@ -67,9 +77,11 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
       {services.some(isStopped) && (
         <RunStateButton kind="stack" name={name} state={RunState.STARTED} />
       )}
-      <LinkButton variant="primary" icon={PencilIcon} href={paths.editor(name)}>
-        Edit
-      </LinkButton>
+      {canEdit(name) && (
+        <LinkButton variant="primary" icon={PencilIcon} href={paths.editor(name)}>
+          Edit
+        </LinkButton>
+      )}
     </>
   );
   const overview = (
@@ -79,7 +91,8 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
       <Rollout stack={stack} />
       <ClosedPorts of={{ stack: name }} services={services} />
       <Operations stack={name} />
-      {stack.spec?.cloneOrigin && (
+      <PreviewNotice source={gitSource} />
+      {stack.spec?.cloneOrigin && !isPreview(name) && (
         <Notice tone="neutral" title={`This stack is a clone of ${stack.spec.cloneOrigin.stack}`}>
           It has its own data and inherits no ports, host names or backups.{" "}
           {stack.spec.cloneOrigin.offline

@@ -13,7 +13,7 @@ import { Empty } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 import { CatalogButton, DeployButton } from "@/views/deploy/DeployButton";
-import { gitBadge, UndeployedSources } from "@/views/git/summary";
+import { GitSummary, gitStatus, UndeployedSources } from "@/views/git/summary";
 import { RouteLink, useRoutes } from "@/views/ingress/RouteTable";
 
 const MAX_URLS = 3;
@@ -23,6 +23,11 @@ function taskCounts(stack: Stack): string {
   const sum = (count: "running" | "desired") =>
     services.reduce((total, { counts }) => total + counts[count], 0n);
   return `${sum("running")} / ${sum("desired")}`;
+}
+
+function gitLabel(stack: Stack): string | undefined {
+  const source = cluster.gitSources.named(nameOf(stack));
+  return source && gitStatus(source).label;
 }
 
 function Addresses({ stack, routes }: { stack: Stack; routes: RouteStatus[] }) {
@@ -56,7 +61,11 @@ const columnsOf = (routes: RouteStatus[]): Column<LiveStack>[] => [
     sortKey: (stack) => routes.find((route) => route.stack === nameOf(stack))?.url,
   },
   { title: "Revision", cell: ({ revision }) => `#${revision}` },
-  { title: "Git", cell: (stack) => gitBadge(nameOf(stack)) },
+  {
+    title: "Git",
+    cell: (stack) => <GitSummary stack={nameOf(stack)} />,
+    sortKey: gitLabel,
+  },
   {
     title: "Drift by",
     cell: ({ drift }) => <Tags values={[...new Set(drift.map(({ user }) => user))]} />,

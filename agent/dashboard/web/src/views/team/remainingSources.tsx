@@ -13,7 +13,7 @@ export function withRemainingSources(confirmation: string, stacks: string[]) {
       </p>
       <span class="links">
         {stacks.map((stack) => (
-          <Link key={stack} href={`${paths.stack(stack)}/git`}>
+          <Link key={stack} href={paths.git(stack)}>
             {stack}
           </Link>
         ))}
