@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-UCTW2DJC.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-6U3I5DOY.js";import"/assets/chunk-RQFYSAGA.js";import"/assets/chunk-Z5CLEV6T.js";import"/assets/chunk-6YCBSQ3L.js";export{o as CommitDialog};
