@@ -74,9 +74,12 @@ pub(crate) struct Add {
     /// Include errors that can quote the output of health checks, hooks and dump commands
     #[arg(long)]
     include_output: bool,
-    /// Only send messages about these stacks, and none about nodes
+    /// Only send messages about these stacks; see also --include-cluster
     #[arg(long = "stack", value_name = "STACK", value_delimiter = ',')]
     stacks: Vec<String>,
+    /// With --stack, also send the alerts that belong to no stack, such as those of nodes
+    #[arg(long, requires = "stacks")]
+    include_cluster: bool,
     /// Only send alerts of at least this severity [default: warning]
     #[arg(long)]
     severity: Option<Severity>,
@@ -193,6 +196,7 @@ impl Add {
 
         let options = NotifierOptions {
             stacks: self.stacks,
+            include_cluster: self.include_cluster,
             min_severity: min_severity.into(),
             deploys: self.deploys,
             email_from: self.from.unwrap_or_default(),
@@ -222,7 +226,9 @@ fn sends(options: &NotifierOptions) -> String {
         if options.min_severity() == AlertSeverity::Critical { "critical" } else { "all" };
     let deploys = if options.deploys { " and deploys" } else { "" };
     let (stacks, recipients) = (list("of", &options.stacks), list("to", &options.email_to));
-    format!("{severity} alerts{deploys}{stacks}{recipients}")
+    let cluster =
+        if options.include_cluster && !stacks.is_empty() { " and the cluster" } else { "" };
+    format!("{severity} alerts{deploys}{stacks}{cluster}{recipients}")
 }
 
 fn row(notifier: &Notifier) -> Row {
@@ -237,4 +243,32 @@ fn row(notifier: &Notifier) -> Row {
         "Error": &notifier.error,
     };
     Row::new(&notifier.name, fields)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        add: Add,
+    }
+
+    #[test]
+    fn listing_describes_the_filters() {
+        for (flags, expected) in [
+            ("--severity critical", Some("critical alerts")),
+            ("--stack shop,blog", Some("all alerts of shop, blog")),
+            ("--stack shop --include-cluster", Some("all alerts of shop and the cluster")),
+            ("--include-cluster", None),
+        ] {
+            let words = ["add", "ops", "https://hook.test"].into_iter().chain(flags.split(' '));
+            let request = Line::try_parse_from(words).ok().map(|line| line.add.into_request());
+            let described = request.map(|request| sends(&request.unwrap().options.unwrap()));
+            assert_eq!(described.as_deref(), expected, "{flags}");
+        }
+    }
 }

@@ -316,7 +316,7 @@ pub(super) fn to_status(error: NotifierError) -> Status {
     let message = error.to_string();
     match error {
         NotifierError::Name | NotifierError::Invalid(_) => Status::invalid_argument(message),
-        NotifierError::TooMany => Status::failed_precondition(message),
+        NotifierError::TooMany | NotifierError::Upgrade(_) => Status::failed_precondition(message),
         NotifierError::Exists(name) => {
             Status::already_exists(message).with_object(ErrorReason::NameInUse, "notifier", &name)
         }

@@ -11,12 +11,14 @@ use shoal_proto::v1::{
 use super::outbox;
 use crate::clock_random::Context;
 use crate::rules::name::{NAME_RULE, is_name};
+use crate::rules::version::{Feature, UpgradeRequired};
 use crate::store::{Changes, Meta, Notifier, Store};
 
 /// Maximum number of notifiers. Every change of an alert rewrites all of them.
 const MAX_NOTIFIERS: usize = 16;
 /// Default time between heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
+const INCLUDE_CLUSTER: Feature = Feature { name: "--include-cluster", since: 12 };
 
 /// The reason why a notifier, a silence or the sender cannot be configured.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,6 +35,9 @@ pub enum NotifierError {
     /// An option is malformed or does not apply.
     #[error("{0}")]
     Invalid(&'static str),
+    /// An older manager would lose an option.
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeRequired),
 }
 
 /// Creates a notifier whose queue holds the active alerts. The caller validates the URL and the
@@ -52,6 +57,10 @@ pub fn create(
     let include_output = request.include_output;
     let options = request.options.clone().unwrap_or_default();
     check_options(kind, &options, include_output)?;
+    if options.include_cluster {
+        INCLUDE_CLUSTER.require(store)?;
+    }
+
     if !is_name(name) {
         return Err(NotifierError::Name);
     }

@@ -7,7 +7,7 @@
 use std::time::SystemTime;
 
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{AlertSeverity, Notification, NotifierKind, Outbox};
+use shoal_proto::v1::{AlertSeverity, Notification, NotifierKind, NotifierOptions, Outbox};
 
 use crate::clock_random::Context;
 use crate::store::{Alert, Changes, Notifier, Store};
@@ -39,6 +39,13 @@ fn problem(notification: &Notification) -> Option<(i32, &str)> {
     Some((alert.condition, &alert.subject.as_ref()?.id))
 }
 
+/// Returns whether `options` select the messages about `stack`. An empty name stands for what belongs
+/// to no stack, such as a node.
+pub(super) fn follows(options: &NotifierOptions, stack: &str) -> bool {
+    let is_included = stack.is_empty() && options.include_cluster;
+    is_included || options.stacks.is_empty() || options.stacks.iter().any(|name| name == stack)
+}
+
 /// Returns whether a notification passes the notifier's filters.
 #[must_use]
 pub fn is_wanted(notifier: &Notifier, notification: &Notification) -> bool {
@@ -47,7 +54,7 @@ pub fn is_wanted(notifier: &Notifier, notification: &Notification) -> bool {
     }
 
     let options = &notifier.options;
-    let has_stack = |stack: &String| options.stacks.is_empty() || options.stacks.contains(stack);
+    let has_stack = |stack: &String| follows(options, stack);
     match (&notification.alert, &notification.deploy) {
         (Some(alert), _) => {
             alert.severity() >= options.min_severity()

@@ -66,8 +66,11 @@ export async function listResources(ui: Dashboard) {
   await ui.button("Add notifier").click();
   await ui.field("Name").fill("ops");
   await ui.field("URL").fill("http://127.0.0.1:9/hook");
+  await ui.field("Stacks").fill("shop");
+  await ui.field("Also send alerts about nodes and the cluster").check();
   await ui.confirm("Add");
   await ui.sees("JSON webhook", ui.row("ops"));
+  await ui.sees("All alerts of shop and the cluster", ui.row("ops"));
   await ui.button("Add silence").click();
   await ui.field("Comment").fill("maintenance");
   await ui.confirm("Add");

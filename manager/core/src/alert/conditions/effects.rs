@@ -10,6 +10,7 @@ use shoal_proto::v1::AlertCondition::NodeDown;
 use shoal_proto::v1::{AlertFactKind, AlertSubject};
 
 use super::{Problem, ProblemKey, Scan, one_line};
+use crate::alert::outbox::follows;
 
 /// Maximum number of effects that a summary names.
 const MAX_NAMED: usize = 5;
@@ -55,9 +56,10 @@ impl Scan<'_> {
     /// Returns whether `cause` is a current problem whose alert reaches all who follow `subject`.
     fn can_stand_for(&self, cause: &ProblemKey, subject: &AlertSubject) -> bool {
         let Some(cause) = self.problems.get(cause) else { return false };
-        let mut notifiers = self.store.notifiers();
-        cause.alert.subject.stack == subject.stack
-            || !notifiers.any(|notifier| notifier.options.stacks.contains(&subject.stack))
+        let mut filters = self.store.notifiers().map(|notifier| &notifier.options);
+        filters.all(|options| {
+            !follows(options, &subject.stack) || follows(options, &cause.alert.subject.stack)
+        })
     }
 }
 

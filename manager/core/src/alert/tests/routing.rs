@@ -81,6 +81,32 @@ fn notifiers_get_only_their_stacks_and_severities() {
 }
 
 #[test]
+fn notifier_can_have_one_stack_and_the_nodes_without_other_stacks() {
+    let mut fixture = upgraded();
+    add(&mut fixture, "pager", NotifierKind::Webhook, |options| {
+        options.stacks.push("shop".to_owned());
+        options.include_cluster = true;
+    })
+    .unwrap();
+    change_leader(&mut fixture);
+
+    for (number, name) in [(1, "shop"), (2, "staging")] {
+        let (stack, mut web) = (stack(number, name), service(number, &format!("{name}_web"), 0));
+        web.stack = Some(stack.id);
+        web.update.set_state(UpdateState::Paused);
+        fixture.cluster.put(stack);
+        fixture.cluster.put(web);
+    }
+    fixture.set_node(1, NodeState::Down);
+    assert_eq!(fixture.after(1).len(), 3);
+
+    let pending = &fixture.cluster.store.notifier_by_name("pager").unwrap().outbox.pending;
+    let subjects = pending.iter().filter_map(|queued| queued.alert.as_ref()?.subject.as_ref());
+    let names = Vec::from_iter(subjects.map(|subject| subject.name.as_str()));
+    assert_eq!(names, ["node-1", "shop_web"]);
+}
+
+#[test]
 fn settings_that_would_be_ignored_are_refused() {
     let (hook, heartbeat) = (NotifierKind::Webhook, NotifierKind::Heartbeat);
     let fixture = &mut upgraded();

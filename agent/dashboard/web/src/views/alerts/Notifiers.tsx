@@ -28,6 +28,7 @@ function sends({ options, includeOutput }: Notifier): string {
     options?.minSeverity === AlertSeverity.CRITICAL ? "Critical alerts" : "All alerts",
     options?.deploys && "and deploys",
     options?.stacks.length && `of ${options.stacks.join(", ")}`,
+    options?.stacks.length && options.includeCluster && "and the cluster",
     options?.emailTo.length && `to ${options.emailTo.join(", ")}`,
     includeOutput && "with command output",
   ]
@@ -111,6 +112,7 @@ export function Notifiers() {
 function AddDialog() {
   const [url, setUrl] = useState("");
   const [kind, setKind] = useState(NotifierKind.UNSPECIFIED);
+  const [stacks, setStacks] = useState("");
   const isEmail = kind === NotifierKind.EMAIL || (!kind && /^smtps?:/i.test(url));
   const isHeartbeat = kind === NotifierKind.HEARTBEAT;
   const add: SubmitHandler = async (field) => {
@@ -121,6 +123,7 @@ function AddDialog() {
       includeOutput: field("includeOutput") !== "",
       options: {
         stacks: split(field("stacks")),
+        includeCluster: field("includeCluster") !== "",
         minSeverity: field("critical") ? AlertSeverity.CRITICAL : AlertSeverity.UNSPECIFIED,
         deploys: field("deploys") !== "",
         emailTo: split(field("to")),
@@ -173,8 +176,13 @@ function AddDialog() {
           <InputField
             label="Stacks"
             name="stacks"
+            value={stacks}
+            onInput={(event) => setStacks(event.currentTarget.value)}
             hint="Separated by commas. Leave empty for all stacks and nodes."
           />
+          {split(stacks).length > 0 && (
+            <Checkbox label="Also send alerts about nodes and the cluster" name="includeCluster" />
+          )}
           <Checkbox label="Send only critical alerts" name="critical" />
           <Checkbox label="Also send the results of deploys" name="deploys" />
           <Checkbox
