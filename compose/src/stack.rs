@@ -60,6 +60,12 @@ impl Stack {
         self.services_with("pull_policy", policy)
     }
 
+    /// Returns the `image` keys that have a digest, as the files spell them.
+    pub fn images_with_digest(&self) -> impl Iterator<Item = &str> {
+        let images = self.project.services().filter_map(|(_, node)| node.text_of("image"));
+        images.filter(|image| image.contains('@'))
+    }
+
     fn services_with(&self, attribute: &str, value: &str) -> Vec<&str> {
         let services = self.project.services();
         let matching = services.filter(|(_, node)| node.text_of(attribute) == Some(value));

@@ -6,7 +6,7 @@
 pub(crate) mod mounted;
 pub(crate) mod variables;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use prost::Message;
@@ -22,6 +22,8 @@ use crate::ProjectSource;
 pub(crate) const ENV_FILE: &str = ".env";
 /// The variable that keeps [`ENV_FILE`] from supplying variables.
 pub(crate) const DISABLE_ENV_FILE: &str = "COMPOSE_DISABLE_ENV_FILE";
+/// The first protocol version whose managers accept [`StackSource::fixed_images`].
+const FIRST_PROTOCOL_WITH_FIXED_IMAGES: u32 = 12;
 
 /// Returns the source of `stack` without its mounts. Only built images may be pinned so far.
 pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource {
@@ -32,7 +34,7 @@ pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource
     let builds = stack.builds.iter().map(|build| SourceBuild {
         fingerprint: fingerprint(build),
         digest: built_digest(stack, build).unwrap_or_default().to_owned(),
-        inputs: source.build_inputs(build).unwrap_or_default().to_owned(),
+        ..source.build_inputs(build).unwrap_or_default()
     });
 
     let project = project(source, stack);
@@ -51,6 +53,7 @@ pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource
         builds: builds.collect(),
         known_notices: Vec::new(),
         unless_stopped: Vec::new(),
+        fixed_images: Vec::new(),
     }
 }
 
@@ -58,6 +61,15 @@ pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource
 pub(crate) fn unless_stopped(stack: &Stack) -> Vec<String> {
     let services = stack.services_with_restart("unless-stopped");
     services.into_iter().map(|service| format!("{}_{service}", stack.spec.name)).collect()
+}
+
+/// Returns the images whose digests the files have chosen, if a cluster of `protocol` stores them.
+pub(crate) fn fixed_images(stack: &Stack, protocol: u32) -> Vec<String> {
+    if protocol < FIRST_PROTOCOL_WITH_FIXED_IMAGES {
+        return Vec::new();
+    }
+    let images: BTreeSet<&str> = stack.images_with_digest().collect();
+    images.into_iter().map(str::to_owned).collect()
 }
 
 fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {

@@ -267,6 +267,7 @@ async fn prepare(
     known.new_warnings(&stack.warnings);
     stored.known_notices = known.into_hashes();
     stored.unless_stopped = stored_source::unless_stopped(stack);
+    stored.fixed_images = stored_source::fixed_images(stack, state.stack.cluster_protocol);
 
     let mut request = new_request(source, &stack.spec, stored, state, options, events);
     request.abandoned_paths = std::mem::take(&mut mounts.abandoned);

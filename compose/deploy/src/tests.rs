@@ -152,3 +152,16 @@ fn files_and_variables_come_only_from_the_source() {
     read_files(&source, &mut stack).unwrap();
     assert_eq!(stack.spec.payloads[0].data, b"uploaded");
 }
+
+#[test]
+fn only_a_digest_in_the_files_makes_an_image_fixed() {
+    let digest = format!("sha256:{}", "0".repeat(64));
+    let mut source = MemoryProject::new("services: {a: {image: 'a:1@$DIGEST'}, b: {image: 'b:1'}}");
+    source.variables.insert("DIGEST".to_owned(), digest.clone());
+    let mut stack = load(&source, None).unwrap();
+    let resolved = shoal_proto::v1::BuildDone { digest: digest.clone(), ..Default::default() };
+    build::pin(&mut stack, &["b:1".to_owned()], &[resolved]);
+
+    assert_eq!(stored_source::fixed_images(&stack, 12), [format!("a:1@{digest}")]);
+    assert!(stored_source::fixed_images(&stack, 11).is_empty());
+}

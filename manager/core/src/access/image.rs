@@ -5,7 +5,6 @@
 //! make the final check (see `image_reader`).
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use shoal_proto::api::git_source;
 use shoal_proto::spec::image_name::{self, CLUSTER, STACK_SEPARATORS, local_path};
@@ -22,7 +21,6 @@ impl Policy<'_> {
     pub(super) fn check_tag(&self, name: &str) -> Result<(), Denied> {
         let repository = image_name::repository(name);
         let path = local_path(&repository).filter(|_| repository != "sha256");
-        let is_affected = |service: &Arc<Service>| self.is_affected_by_tag(service, &repository);
 
         if let Some(stack) = self.rival_stack(&repository) {
             let subject = format!(
@@ -31,19 +29,52 @@ impl Policy<'_> {
             );
             return self.require_grant(GrantKind::Image, &repository, &subject);
         }
-        if let Some(stack) =
-            path.as_deref().and_then(|path| self.namespace(path, &STACK_SEPARATORS))
-            && !self.store.services().any(is_affected)
-        {
-            let granted = self.require_grant(GrantKind::Image, &repository, "");
-            return granted.or_else(|_| self.require_source_access(stack));
+
+        let own_stack = path.as_deref().and_then(|path| self.namespace(path, &STACK_SEPARATORS));
+        let Some(own_stack) = own_stack else {
+            let subject = format!(
+                "the image name {repository}, which is not STACK or STACK-* for a stack of yours,"
+            );
+            return self.require_grant(GrantKind::Image, &repository, &subject);
+        };
+
+        let mut services = self.store.services();
+        if let Some(user) = services.find(|service| self.is_affected_by_tag(service, &repository)) {
+            let subject = format!("the image name {repository}, {},", self.describe_use(user));
+            return self.require_grant(GrantKind::Image, &repository, &subject);
         }
 
-        let subject = format!(
-            "the image name {repository}, which is not STACK or STACK-* or is used outside your \
-             stacks,"
-        );
-        self.require_grant(GrantKind::Image, &repository, &subject)
+        let granted = self.require_grant(GrantKind::Image, &repository, "");
+        granted.or_else(|_| self.require_source_access(own_stack))
+    }
+
+    /// Says why `service` keeps the user from moving a tag. Every deployer may list all services.
+    fn describe_use(&self, service: &Service) -> String {
+        let name = &service.spec.name;
+        if self.manages_id(service.stack) {
+            return format!("which service {name} uses with more access than you have");
+        }
+        match self.stack_name(service.stack) {
+            Some(stack) => format!("which service {name} of stack {stack} uses by its tag"),
+            None => format!("which service {name} uses by its tag"),
+        }
+    }
+
+    /// Returns whether nodes may apply the tag of the `image` that the user gives to a service. A
+    /// grant to use another stack's build leaves that stack's tag alone.
+    pub(super) fn may_adopt_tag(&self, image: &str) -> bool {
+        self.check_tag(image).is_ok()
+            && !self.other_stacks_repositories().contains(&image_name::repository(image))
+    }
+
+    /// Returns whether a user has chosen the digest in `image`. A deploy also adds a digest to a
+    /// tag, but the next deploy resolves that tag again.
+    fn is_digest_chosen(&self, service: &Service, image: &str) -> bool {
+        let has_only_digest = image.contains('@') && image_name::without_digest(image) == image;
+        let latest = service.stack.and_then(|id| self.store.stack_revisions(id).next_back());
+        let source = latest.and_then(|revision| revision.source.as_ref());
+        has_only_digest
+            || source.is_some_and(|source| source.fixed_images.iter().any(|own| own == image))
     }
 
     /// Returns whether moving a tag of `repository` could change the image of another user's service,
@@ -63,7 +94,9 @@ impl Policy<'_> {
         let revisions = self.store.revisions(service.id).take_while(|_| is_own);
         revisions.flat_map(|revision| &revision.spec.task).chain(&service.spec.task).any(|task| {
             let may_choose = |image: &str| {
-                let is_unaffected = (is_own || is_clone_of_own) && is_pinned(image);
+                let keeps_digest =
+                    is_own || is_clone_of_own || self.is_digest_chosen(service, image);
+                let is_unaffected = is_pinned(image) && keeps_digest;
                 is_unaffected || (is_own && self.check_task(service, task).is_ok())
             };
             images(task)
@@ -114,6 +147,13 @@ impl Policy<'_> {
     /// Returns the repositories of the images that were built for other users' stacks, unless the
     /// user has a grant for them.
     pub(super) fn denied_repositories(&self) -> BTreeSet<String> {
+        let mut repositories = self.other_stacks_repositories();
+        repositories.retain(|name| self.require_shared(GrantKind::Image, name).is_err());
+        repositories
+    }
+
+    /// Returns the repositories of the images that were built for other users' stacks.
+    fn other_stacks_repositories(&self) -> BTreeSet<String> {
         let is_built_for_stack = |service: &Service, repository: &str| {
             let is_local = service.spec.task.as_ref()?.image_origin() == ImageOrigin::Local
                 || image_name::split_registry(repository).0 == CLUSTER;
@@ -133,7 +173,6 @@ impl Policy<'_> {
                 repositories.extend(stack.map(|stack| file_image::repository(&stack)));
             }
         }
-        repositories.retain(|name| self.require_shared(GrantKind::Image, name).is_err());
         repositories
     }
 
@@ -167,10 +206,13 @@ impl Policy<'_> {
         self.check_caches(spec)?;
 
         // A Git source may have grants that the other deployers of its stack lack.
-        spec.cache_scope = match self.user.starts_with(git_source::USER_PREFIX) {
-            true => format!("[{}]", self.user),
-            false => format!("[{}]", self.access.stacks.join(",")),
+        let source = self.user.strip_prefix(git_source::USER_PREFIX);
+        spec.cache_scope = match source {
+            Some(stack) => git_source::cache_scope(stack),
+            None => format!("[{}]", self.access.stacks.join(",")),
         };
+        spec.readable_cache_scopes =
+            source.map(|stack| self.readable_cache_scopes(stack)).unwrap_or_default();
         spec.denied_images = self.denied_repositories().into_iter().collect();
         spec.reader = Some(self.image_reader());
         spec.owners = self.image_owners(&spec.tags);
@@ -185,6 +227,21 @@ impl Policy<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the cache scopes that the Git source of `stack` may read besides its own. Only a
+    /// preview has any. A parent that follows a stack builds nothing, so that stack counts too.
+    fn readable_cache_scopes(&self, stack: &str) -> Vec<String> {
+        let status = |stack: &str| self.store.git_source(stack).map(|source| &source.status);
+        let Some(preview) = status(stack).and_then(|source| source.preview.as_ref()) else {
+            return Vec::new();
+        };
+        let followed = status(&preview.parent).and_then(|parent| parent.follow.as_ref());
+
+        let mut stacks = BTreeSet::from([&preview.parent, &preview.data]);
+        stacks.extend(followed.map(|follow| &follow.stack));
+        stacks.retain(|name| !name.is_empty());
+        stacks.into_iter().map(|name| git_source::cache_scope(name)).collect()
     }
 
     /// Checks the tags of a build's caches. Importing a cache pulls its tag, and exporting a cache
