@@ -3,6 +3,8 @@
 mod base_image_order;
 mod context_writer;
 mod job;
+mod peer_bases;
+mod permissions;
 mod schedule;
 pub mod stack_builds;
 
@@ -23,6 +25,8 @@ use crate::{DeployError, ProjectSource};
 pub(crate) use base_image_order::referenced_images;
 pub use context_writer::{ContextWriter, is_cached};
 pub use job::{BuildContext, Job, MAX_SECRET_BYTES, SshSocket, is_supported_cache, is_url, jobs};
+pub use peer_bases::PeerBases;
+pub use permissions::check_permissions;
 pub use schedule::{BuildError, ProgressSender, run};
 
 /// The policy for building images during a deploy.

@@ -20,7 +20,7 @@ use tonic::Status;
 
 use crate::{CredentialLookup, Event, EventSink};
 pub(crate) use moved_tags::{always_pulled_digests, pin_stack};
-pub(crate) use other_nodes::pull_private;
+pub(crate) use other_nodes::{Holder, find_holders, pull_private};
 pub(crate) use unavailable::require_new_images;
 
 /// When to resolve an image's tag to a digest.

@@ -78,6 +78,21 @@ impl BuildError {
         }
     }
 
+    /// Like [`Self::of_image`], for the image `name`, which an unavailable registry's error omits.
+    pub(super) fn of_pull(
+        location: &SourceLocation,
+        name: &str,
+        error: &ImageError,
+        similar_stage: Option<&str>,
+    ) -> Self {
+        match Self::of_image(location, error, similar_stage) {
+            Self::RegistryUnavailable(_) => {
+                Self::RegistryUnavailable(location.error(format!("cannot pull {name}: {error}")))
+            }
+            other => other,
+        }
+    }
+
     /// Describes the failure to copy files into a layer.
     pub(super) fn of_copy(location: &SourceLocation, error: &CopyError) -> Self {
         let is_temporary = match error {

@@ -35,3 +35,33 @@ fn worker_builds_with_its_cache_and_the_image_reaches_the_task() {
     let source = || manager.must(&["stack", "source", "inspect", "shop"]);
     until("the sync waits for a node", source, |text| text.contains("meets the build constraints"));
 }
+
+#[test]
+#[ignore = "make acceptance"]
+fn base_image_comes_from_another_manager_but_never_from_a_worker() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let cluster = TestCluster::start(2, 1);
+    let (leader, server) = (&cluster.managers[0], GitServer::start(&cluster.switch));
+    let repository = server.repository("shop");
+    let commit = |base: &str| {
+        let dockerfile = format!("FROM {base}\nRUN echo built > /page");
+        let files = [("compose.yaml", &*compose("build: app")), ("app/Dockerfile", &*dockerfile)];
+        repository.commit("Choose the base", &files);
+    };
+    // Nothing listens on this port, so no registry has the images.
+    cluster.managers[1].must(&["tag", "busybox", "127.0.0.1:9/base:manager"]);
+    cluster.workers[0].must(&["tag", "busybox", "127.0.0.1:9/base:worker"]);
+
+    commit("127.0.0.1:9/base:manager");
+    assert_output(deploy(leader, &repository.url, &[]), 0, "base:manager of m2");
+
+    commit("127.0.0.1:9/base:worker");
+    leader.must(&["stack", "sync", "--detach", "shop"]);
+    let source = || leader.must(&["stack", "source", "inspect", "shop"]);
+    until("the error names the image and the node", source, |text| {
+        text.contains("cannot pull 127.0.0.1:9/base:worker") && text.contains("only the worker w1")
+    });
+}

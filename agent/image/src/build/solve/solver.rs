@@ -379,7 +379,7 @@ impl Solver {
             Origin::Image(name) => {
                 let image = self.load_image(&name, &self.platform, |_| {}).await;
                 let image = image.map_err(|error| {
-                    BuildError::of_image(location, &error, self.plan.similar_stage(&name))
+                    BuildError::of_pull(location, &name, &error, self.plan.similar_stage(&name))
                 })?;
                 Ok(FileSource::Files(image.files))
             }
@@ -394,9 +394,9 @@ impl Solver {
         location: &SourceLocation,
     ) -> Result<FileSource, BuildError> {
         if let Some(image) = self.images.get(name) {
-            let image = self.load_image(image, &self.platform, |_| {}).await;
-            let image = image.map_err(|error| BuildError::of_image(location, &error, None))?;
-            return Ok(FileSource::Files(image.files));
+            let base = self.load_image(image, &self.platform, |_| {}).await;
+            let base = base.map_err(|error| BuildError::of_pull(location, image, &error, None))?;
+            return Ok(FileSource::Files(base.files));
         }
         let context = self.contexts.get(name).cloned();
         let context =
