@@ -88,6 +88,13 @@ impl SyncLog {
         state.append(&text);
     }
 
+    /// Stops masking the variables that are part of the host names of a deployed commit. Every role
+    /// can see a host name, so a mask in it would only show where a variable is used.
+    pub fn unmask_hosts(&self, hosts: &[String]) {
+        let is_public = |value: &String| hosts.iter().any(|host| host.contains(value.as_str()));
+        self.0.lock().variables.retain(|value| !is_public(value));
+    }
+
     /// Records the details of the fetched commit.
     pub fn set_commit(&self, commit: GitCommit) {
         self.0.lock().commit = Some(commit);
@@ -136,6 +143,18 @@ mod tests {
         });
         log.line("token-value variable from-file 80\x07");
         assert_eq!(log.read(&mut 0), "*** *** *** 80\n");
+    }
+
+    #[test]
+    fn shows_host_names_but_not_the_values_that_contain_them() {
+        let variables = [("DOMAIN", "shop.test"), ("URL", "https://key@pr-2.shop.test")];
+        let log = SyncLog::new(&GitSecrets {
+            variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            ..GitSecrets::default()
+        });
+        log.unmask_hosts(&["pr-2.shop.test".to_owned()]);
+        log.line("pr-2.shop.test https://key@pr-2.shop.test");
+        assert_eq!(log.read(&mut 0), "pr-2.shop.test ***\n");
     }
 
     #[test]

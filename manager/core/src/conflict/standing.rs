@@ -21,7 +21,7 @@ use crate::volume::device;
 pub struct Obstacle {
     /// The column of the table.
     pub state: Standing,
-    /// A clause for users, such as "the stack is stopped".
+    /// A clause for users, such as "the stack is in maintenance".
     pub reason: String,
 }
 
@@ -87,7 +87,8 @@ fn reason(store: &Store, state: Standing, scope: &Scope) -> Option<String> {
             return suspended.map(|source| source.status.suspension.clone());
         }
         Standing::Stopped => {
-            (stacks.any(|stack| is_stack_stopped(store, stack)), "the stack is stopped")
+            let name = &stacks.find(|stack| is_stack_stopped(store, stack))?.spec.name;
+            return Some(format!("the stack is stopped (run \"ctl stack start {name}\")"));
         }
         Standing::StoppedDependency => (
             stacks.any(|stack| has_stopped_dependency(store, stack)),

@@ -72,6 +72,7 @@ fn add_source(cluster: &mut Cluster, suspension: &str) {
         plan: None,
         log: String::new(),
         inputs: Default::default(),
+        environment: Default::default(),
     });
 }
 
@@ -122,7 +123,13 @@ fn each_state_restricts_only_its_actions() {
         ),
         (|cluster| add_source(cluster, ""), &[(Deploy, Refuse, "the stack is deployed from Git")]),
         (|cluster| add_source(cluster, "rolled back"), &[(Sync, Refuse, "rolled back")]),
-        (stop_stack, &[(Sync, Hold, "the stack is stopped"), (ImageUpdate, Refuse, NOT_RUNNING)]),
+        (
+            stop_stack,
+            &[
+                (Sync, Hold, r#"the stack is stopped (run "ctl stack start app")"#),
+                (ImageUpdate, Refuse, NOT_RUNNING),
+            ],
+        ),
         (
             stop_database,
             &[

@@ -60,8 +60,12 @@ impl Overrides<'_> {
         true
     }
 
-    /// Returns whether a label of the service or its containers is set to the clone's name.
+    /// Returns whether a label of the service or its containers is set to the clone's name. A branch
+    /// cannot exempt its own preview.
     fn has_label(&self, spec: &ServiceSpec, key: &str) -> bool {
+        if self.origin.preview.is_some() {
+            return false;
+        }
         let labels = [&spec.labels, &spec.task().container().labels];
         labels.iter().any(|all| all.get(key).is_some_and(|name| name == self.names.clone))
     }
@@ -82,10 +86,11 @@ impl Overrides<'_> {
     /// Removes the ports and routes, except those that [`PUBLISH_LABEL`] keeps. Returns notes.
     fn unpublish(&self, spec: &mut ServiceSpec) -> Vec<String> {
         let store = self.store;
+        let is_preview = self.origin.preview.is_some();
         let may_publish = self.has_label(spec, PUBLISH_LABEL);
         let mut ports = Vec::<PortSpec>::new();
         let mut hosts = Vec::<String>::new();
-        if let Some(original) = store.stack_by_name(self.names.original).filter(|_| may_publish) {
+        if let Some(original) = store.stack_by_name(self.names.original) {
             for service in store.stack_services(original.id) {
                 ports.extend(
                     service.spec.ports.iter().filter(|port| port.published_port != 0).cloned(),
@@ -94,15 +99,33 @@ impl Overrides<'_> {
             }
         }
 
-        let is_dropped =
-            |port: &mut PortSpec| !may_publish || ports.iter().any(|taken| taken.overlaps(port));
-        let ports = spec.ports.extract_if(.., is_dropped).map(|port| match port.published_port {
-            0 => format!("does not publish container port {}", port.target_port),
-            number => format!("does not publish port {number}/{}", port.protocol()),
-        });
-        let routes =
-            spec.routes.extract_if(.., |route| !may_publish || hosts.contains(&route.host));
-        ports.chain(routes.map(|route| format!("does not serve {}", route.host))).collect()
+        // The label is named only where it would help.
+        let reason = |is_taken: bool| match is_taken {
+            _ if is_preview => String::new(),
+            true => format!(", which stack {} has", self.names.original),
+            false => format!(" without the label {PUBLISH_LABEL}={}", self.names.clone),
+        };
+        let mut notes = Vec::new();
+
+        let is_taken = |port: &PortSpec| ports.iter().any(|taken| taken.overlaps(port));
+        for port in spec.ports.extract_if(.., |port| !may_publish || is_taken(port)) {
+            let name = match port.published_port {
+                0 => format!("container port {}", port.target_port),
+                number => format!("port {number}/{}", port.protocol()),
+            };
+            notes.push(format!("does not publish {name}{}", reason(is_taken(&port))));
+        }
+
+        // A preview's routes get other hosts instead.
+        if is_preview {
+            return notes;
+        }
+        for route in spec.routes.extract_if(.., |route| !may_publish || hosts.contains(&route.host))
+        {
+            let host = route.host;
+            notes.push(format!("does not serve {host}{}", reason(hosts.contains(&host))));
+        }
+        notes
     }
 
     /// Points shared namespaces at the clone's services, and drops those of the host, of containers

@@ -176,6 +176,30 @@ fn overrides_survive_deploys_and_updates() {
 }
 
 #[test]
+fn note_names_the_label_that_would_publish_a_host_or_a_port() {
+    let site = |name: &str, host: &str, number: u32| {
+        let mut spec = project(name, &[]);
+        let service = declared(&mut spec, "db");
+        service.ports.push(port(number));
+        service.routes.push(v1::HttpRoute { host: host.into(), port: 80, ..Default::default() });
+        spec
+    };
+    let mut cluster = cluster();
+    let mut live = project("live", &[]);
+    declared(&mut live, "db").ports.push(port(8080));
+    deploy(&mut cluster, live).unwrap();
+    clone_as(&mut cluster, "stage").unwrap();
+
+    let notes = crate::deploy::isolate_clone(&cluster.store, &mut site("stage", "pr.test", 8080));
+    for expected in [
+        "service stage_db: does not serve pr.test without the label shoal.clone.publish=stage",
+        "service stage_db: does not publish port 8080/tcp, which stack live has",
+    ] {
+        assert!(notes.iter().any(|note| note == expected), "{notes:#?}");
+    }
+}
+
+#[test]
 fn clone_leaves_foreign_networks_and_runs_no_cron_job() {
     for network in ["host", "proxy_net"] {
         let (mut cluster, mut spec) = (cluster(), project("live", &[]));
@@ -396,7 +420,8 @@ fn promotion_is_a_revision_that_no_rollback_undoes() {
     let mut cluster = cluster();
     deploy(&mut cluster, project("live", &["live_data"])).unwrap();
     clone_as(&mut cluster, "stage").unwrap();
-    assert!(matches!(promote_stack(&mut cluster, "live"), Err(CloneError::NotClone(_))));
+    let refusal = promote_stack(&mut cluster, "live").unwrap_err().to_string();
+    assert!(refusal.contains("ctl stack source update PRODUCTION --follow live"), "{refusal}");
 
     promote_stack(&mut cluster, "stage").unwrap();
     assert_eq!(cluster.store.latest_revision("stage").unwrap().origin, "promoted");
