@@ -125,6 +125,7 @@ pub(crate) fn explain(error: Error, words: &[OsString]) -> Error {
     };
     if meant.is_empty() && !is_option && !is_command {
         meant.extend(with_file_option(&root, &parent, &before, typed));
+        meant.extend(with_follow(&parent, &before, typed));
     }
     if meant.is_empty() && is_command {
         meant = found_elsewhere(&root, &parent, typed);
@@ -136,12 +137,47 @@ pub(crate) fn explain(error: Error, words: &[OsString]) -> Error {
     if meant.is_empty() && !is_option && !is_misspelled {
         meant = listed(&parent, ANY);
     }
+    if meant.is_empty() && is_option {
+        let option = typed.clone();
+        return explain_option(error, &root, &parent, &option);
+    }
     if meant.is_empty() {
         return error;
     }
 
     let commands = meant.join("\n  ctl ");
     Error::raw(error.kind(), format!("{noun} {typed:?}; did you mean:\n  ctl {commands}\n"))
+}
+
+/// Replaces clap's tip to pass the unknown `option` as a value, which only turns it into the name of
+/// an object. The new tip names the commands with the same verb that have the option.
+fn explain_option(mut error: Error, root: &Command, parent: &str, option: &str) -> Error {
+    // For a group, clap's tip names the subcommand that has the option.
+    let is_leaf = find(root, parent).is_some_and(|command| !command.has_subcommands());
+    let is_negative_number = option.parse::<f64>().is_ok();
+    if !is_leaf || is_negative_number {
+        return error;
+    }
+
+    let verb = parent.rsplit(' ').next().unwrap_or_default();
+    let long = option.strip_prefix("--").and_then(|rest| rest.split('=').next());
+    let mut tips = Vec::new();
+    for group in root.get_subcommands() {
+        let options = group.find_subcommand(verb).into_iter().flat_map(Command::get_arguments);
+        let mut names = options.filter(|known| !known.is_hide_set()).filter_map(Arg::get_long);
+        if let Some(long) = names.find(|name| Some(*name) == long) {
+            tips.push(
+                format!("'ctl {} {verb}' has the option '--{long}'", group.get_name()).into(),
+            );
+        }
+    }
+
+    tips.truncate(MAX_NAMED);
+    error.remove(ContextKind::Suggested);
+    if !tips.is_empty() {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+    }
+    error
 }
 
 /// Returns the commands that [`GUESSES`] has for the word `typed` after the command `parent`.
@@ -206,6 +242,16 @@ fn with_file_option(
     }
 }
 
+/// Returns the command for `ctl stack promote staging shop`, where `target` is the surplus word.
+fn with_follow(parent: &str, before: &[OsString], target: &str) -> Option<String> {
+    let mut words = before.iter().filter_map(|word| word.to_str());
+    let source =
+        words.rfind(|word| !word.starts_with('-')).filter(|_| parent == "stack promote")?;
+    Some(format!(
+        "stack source update {target} --follow {source}   # deploy the releases that {source} has tested"
+    ))
+}
+
 /// Returns the command for a name that precedes its verb, as in `ctl stack shop logs`.
 fn with_verb_first(root: &Command, parent: &str, name: &str, verb: &str) -> Option<String> {
     let group = find(root, parent).filter(|_| !parent.is_empty())?;
@@ -268,8 +314,28 @@ mod tests {
             ("stack shop logs", "ctl stack logs shop"),
             ("stack sorce ls", "source"),
             ("node update --drain node-1", "ctl node update --availability drain"),
+            ("stack promote staging shop", "ctl stack source update shop --follow staging"),
+            ("stack promote staging -y shop", "ctl stack source update shop --follow staging"),
+            ("stack promote --help", "ctl stack source update shop --follow staging"),
         ] {
             assert!(error(line).contains(meant), "{line}: {}", error(line));
+        }
+    }
+
+    #[test]
+    fn unknown_option_is_not_offered_as_a_value() {
+        for (line, tip) in [
+            ("stack logs --nonsense x shop", None),
+            ("volume rm -Z data", None),
+            ("config rm --volumes app", Some("'ctl stack rm' has the option '--volumes'")),
+            ("stack logs --grap x shop", Some("a similar argument exists: '--grep'")),
+        ] {
+            let error = error(line);
+            assert!(
+                error.contains("unexpected argument") && !error.contains("as a value"),
+                "{error}"
+            );
+            assert!(tip.map_or(!error.contains("tip"), |tip| error.contains(tip)), "{error}");
         }
     }
 

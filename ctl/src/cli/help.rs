@@ -3,7 +3,10 @@
 
 use std::ffi::OsString;
 
-use clap::Command;
+use clap::{Command, CommandFactory};
+
+use super::unsupported;
+use crate::command::Cli;
 
 /// The headings and commands of the overview, which must fit in 60 lines.
 const OVERVIEW: [(&str, &[&str]); 2] = [
@@ -88,10 +91,15 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
 ];
 
-/// Returns whether the command line is `ctl help --all`, or another spelling of it.
+/// Returns whether the command line is `ctl help --all`, or another spelling of it. Global options
+/// may surround the two words.
 pub(crate) fn is_full_list_requested(words: &[OsString]) -> bool {
-    let [_, help, all] = words else { return false };
-    (help == "help" || help == "--help") && (all == "--all" || all == "-a")
+    let is_request = |pair: &[OsString]| {
+        (pair[0] == "help" || pair[0] == "--help") && (pair[1] == "--all" || pair[1] == "-a")
+    };
+    // After a command, the words may be those of a container's command line.
+    let start = words.windows(2).position(is_request);
+    start.is_some_and(|start| unsupported::path(&Cli::command(), &words[..start]).is_empty())
 }
 
 /// Makes the help of `root` list only the most common commands.
@@ -131,10 +139,7 @@ fn with_lists(root: Command, groups: &[(&str, &[&str])], footer: &str) -> Comman
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
-    use crate::command::Cli;
 
     #[test]
     fn every_visible_command_is_in_exactly_one_group() {
@@ -173,8 +178,21 @@ mod tests {
 
     #[test]
     fn full_help_lists_each_command_under_its_heading() {
-        let help = help("ctl help --all");
-        assert_lists(&help, &GROUPS);
-        assert!(help.contains("--context") && !help.contains("volumes on this node"), "{help}");
+        for line in [
+            "ctl help --all",
+            "ctl --host unix:///a help --all",
+            "ctl --context run --help -a",
+            "ctl help --all --host unix:///a",
+        ] {
+            let help = help(line);
+            assert_lists(&help, &GROUPS);
+            assert!(help.contains("--context") && !help.contains("volumes on this node"), "{help}");
+        }
+    }
+
+    #[test]
+    fn command_of_a_container_may_ask_for_its_own_help() {
+        let words = "ctl run git help --all".split(' ').map(OsString::from);
+        assert!(Cli::parse_args(words).is_ok());
     }
 }

@@ -29,6 +29,10 @@ Examples:
   ctl stack clone shop staging
   ctl stack clone shop yesterday --at 24h --start";
 
+const PROMOTE_HELP: &str = "\
+This command deploys no release. To deploy in production what you have tested in staging, run:
+  ctl stack source update shop --follow staging";
+
 /// Make an isolated copy of a stack and its data, from live data or from a backup.
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
@@ -111,6 +115,7 @@ impl CloneArgs {
 
 /// Options for `ctl stack promote`.
 #[derive(Debug, Args)]
+#[command(after_help = PROMOTE_HELP)]
 pub(crate) struct Promote {
     /// Name of the clone
     stack: String,
