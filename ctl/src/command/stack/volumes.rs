@@ -24,6 +24,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Label that the managers set on everything a stack creates.
 const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// Precedes the number in the name of a copy that a node has set aside.
+const STALE_MARKER: &str = ".stale-";
 
 /// The volumes that belong to one stack.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -127,10 +129,12 @@ impl StackVolumes {
 
     /// Returns whether `volume` belongs to the stack, by both name and label.
     fn owns(&self, volume: &Volume) -> bool {
-        // A volume that was filled from a project path or by a clone has no label until a task mounts it.
-        let is_project_path = volume.name.starts_with(&format!("{}_project-", self.stack))
-            && self.names.contains(&volume.name);
-        let is_seeded = is_project_path || self.copied.contains(&volume.name);
+        // A volume that was filled from a project path or by a clone has no label until a task mounts
+        // it. Neither has the stale copy that a restore makes of it.
+        let name = without_suffix(&volume.name, STALE_MARKER).to_owned();
+        let is_project_path =
+            name.starts_with(&format!("{}_project-", self.stack)) && self.names.contains(&name);
+        let is_seeded = is_project_path || self.copied.contains(&name);
         self.matches_name(&volume.name)
             && volume.labels.get(STACK_LABEL).map_or(is_seeded, |owner| *owner == self.stack)
     }
@@ -293,10 +297,15 @@ fn is_former_standby(copy: &VolumeCopy, records: &[ClusterVolume]) -> bool {
 
 /// Returns the name in the compose file of a volume `NAME[.slotN][.stale-N]`.
 fn source_name(name: &str) -> &str {
-    [".stale-", ".slot"].into_iter().fold(name, |name, marker| match name.rsplit_once(marker) {
+    without_suffix(without_suffix(name, STALE_MARKER), ".slot")
+}
+
+/// Strips `marker` and a number from the end of `name`.
+fn without_suffix<'a>(name: &'a str, marker: &str) -> &'a str {
+    match name.rsplit_once(marker) {
         Some((source, number)) if number.parse::<u64>().is_ok() => source,
         _ => name,
-    })
+    }
 }
 
 /// Removes a volume of the node, once the tasks of a removed stack have released it.
@@ -324,7 +333,7 @@ fn pattern(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::StackVolume;
+    use shoal_proto::v1::{CloneOrigin, StackVolume};
 
     use super::*;
 
@@ -353,13 +362,16 @@ mod tests {
         };
         let volumes = vec![
             volume("shop_db", false),
+            volume("shop_wal", false),
             volume("shop_project-db", false),
             volume("shop_{{.Task.Slot}}-data", false),
             volume("media", true),
             volume("shop_kept-data", true),
         ];
+        let clone_origin =
+            Some(CloneOrigin { volumes: vec!["shop_wal".to_owned()], ..CloneOrigin::default() });
         let volumes = StackVolumes::created_by(
-            &StackSpec { name: "shop".to_owned(), volumes, ..StackSpec::default() },
+            &StackSpec { name: "shop".to_owned(), volumes, clone_origin, ..StackSpec::default() },
             &[StackSpec {
                 volumes: vec![volume("shop_both-data", false), volume("{{.Service.Name}}", false)],
                 ..StackSpec::default()
@@ -378,6 +390,10 @@ mod tests {
             ("shop_2_pg-data", Some("shop_2"), false),
             ("media", None, false),
             ("shop_project-db", None, true),
+            ("shop_project-db.stale-1", None, true),
+            ("shop_wal.stale-1", None, true),
+            ("shop_wal.stale-1", Some("other"), false),
+            ("shop_db.stale-1", None, false),
         ] {
             let labels =
                 stack.iter().map(|stack| (STACK_LABEL.to_owned(), (*stack).to_owned())).collect();
