@@ -148,7 +148,9 @@ impl<'a> Invocation<'a> {
     }
 
     fn is_timeout_unused(&self) -> bool {
-        let is_used_by_leader = self.is_set("rollback_on_failure") || self.is_given("git");
+        let is_from_git = self.path == "stack deploy"
+            && ["git", "like", "follow"].iter().any(|id| self.is_given(id));
+        let is_used_by_leader = self.is_set("rollback_on_failure") || is_from_git;
         let is_used = is_used_by_leader || TIMEOUT_WITH_DETACH.contains(&self.path.as_str());
         self.is_set("detach") && self.is_given("timeout") && !is_used
     }

@@ -24,14 +24,13 @@ mod variables;
 mod volumes;
 mod writable_dirs;
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
 use shoal_docker::object;
 use shoal_proto::v1::{
-    ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest,
+    GitSource, ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest,
     ReleaseReservationsRequest, RunState, StackRolloutState, StackSummary,
 };
 use tonic::{Code, Status};
@@ -60,9 +59,9 @@ pub(crate) enum Command {
         #[command(flatten)]
         args: deploy::Deploy,
         #[command(flatten)]
-        source: Box<git::SourceSettings>,
+        source: Box<git::DeploySource>,
         /// Show what would change, without changing anything (same as "ctl stack plan")
-        #[arg(long, conflicts_with = "git")]
+        #[arg(long, conflicts_with_all = ["git", "like", "follow"])]
         dry_run: bool,
         /// As in Compose; a deploy shows no layers of a pull anyway
         #[arg(long, hide = true)]
@@ -163,8 +162,8 @@ impl Command {
     /// Loads the command's compose files, so that their errors are reported even without an agent.
     pub(super) fn load(&self) -> anyhow::Result<Option<LoadedStack>> {
         match self {
-            Self::Deploy { source, .. } if source.git.is_some() => Ok(None),
-            Self::Deploy { source, .. } if **source != git::SourceSettings::default() => {
+            Self::Deploy { source, .. } if source.option().is_some() => Ok(None),
+            Self::Deploy { source, .. } if **source != git::DeploySource::default() => {
                 anyhow::bail!(
                     "options such as --var and --grant need --git URL; to change an existing Git \
                      source, run \"ctl stack source update STACK\""
@@ -188,7 +187,7 @@ pub(super) async fn run(
         Command::Deploy { args, dry_run: true, .. } => {
             plan::Plan::of(args).run(client, require_loaded(loaded)?).await
         }
-        Command::Deploy { args, source, .. } if source.git.is_some() => {
+        Command::Deploy { args, source, .. } if source.option().is_some() => {
             args.run_from_git(client, &source).await
         }
         Command::Deploy { args, .. } => deploy::run(client, &args, require_loaded(loaded)?).await,
@@ -262,24 +261,21 @@ async fn list_services(
 
 async fn ls(client: &mut Client, list_args: &ListArgs) -> anyhow::Result<ExitCode> {
     let (mut stacks, sources) =
-        tokio::try_join!(client.list(ListStacksRequest::default()), git::list(client))?;
+        tokio::try_join!(client.list(ListStacksRequest::default()), git::Overview::load(client))?;
     stacks.sort_by_cached_key(|summary| natural_key(name_of(summary)));
 
-    let mut sync_states: BTreeMap<&str, String> =
-        sources.iter().map(|source| (source.stack.as_str(), git::summary(source))).collect();
     let rows: Vec<Row> =
-        stacks.iter().map(|summary| row(summary, sync_states.remove(name_of(summary)))).collect();
+        stacks.iter().map(|summary| row(summary, sources.source(name_of(summary)))).collect();
 
     let mut shown = TABLE.shown.to_vec();
     let has_values = |name: &&str| rows.iter().any(|row| !row.cell(name).is_empty());
-    shown.extend(["Git", "CloneOf", "Drift", "Reserved"].into_iter().filter(has_values));
+    let further = [&["Git"][..], &git::Relations::FIELDS, &["CloneOf", "Drift", "Reserved"]];
+    shown.extend(further.concat().into_iter().filter(has_values));
     list_args.print_fitted(Table { shown: &shown, ..TABLE }, &[], &rows, &stacks)?;
 
-    // The rows took their entries, so the remaining Git sources have no stack yet.
-    for (name, state) in sync_states.iter().filter(|_| !list_args.quiet) {
-        output::note(format!(
-            "Stack {name} is not deployed from Git yet ({state}); see \"ctl stack source inspect {name}\""
-        ));
+    if !list_args.quiet {
+        let is_listed = |name: &str| stacks.iter().any(|summary| name_of(summary) == name);
+        sources.notes(is_listed).iter().for_each(output::note);
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -296,6 +292,9 @@ const TABLE: Table<'_> = Table {
         ("Revision", "REVISION"),
         ("State", "STATE"),
         ("Git", "GIT"),
+        ("Follows", "FOLLOWS"),
+        ("PreviewOf", "PREVIEW OF"),
+        ("URL", "URL"),
         ("CloneOf", "CLONE OF"),
         ("Drift", "DRIFT"),
         ("Reserved", "RESERVED"),
@@ -303,12 +302,15 @@ const TABLE: Table<'_> = Table {
     shown: &["Name", "Services", "Tasks", "Revision", "State"],
 };
 
-fn row(summary: &StackSummary, sync_state: Option<String>) -> Row {
+fn row(summary: &StackSummary, source: Option<&GitSource>) -> Row {
     let stack = summary.stack.clone().unwrap_or_default();
     let spec = stack.spec.unwrap_or_default();
     let name = spec.name;
     let tasks = summary.tasks.unwrap_or_default();
     let drift: Vec<&str> = summary.drift.iter().map(|change| change.description.as_str()).collect();
+    let relations = source.map(git::Relations::of).unwrap_or_default();
+    // A preview has an origin too, because it shares the overrides of a clone.
+    let clone_origin = spec.clone_origin.filter(|origin| origin.preview.is_none());
 
     let fields = object! {
         "Name": &name,
@@ -316,8 +318,11 @@ fn row(summary: &StackSummary, sync_state: Option<String>) -> Row {
         "Tasks": format!("{}/{}", tasks.running, tasks.desired),
         "Revision": stack.revision.to_string(),
         "State": state(summary),
-        "Git": sync_state.unwrap_or_default(),
-        "CloneOf": spec.clone_origin.unwrap_or_default().stack,
+        "Git": source.map(git::summary).unwrap_or_default(),
+        "Follows": relations.follows,
+        "PreviewOf": relations.preview_of,
+        "URL": relations.url,
+        "CloneOf": clone_origin.unwrap_or_default().stack,
         "Drift": drift.join("; "),
         "Reserved": stack.reserved.unwrap_or_default().names().join(", "),
     };

@@ -209,6 +209,7 @@ fn only_flags_without_effect_warn() {
         ("service scale -d web=2", None),
         ("service scale -d --timeout 1m web=2", Some("--timeout")),
         ("stack deploy -d --timeout 1m --rollback-on-failure", None),
+        ("stack deploy -d --timeout 1m --like shop staging", None),
         ("node ls -q --format table", None),
         ("node ls -q --format json", Some("--quiet")),
     ] {

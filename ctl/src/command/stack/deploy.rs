@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_compose::Stack;
-use shoal_deploy::build::BuildPolicy;
+use shoal_deploy::build::{BuildPolicy, check_permissions};
 use shoal_deploy::{DeployOptions, DeployState, pin_images, read_files};
 use shoal_proto::v1::DeployStackResponse;
 
@@ -19,6 +19,7 @@ use self::submit::Submission;
 use super::build::{Tagging, before_deploy};
 use super::choices::ConflictChoices;
 use super::files::{Files, LoadedStack};
+use super::project_source::report;
 use super::rollout::{WaitArgs, is_unchanged, print_changes};
 use super::saved_tags::SavedTags;
 use super::variables::is_on;
@@ -42,7 +43,7 @@ const MAX_STATE_AGE: Duration = Duration::from_secs(30);
 /// confirm their removal. Services with inactive profiles are always kept.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  ctl stack deploy -f app.yml\n  ctl stack deploy -f app.yml shop\n  cat app.yml | ctl stack deploy -f - shop\n  ctl stack deploy --git https://git.example.com/acme/shop.git#main:deploy shop"
+    after_help = "Examples:\n  ctl stack deploy -f app.yml\n  ctl stack deploy -f app.yml shop\n  cat app.yml | ctl stack deploy -f - shop\n  ctl stack deploy --git https://git.example.com/acme/shop.git#main:deploy shop\n  ctl stack deploy --like shop --ref develop staging\n  ctl stack deploy --follow staging --require-approval shop"
 )]
 #[group(skip)]
 pub(crate) struct Deploy {
@@ -178,6 +179,11 @@ impl Deploy {
         let options = self.options(stack)?;
         stack.spec.source = source.source_id(client.is_remote)?;
         super::exported::complete_from_cluster(client, source, stack).await?;
+
+        if tagging == Tagging::Tagged {
+            let policy = self.when_to_build();
+            check_permissions(client, &*source, stack, policy, &options).await.map_err(report)?;
+        }
 
         // Read the cluster's state during the build.
         let name = stack.spec.name.clone();

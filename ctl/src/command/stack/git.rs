@@ -3,8 +3,12 @@
 
 mod answers;
 mod configure;
+mod follow;
 mod forge;
 mod host_keys;
+mod original;
+mod overview;
+mod preview_settings;
 mod progress;
 mod review;
 mod settings;
@@ -23,9 +27,10 @@ use shoal_rpc::client::Transport;
 use tonic::Status;
 
 pub(super) use self::configure::{ProjectFiles, RolloutSettings, deploy};
+pub(super) use self::original::DeploySource;
+pub(crate) use self::overview::print_status;
+pub(super) use self::overview::{Overview, Relations};
 pub(super) use self::progress::ProgressArgs;
-pub(super) use self::settings::SourceSettings;
-pub(crate) use self::show::print_status;
 pub(super) use self::show::summary;
 use super::choices::ConflictChoices;
 use crate::cli::accept::AcceptFlag;
@@ -38,10 +43,10 @@ use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List Git sources with their state
+    /// List Git sources and previews with their state
     #[command(visible_alias = "list")]
     Ls(ListArgs),
-    /// Show a source's settings, its latest sync, and any plan that waits for approval
+    /// Show a source's settings, its latest sync, its previews, and any plan that waits for approval
     Inspect {
         /// Stack name
         stack: String,
@@ -56,7 +61,7 @@ pub(crate) enum Command {
         #[arg(short, long)]
         follow: bool,
     },
-    /// Change a source's settings, variables, secret files or grants, and deploy the change
+    /// Change a source's settings, variables, grants or previews, and deploy the change
     Update(Box<configure::Update>),
     /// Print the public SSH key that needs read access to the repository
     Key {
@@ -77,7 +82,8 @@ pub(crate) enum Command {
     },
     /// Deploy the newest commit and continue syncing, after a suspension or a rollback
     Resume(SyncArgs),
-    /// Remove a source with its credentials, variables and secret files. The stack keeps running
+    /// Remove a source with its credentials, variables and secret files. The stack keeps running,
+    /// unless it is a preview
     #[command(visible_alias = "remove")]
     Rm {
         /// Stack name
@@ -114,12 +120,12 @@ impl SyncArgs {
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Ls(args) => show::ls(client, &args).await?,
+        Command::Ls(args) => Overview::load(client).await?.print(&args)?,
         Command::Inspect { stack, format } => {
             let found = get(client, &stack).await?;
             match format.is_json() {
                 true => output::document(&output::api(&found.source.unwrap_or_default()))?,
-                false => show::inspect(found)?,
+                false => show::inspect(found, &Overview::load(client).await?)?,
             }
         }
         Command::Logs { stack, follow } => progress::print_log(client, stack, follow).await?,
@@ -165,6 +171,6 @@ async fn get(client: &Client, stack: &str) -> Result<GetGitSourceResponse, Statu
 }
 
 /// Lists all sources.
-pub(super) async fn list(client: &Client) -> Result<Vec<GitSource>, Status> {
+async fn list(client: &Client) -> Result<Vec<GitSource>, Status> {
     Ok(sources(client).list_git_sources(ListGitSourcesRequest {}).await?.into_inner().sources)
 }

@@ -34,6 +34,12 @@ impl GitMissingInputs {
         grants.chain(self.variables.iter().map(describe_variable)).chain(files).collect()
     }
 
+    /// Returns whether a grant is missing that no deployer can give, which is any but a host name.
+    #[must_use]
+    pub fn needs_admin(&self) -> bool {
+        self.grants.iter().any(|needed| !needed.grant.starts_with("domain="))
+    }
+
     /// Lists the inputs, and the command that gives the source of `stack` all that are required.
     #[must_use]
     pub fn describe(&self, stack: &str) -> String {
@@ -50,7 +56,13 @@ impl GitMissingInputs {
         let flags: Vec<_> =
             flags.map(|(flag, value)| format!("{flag} {}", shell_word(&value))).collect();
 
-        let user = if self.grants.is_empty() { "You" } else { "An admin" };
+        let user = if self.needs_admin() {
+            "An admin"
+        } else if self.grants.is_empty() {
+            "You"
+        } else {
+            "A user who holds these grants"
+        };
         let command = format!("ctl stack source update {} {}", shell_word(stack), flags.join(" "));
         format!("{list}\n{user} can add them with \"{command}\"")
     }

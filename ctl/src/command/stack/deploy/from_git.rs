@@ -1,4 +1,4 @@
-//! Translates the options of `ctl stack deploy` for `--git`. Each one applies or is refused.
+//! Translates the options of `ctl stack deploy` for a Git source. Each one applies or is refused.
 
 use std::process::ExitCode;
 
@@ -8,13 +8,13 @@ use shoal_proto::v1::VolumeReplicas;
 
 use super::{Deploy, ResolvePolicy};
 use crate::client::Client;
-use crate::command::stack::git::{self, ProgressArgs, RolloutSettings, SourceSettings};
+use crate::command::stack::git::{self, DeploySource, ProgressArgs, RolloutSettings};
 
 impl Deploy {
     pub(crate) async fn run_from_git(
         self,
         client: &mut Client,
-        settings: &SourceSettings,
+        source: &DeploySource,
     ) -> anyhow::Result<ExitCode> {
         let Self {
             files,
@@ -35,6 +35,7 @@ impl Deploy {
             wait,
         } = self;
 
+        let option = source.option().unwrap_or("--git");
         let builds = "a sync builds the images that changed; set pull_policy in the compose file";
         let approval = "a commit with this effect waits for \"ctl stack source approve\"";
         let unsupported = [
@@ -61,14 +62,17 @@ impl Deploy {
             ),
         ];
         if let Some((_, flag, advice)) = unsupported.iter().find(|(is_given, ..)| *is_given) {
-            bail!("{flag} cannot be combined with --git: {advice}");
+            bail!("{flag} cannot be combined with {option}: {advice}");
         }
 
         let files = files.in_repository()?;
-        let stack = name.context("--git needs a stack name: ctl stack deploy --git URL NAME")?;
+        let stack = name.with_context(|| {
+            let value = if option == "--git" { "URL" } else { "STACK" };
+            format!("{option} needs a stack name: ctl stack deploy {option} {value} NAME")
+        })?;
         let rollout =
             RolloutSettings { prune, timeout: wait.given_timeout(), monitor: wait.monitor };
         let progress = ProgressArgs { detach: wait.is_detached(), quiet: wait.quiet };
-        git::deploy(client, &stack, settings, files, rollout, choices.for_sync(), progress).await
+        git::deploy(client, &stack, source, files, rollout, choices.for_sync(), progress).await
     }
 }

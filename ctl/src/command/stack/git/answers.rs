@@ -1,5 +1,6 @@
 //! Asks a user at a terminal for the grants, variables and files that a waiting commit lacks.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 
 use anyhow::{Context, bail, ensure};
@@ -15,6 +16,13 @@ use super::{get, review, settings, show, sources};
 use crate::client::Client;
 use crate::command::login;
 use crate::ui::{confirm, output};
+
+/// The variables and secret files that a user has entered.
+#[derive(Default)]
+pub(super) struct Values {
+    pub(super) variables: BTreeMap<String, String>,
+    pub(super) files: BTreeMap<String, Vec<u8>>,
+}
 
 /// Returns whether a user can see questions and answer them.
 pub(super) fn can_ask() -> bool {
@@ -33,7 +41,8 @@ pub(super) async fn ask(
 ) -> anyhow::Result<()> {
     let sync = source.sync.clone().unwrap_or_default();
     let missing = sync.missing.clone().unwrap_or_default();
-    if !missing.grants.is_empty() && !is_admin(client).await? {
+    // The leader decides whether a deployer holds the host names that it gives.
+    if missing.needs_admin() && !is_admin(client).await? {
         bail!(show::explain(source));
     }
 
@@ -63,6 +72,21 @@ pub(super) async fn ask(
     Ok(())
 }
 
+/// Asks for the variables and files of `missing`. An empty answer leaves one unset.
+pub(super) async fn ask_for_optional_values(missing: GitMissingInputs) -> anyhow::Result<Values> {
+    on_thread(move || {
+        let mut values = Values { variables: read_variables(&missing)?, ..Values::default() };
+        for path in missing.files {
+            let question = format!("File on this machine to store as {path} (Enter stores none): ");
+            if let Some(contents) = read_file(&question)? {
+                values.files.insert(path, contents);
+            }
+        }
+        Ok(values)
+    })
+    .await
+}
+
 async fn is_admin(client: &Client) -> anyhow::Result<bool> {
     let user = client.tokens.clone().who_am_i(WhoAmIRequest {}).await?;
     Ok(user.into_inner().access.is_some_and(|access| access.role() == UserRole::Admin))
@@ -84,19 +108,34 @@ fn fill_in(
 ) -> anyhow::Result<ReviewGitSyncRequest> {
     ask_for_grants(missing, &mut request)?;
 
+    request.set_variables.extend(read_variables(missing)?);
+
+    for path in &missing.files {
+        let contents = read_file(&format!("File on this machine to store as {path}: "))?
+            .with_context(|| format!("canceled: the commit needs the file {path}"))?;
+        request.set_secret_files.insert(path.clone(), contents);
+    }
+    Ok(request)
+}
+
+/// Asks for each variable of `missing`, and returns those that were given a value.
+fn read_variables(missing: &GitMissingInputs) -> anyhow::Result<BTreeMap<String, String>> {
+    let mut values = BTreeMap::new();
     for variable in &missing.variables {
         let value = read_value(variable)?;
         if !value.is_empty() {
-            request.set_variables.insert(variable.name.clone(), value);
+            values.insert(variable.name.clone(), value);
         }
     }
+    Ok(values)
+}
 
-    for path in &missing.files {
-        let file = read_line(&format!("File on this machine to store as {path}: "))?;
-        ensure!(!matches!(file.trim(), "" | "-"), "canceled: the commit needs the file {path}");
-        request.set_secret_files.insert(path.clone(), settings::read(file.trim())?);
+/// Asks for the name of a local file, and returns its contents unless the user names none.
+fn read_file(question: &str) -> anyhow::Result<Option<Vec<u8>>> {
+    match read_line(question)?.trim() {
+        "" | "-" => Ok(None),
+        file => settings::read(file).map(Some),
     }
-    Ok(request)
 }
 
 fn ask_for_grants(

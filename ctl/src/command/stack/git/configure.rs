@@ -14,9 +14,10 @@ use shoal_proto::v1::{
 };
 use tonic::Code;
 
+use super::original::{self, DeploySource};
 use super::progress::ProgressArgs;
-use super::settings::SourceSettings;
-use super::{get, host_keys, show, sources};
+use super::settings::{SourceSettings, replace_list};
+use super::{get, host_keys, preview_settings, show, sources};
 use crate::client::Client;
 use crate::ui::output;
 
@@ -29,13 +30,12 @@ Examples:
   ctl stack source update shop --domain shop.example.com:8000
   ctl stack source update shop --grant port=8080
   ctl stack source update shop --status-token-file - --forge gitea
-  ctl stack source update shop --ref v2.1")]
+  ctl stack source update shop --ref v2.1
+  ctl stack source update shop --follow staging --require-approval
+  ctl stack source update shop --preview 'feature/*' --preview-domain preview.example.com")]
 pub(crate) struct Update {
     /// Stack name
     stack: String,
-    /// Follow this branch or tag
-    #[arg(long = "ref", value_name = "REF", conflicts_with = "git")]
-    reference: Option<String>,
     #[command(flatten)]
     files: ProjectFiles,
     #[command(flatten)]
@@ -68,6 +68,9 @@ pub(crate) struct Update {
     progress: ProgressArgs,
     #[command(flatten)]
     settings: SourceSettings,
+    /// Remove a variable that --preview-var has stored
+    #[arg(long, value_name = "VARIABLE", help_heading = preview_settings::HEADING)]
+    preview_var_rm: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -84,12 +87,12 @@ pub(crate) struct ProjectFiles {
     pub(crate) profile: Vec<String>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct RolloutSettings {
     /// Remove or keep services that came from other compose files, without waiting for approval
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     pub(crate) prune: Option<bool>,
-    /// Time after which a commit that has not converged is rolled back
+    /// Store the time after which this and every later commit is rolled back unless it has converged
     #[arg(long, value_parser = duration::parse)]
     pub(crate) timeout: Option<Duration>,
     /// Time that all tasks must stay running for a commit to succeed
@@ -105,15 +108,9 @@ impl ProjectFiles {
                  --var-file."
             ));
         }
-        for (given, stored) in [
-            (self.file, &mut spec.compose_files),
-            (self.env_file, &mut spec.env_files),
-            (self.profile, &mut spec.profiles),
-        ] {
-            if !given.is_empty() {
-                *stored = given.into_iter().filter(|value| !value.is_empty()).collect();
-            }
-        }
+        replace_list(&mut spec.compose_files, &self.file);
+        replace_list(&mut spec.env_files, &self.env_file);
+        replace_list(&mut spec.profiles, &self.profile);
     }
 }
 
@@ -123,19 +120,26 @@ impl RolloutSettings {
         spec.timeout = self.timeout.map(proto_duration).or(spec.timeout);
         spec.monitor = self.monitor.map(proto_duration).or(spec.monitor);
     }
+
+    /// Says that `--timeout` was stored, because for most commands it only limits the wait.
+    fn report(self) {
+        if let Some(timeout) = self.timeout {
+            output::note(format!(
+                "Stored --timeout: from now on, a commit that has not converged after {} is rolled \
+                 back.",
+                duration::format(timeout)
+            ));
+        }
+    }
 }
 
 impl Update {
     pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
         let current = get(client, &self.stack).await?.source.unwrap_or_default();
-        let edit = |spec: &mut GitSourceSpec| {
-            self.files.apply(spec);
-            self.rollout.apply(spec);
-            if let Some(reference) = self.reference {
-                spec.reference = reference;
-            }
-        };
-        let prepared = prepare(client, &current, &self.settings, edit).await?;
+        let mut spec = current.spec.clone().unwrap_or_default();
+        self.files.apply(&mut spec);
+        self.rollout.apply(&mut spec);
+        let prepared = prepare(client, &current, &self.settings, spec).await?;
 
         let request = SetGitSourceRequest {
             // An empty token removes the stored token.
@@ -149,12 +153,14 @@ impl Update {
                 .clone()
                 .or(self.override_file_rm.then(String::new)),
             remove_grants: self.grant_rm,
+            remove_preview_variables: self.preview_var_rm,
             rotate_deploy_key: self.rotate_deploy_key,
             ..prepared
         };
         let source = submit(client, request, self.progress).await?;
 
         output::line(format!("Updated the Git source of {}", self.stack))?;
+        self.rollout.report();
         if matches!(source.state(), GitSourceState::Suspended | GitSourceState::Held) {
             output::note(format!("The change is not deployed yet: {}", show::explain(&source)));
         } else if source.generation != current.generation {
@@ -168,46 +174,48 @@ impl Update {
 pub(crate) async fn deploy(
     client: &mut Client,
     stack: &str,
-    settings: &SourceSettings,
+    options: &DeploySource,
     files: ProjectFiles,
     rollout: RolloutSettings,
     mut choices: GitSyncChoices,
     progress: ProgressArgs,
 ) -> anyhow::Result<ExitCode> {
-    let current = match get(client, stack).await {
-        Err(status) if status.code() == Code::NotFound => {
-            GitSource { stack: stack.to_owned(), ..GitSource::default() }
-        }
-        found => found?.source.unwrap_or_default(),
+    let existing = match get(client, stack).await {
+        Err(status) if status.code() == Code::NotFound => None,
+        found => found?.source,
     };
+    let original = options.original(client, existing.as_ref()).await?;
+    let current =
+        existing.unwrap_or_else(|| GitSource { stack: stack.to_owned(), ..GitSource::default() });
 
-    let edit = |spec: &mut GitSourceSpec| {
-        files.apply(spec);
-        rollout.apply(spec);
-    };
-    let request = prepare(client, &current, settings, edit).await?;
-    // The first sync also asks for the variables that would be empty.
-    choices.ask_for_unset_variables |=
-        current.generation == 0 && !progress.detach && super::answers::can_ask();
+    let mut spec = original.as_ref().unwrap_or(&current).spec.clone().unwrap_or_default();
+    files.apply(&mut spec);
+    rollout.apply(&mut spec);
+    let mut request = prepare(client, &current, &options.settings, spec).await?;
+    if let Some(original) = &original {
+        request = original::copy(original, request).await?;
+    } else if current.generation == 0 {
+        // The first sync also asks for the variables that would be empty.
+        choices.ask_for_unset_variables |= !progress.detach && super::answers::can_ask();
+    }
     submit(client, SetGitSourceRequest { sync: Some(choices), ..request }, progress).await?;
 
+    rollout.report();
     if !current.suspension.is_empty() {
         output::note(format!("Resuming the source, which was suspended ({})", current.suspension));
     }
     progress.wait(client, stack).await
 }
 
-/// Returns the request that applies `settings` and `edit` to the `current` source.
+/// Returns the request that gives the `current` source `spec`, and applies `settings`.
 async fn prepare(
     client: &Client,
     current: &GitSource,
     settings: &SourceSettings,
-    edit: impl FnOnce(&mut GitSourceSpec),
+    mut spec: GitSourceSpec,
 ) -> anyhow::Result<SetGitSourceRequest> {
-    let mut spec = current.spec.clone().unwrap_or_default();
     settings.apply(&mut spec)?;
-    edit(&mut spec);
-    let request = settings.request()?;
+    let request = settings.request(current)?;
     host_keys::pin(client, &current.stack, &mut spec, &settings.git_host_key).await?;
 
     // Send the spec only if it has changed, and then guard against a concurrent change.
@@ -226,6 +234,7 @@ async fn submit(
 ) -> anyhow::Result<GitSource> {
     let choices = request.sync.clone();
     let response = sources(client).set_git_source(request).await?.into_inner();
+    output::warnings(&response.warnings);
     let source = response.source.unwrap_or_default();
     if !response.new_deploy_key {
         return Ok(source);

@@ -1,5 +1,6 @@
 //! Approves or rejects the commit that waits for approval.
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
@@ -33,10 +34,10 @@ pub(crate) struct Approve {
     #[arg(short, long)]
     force: bool,
     /// Add the grants that the commit needs to the source, except for the Docker socket; needs the
-    /// full ID in --commit; only for admins
+    /// full ID in --commit. A deployer can add only the domain= grants that it holds
     #[arg(long, requires = "commit")]
     accept_grants: bool,
-    /// Add this grant to the source, such as docker-socket; only for admins
+    /// Add this grant to the source, such as docker-socket
     #[arg(long, value_name = "GRANT")]
     grant: Vec<String>,
     /// Let new grants apply to whatever deployers have left in the stack and its source
@@ -124,15 +125,36 @@ impl Approve {
         } else {
             print(&sync, plan.as_ref())?;
             confirm::list("It needs", sync.missing.iter().flat_map(|missing| missing.lines()));
-            let action = format!("deploy commit {}", show::commit(sync.commit.as_ref()));
-            match sync.consequences.is_empty() {
-                true => confirm::accept(&action, is_confirmed)?,
-                false => confirm::accept_risk(&action, is_confirmed)?,
+            if !is_confirmed {
+                confirm_deploy(&sync)?;
             }
             self.waiting.review(client, &sync, decision).await?;
         }
         self.timeout.limit(self.progress.wait(client, &self.waiting.stack)).await
     }
+}
+
+/// Asks whether to deploy the commit of `sync`, unless `--yes` may answer.
+fn confirm_deploy(sync: &GitSync) -> anyhow::Result<()> {
+    if confirm::has_yes_flag() && sync.consequences.is_empty() {
+        return Ok(());
+    }
+    ensure!(std::io::stdin().is_terminal(), unconfirmed(sync));
+    confirm::accept_risk(&format!("deploy commit {}", show::commit(sync.commit.as_ref())), false)
+}
+
+/// Names the options that approve `sync` without a terminal.
+fn unconfirmed(sync: &GitSync) -> String {
+    let (commit, id) = (show::commit(sync.commit.as_ref()), sync.commit_id());
+    let advice = if sync.consequences.is_empty() {
+        format!("use --yes or --commit {id}")
+    } else {
+        format!("--yes accepts no consequence, so use --commit {id}")
+    };
+    format!(
+        "cannot deploy commit {commit} without confirmation; {advice}, or run the command on a \
+         terminal"
+    )
 }
 
 /// Prints the plan of a waiting commit, and the consequences that need approval.
@@ -147,4 +169,23 @@ pub(super) fn print(sync: &GitSync, plan: Option<&StackPlan>) -> anyhow::Result<
         output::line("This commit needs approval because it:")?;
     }
     sync.consequences.iter().try_for_each(|consequence| output::line(format!("  {consequence}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::GitCommit;
+
+    use super::*;
+
+    #[test]
+    fn refusal_offers_yes_only_for_a_commit_without_consequences() {
+        for (consequences, advice) in [
+            (vec![], "; use --yes or --commit 0123456789,"),
+            (vec!["removes a mirror".to_owned()], "no consequence, so use --commit 0123456789,"),
+        ] {
+            let commit = Some(GitCommit { id: "0123456789".to_owned(), ..GitCommit::default() });
+            let message = unconfirmed(&GitSync { commit, consequences, ..GitSync::default() });
+            assert!(message.contains(advice), "{message}");
+        }
+    }
 }

@@ -12,9 +12,11 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::git_url::GitUrl;
 use shoal_proto::spec::route::check_host;
 use shoal_proto::units::duration;
-use shoal_proto::v1::{GitBuildNodes, GitDomain, GitSourceSpec, SetGitSourceRequest};
+use shoal_proto::v1::{GitDomain, GitSource, GitSourceSpec, SetGitSourceRequest};
 
+use super::follow::FollowArgs;
 use super::forge::ForgeArgs;
+use super::preview_settings::PreviewArgs;
 use super::variables::Variables;
 use crate::command::login;
 use crate::host::untrusted_path::{UntrustedDirs, read_text};
@@ -23,11 +25,18 @@ pub(super) const HEADING: &str = "Git Options";
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct SourceSettings {
-    /// Deploy from this repository, and follow its new commits; REF is a branch or tag, and DIR the
-    /// project directory. -f and --env-file then name files in DIR, and --timeout (10m) applies
-    /// to the rollout of each commit
+    /// Deploy from this repository, and follow its new commits; REF is as for --ref, and DIR the
+    /// project directory. -f and --env-file then name files in DIR, and --timeout (10m) is stored
+    /// for the rollout of each commit
     #[arg(long, value_name = "URL[#REF[:DIR]]", help_heading = HEADING)]
-    pub(crate) git: Option<String>,
+    pub(super) git: Option<String>,
+
+    /// Deploy this branch or tag, or stay on the commit with this full ID
+    #[arg(long = "ref", value_name = "REF", conflicts_with = "git", help_heading = HEADING)]
+    reference: Option<String>,
+
+    #[command(flatten)]
+    pub(super) follow_args: FollowArgs,
 
     /// Read the access token for HTTPS from this file, or - for STDIN
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
@@ -74,8 +83,8 @@ pub(crate) struct SourceSettings {
     )]
     pub(super) require_approval: Option<bool>,
 
-    /// Serve this host name from a container port; a repository then needs only a Dockerfile. For an
-    /// admin, this also adds the grant
+    /// Serve this host name from a container port; a repository then needs only a Dockerfile. Also
+    /// adds the grant, if you may give it
     #[arg(long, value_name = "[SERVICE=]HOST:PORT", value_parser = parse_domain, help_heading = HEADING)]
     domain: Vec<GitDomain>,
 
@@ -97,12 +106,16 @@ pub(crate) struct SourceSettings {
 
     /// Let the repository exceed a deployer's limits, as with port=8080 or domain=example.com (see
     /// "ctl token create --help"), read a private submodule with submodule=OWNER/NAME, or mount the
-    /// Docker socket with docker-socket[=viewer]; only for admins
+    /// Docker socket with docker-socket[=viewer]; a deployer can give only the domain=
+    /// grants that it holds
     #[arg(long, alias = "grant-add", value_name = "GRANT", help_heading = HEADING)]
     grant: Vec<String>,
     /// Let new grants apply to whatever deployers have left in the stack and its source
     #[arg(long, help_heading = HEADING)]
     trust_edits: bool,
+
+    #[command(flatten)]
+    preview_args: PreviewArgs,
 }
 
 impl SourceSettings {
@@ -117,6 +130,9 @@ impl SourceSettings {
         if let Some(location) = &self.git {
             relocate(spec, location)?;
         }
+        if let Some(reference) = &self.reference {
+            spec.reference.clone_from(reference);
+        }
         if let Some(user) = &self.git_user {
             spec.username.clone_from(user);
         }
@@ -124,9 +140,8 @@ impl SourceSettings {
             spec.ca_pem = read_string(file)?;
         }
         if !self.build_constraint.is_empty() {
-            let mut constraints = self.build_constraint.clone();
-            constraints.retain(|constraint| !constraint.is_empty());
-            spec.build_nodes = Some(GitBuildNodes { constraints });
+            let nodes = spec.build_nodes.get_or_insert_default();
+            replace_list(&mut nodes.constraints, &self.build_constraint);
         }
         spec.fetch_limit_bytes = self.fetch_limit.map(|size| size.0).or(spec.fetch_limit_bytes);
         spec.poll_interval = self.poll_interval.map(proto_duration).or(spec.poll_interval);
@@ -134,8 +149,8 @@ impl SourceSettings {
         Ok(())
     }
 
-    /// Returns a request with the token, variables, secret files and grants.
-    pub(super) fn request(&self) -> anyhow::Result<SetGitSourceRequest> {
+    /// Returns a request with all changes of the `current` source that are not part of its spec.
+    pub(super) fn request(&self, current: &GitSource) -> anyhow::Result<SetGitSourceRequest> {
         let mut set_secret_files = BTreeMap::new();
         for (path, file) in self.secret_file.iter().map(|text| split_secret_file(text)) {
             set_secret_files.insert(path.to_owned(), read(file)?);
@@ -152,6 +167,9 @@ impl SourceSettings {
             set_secret_files,
             add_grants: self.grant.clone(),
             trust_edits: self.trust_edits,
+            follow: self.follow_args.settings(current)?,
+            previews: self.preview_args.settings(current)?,
+            set_preview_variables: self.preview_args.variables()?,
             ..SetGitSourceRequest::default()
         })
     }
@@ -162,6 +180,13 @@ impl SourceSettings {
             files.push((file.as_str(), read_string(file)?));
         }
         Variables::read(&self.var, &files, &|name| std::env::var(name).ok())
+    }
+}
+
+/// Replaces a `stored` list if its option was `given`. The value "" stands for an empty list.
+pub(super) fn replace_list(stored: &mut Vec<String>, given: &[String]) {
+    if !given.is_empty() {
+        *stored = given.iter().filter(|value| !value.is_empty()).cloned().collect();
     }
 }
 
@@ -236,6 +261,13 @@ pub(super) fn read_token(option: &str, file: &str) -> anyhow::Result<String> {
     };
     ensure!(!token.trim().is_empty(), "the token of {option} is empty");
     Ok(token.trim().to_owned())
+}
+
+/// Parses the options in `line`.
+#[cfg(test)]
+pub(super) fn parse_options<T: Args>(line: &str) -> T {
+    let command = T::augment_args(clap::Command::new("ctl")).no_binary_name(true);
+    T::from_arg_matches(&command.try_get_matches_from(line.split_whitespace()).unwrap()).unwrap()
 }
 
 #[cfg(test)]

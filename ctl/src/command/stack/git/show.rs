@@ -1,33 +1,21 @@
-//! Prints Git sources.
+//! Describes one Git source.
 
 use clap::Args;
-use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::ProtoDuration;
 use shoal_proto::v1::{
-    GetGitSourceResponse, GetIngressRequest, GitCommit, GitMissingInputs, GitSource,
+    GetGitSourceResponse, GetIngressRequest, GitCommit, GitMissingInputs, GitPreview, GitSource,
     GitSourceState, SetGitSourceRequest,
 };
 
 use super::settings::{format_domain, location};
-use super::{forge, get, host_keys, list, review, sources};
+use super::{Overview, follow, forge, get, host_keys, review, sources};
 use crate::client::Client;
 use crate::ui::detail_view::DetailView;
-use crate::ui::listing::{ListArgs, Row, Table};
 use crate::ui::{output, time};
 
 const MAX_SUBJECT_WIDTH: usize = 72;
-
-const TABLE: Table<'_> = Table {
-    headers: &[
-        ("Stack", "STACK"),
-        ("Repository", "REPOSITORY"),
-        ("Deployed", "DEPLOYED"),
-        ("State", "STATE"),
-        ("LastSync", "LAST SYNC"),
-    ],
-    shown: &["Stack", "Repository", "Deployed", "State", "LastSync"],
-};
+const REMOVING: &str = "removing";
 
 #[derive(Debug, Args)]
 pub(crate) struct Webhook {
@@ -54,6 +42,10 @@ impl Webhook {
         }
 
         let secret = get(client, &stack).await?.webhook_secret;
+        anyhow::ensure!(
+            !secret.is_empty(),
+            "permission denied: the webhook secret needs the deployer role for stack {stack}"
+        );
         if quiet {
             return output::line(secret);
         }
@@ -73,7 +65,7 @@ impl Webhook {
     }
 }
 
-fn short_id(commit: Option<&GitCommit>) -> &str {
+pub(super) fn short_id(commit: Option<&GitCommit>) -> &str {
     commit.map_or("", GitCommit::short_id)
 }
 
@@ -87,8 +79,30 @@ pub(super) fn commit(commit: Option<&GitCommit>) -> String {
     }
 }
 
+/// Returns the location of a source. It omits the ref of a follower, which has no effect, and that of
+/// a preview, whose branch is shown beside it.
+pub(super) fn repository(source: &GitSource) -> String {
+    let mut spec = source.spec.clone().unwrap_or_default();
+    if source.follow.is_some() || source.preview.is_some() {
+        spec.reference.clear();
+    }
+    location(&spec)
+}
+
+/// Returns why `source` is being removed, if it is such a preview.
+pub(super) fn removal_reason(source: &GitSource) -> Option<&str> {
+    source.preview.as_ref().map(|preview| &*preview.removal).filter(|reason| !reason.is_empty())
+}
+
+pub(super) fn state(source: &GitSource) -> &'static str {
+    if removal_reason(source).is_some() { REMOVING } else { source.state().label() }
+}
+
 /// Returns the state of a source, with the commit that the state refers to.
 pub(crate) fn summary(source: &GitSource) -> String {
+    if removal_reason(source).is_some() {
+        return REMOVING.to_owned();
+    }
     let sync = source.sync.as_ref().filter(|sync| sync.state == source.state);
     let id = short_id(sync.and_then(|sync| sync.commit.as_ref()));
     format!("{id} {}", source.state().label()).trim().to_owned()
@@ -96,6 +110,10 @@ pub(crate) fn summary(source: &GitSource) -> String {
 
 /// Describes the state of a source, with the next step if the user must act.
 pub(super) fn explain(source: &GitSource) -> String {
+    if let Some(reason) = removal_reason(source) {
+        return format!("the preview is being removed, because {reason}");
+    }
+
     let stack = &source.stack;
     let sync = source.sync.clone().unwrap_or_default();
     let commit = commit(sync.commit.as_ref());
@@ -183,36 +201,8 @@ fn approve_advice(stack: &str, id: &str, missing: &GitMissingInputs) -> String {
     )
 }
 
-pub(super) async fn ls(client: &Client, args: &ListArgs) -> anyhow::Result<()> {
-    let row = |source: &GitSource| {
-        let synced_at = source.sync.as_ref().map(|sync| time::ago(sync.updated_at.as_ref()));
-        let fields = object! {
-            "Stack": &source.stack,
-            "Repository": source.spec.as_ref().map(location).unwrap_or_default(),
-            "Deployed": short_id(source.deployed.as_ref()),
-            "State": source.state().label(),
-            "LastSync": synced_at.unwrap_or_default(),
-        };
-        Row::new(source.stack.clone(), fields)
-    };
-    let sources = list(client).await?;
-    args.print(TABLE, &sources.iter().map(row).collect::<Vec<_>>(), &sources)
-}
-
-/// Prints the lines of `ctl status`, unless there are no sources or they cannot be listed.
-pub(crate) async fn print_status(client: &Client) -> anyhow::Result<()> {
-    let mut sources = list(client).await.unwrap_or_default();
-    let total = sources.len();
-    sources.retain(|source| source.state() != GitSourceState::Synced);
-    if total > 0 {
-        output::line(format!("Git:       {}/{total} synced", total - sources.len()))?;
-    }
-    sources.iter().try_for_each(|source| {
-        output::line(format!("           {}: {}", source.stack, summary(source)))
-    })
-}
-
-pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
+/// Implements `ctl stack source inspect`.
+pub(super) fn inspect(found: GetGitSourceResponse, overview: &Overview) -> anyhow::Result<()> {
     let source = found.source.unwrap_or_default();
     let spec = source.spec.clone().unwrap_or_default();
     let duration =
@@ -220,14 +210,26 @@ pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
 
     let mut page = DetailView::default();
     page.field("Stack", &source.stack);
-    page.field("Repository", location(&spec));
+    page.field("Repository", repository(&source));
     page.field("Edited by", source.edited_by.join(", "));
-    page.field("State", source.state().label());
-    page.field("Detail", explain(&source));
+    page.field("State", state(&source));
+    page.field("Detail", overview.removal(&source).unwrap_or_else(|| explain(&source)));
     page.field("Deployed", commit(source.deployed.as_ref()));
-    page.field("Last poll", found.polled_at.as_ref().map(time::relative).unwrap_or_default());
-    page.field("Poll interval", duration(spec.poll_interval));
-    page.field("Approval", if spec.require_approval { "every change" } else { "risky changes" });
+    if let Some(followed) = &source.follow {
+        follow::describe(&mut page, followed);
+    }
+    if let Some(preview) = &source.preview {
+        describe_preview(&mut page, preview);
+    }
+
+    if is_polled(&source) {
+        page.field("Last poll", found.polled_at.as_ref().map(time::relative).unwrap_or_default());
+        page.field("Poll interval", duration(spec.poll_interval));
+    }
+    if source.preview.is_none() {
+        let changes = if spec.require_approval { "every change" } else { "risky changes" };
+        page.field("Approval", changes);
+    }
 
     page.field("Prune", spec.prune.map(|prune| prune.to_string()).unwrap_or_default());
     page.field("Timeout", duration(spec.timeout));
@@ -249,16 +251,60 @@ pub(super) fn inspect(found: GetGitSourceResponse) -> anyhow::Result<()> {
     page.list("Domains", source.domains.iter().map(format_domain));
     page.list("Env files", spec.env_files);
     page.list("Profiles", spec.profiles);
-    page.list("Variables", source.variables);
-    page.list("Secret files", source.secret_files);
-    page.list("Grants", source.grants);
-    page.list("No effect", source.ineffective_settings.into_iter().map(|found| found.description));
+    page.list("Variables", source.variables.clone());
+    page.list("Secret files", source.secret_files.clone());
+    page.list("Grants", grants(&source));
+    let ineffective = source.ineffective_settings.iter().map(|found| found.description.clone());
+    page.list("No effect", ineffective);
+    overview.describe_previews(&mut page, &source);
     output::lines(&page.into_text())?;
 
-    if let Some(sync) = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval)
+    let waiting = source.sync.filter(|sync| sync.state() == GitSourceState::AwaitingApproval);
+    if let Some(sync) = waiting.filter(|sync| found.plan.is_some() || !sync.consequences.is_empty())
     {
         output::line("")?;
         review::print(&sync, found.plan.as_ref())?;
     }
     Ok(())
+}
+
+/// Returns whether the leader polls the repository for `source`. A follower gets its commits from the
+/// followed stack, and a preview from its parent's polls.
+fn is_polled(source: &GitSource) -> bool {
+    source.previews.is_some() || (source.follow.is_none() && source.preview.is_none())
+}
+
+fn describe_preview(page: &mut DetailView, preview: &GitPreview) {
+    page.field("Preview of", &preview.parent);
+    page.field("Branch", &preview.branch);
+    page.field("URL", &preview.url);
+    page.field("Data from", &preview.data);
+    page.field("Last push", preview.pushed_at.as_ref().map(time::relative).unwrap_or_default());
+}
+
+/// Lists the grants of `source`, and marks those that its stack does not need.
+fn grants(source: &GitSource) -> Vec<String> {
+    let describe = |grant: &String| {
+        if source.unused_grants.contains(grant) {
+            format!("{grant} (unused by the deployed stack)")
+        } else {
+            grant.clone()
+        }
+    };
+    source.grants.iter().map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unused_grants_are_marked() {
+        let source = GitSource {
+            grants: vec!["port=80".to_owned(), "port=81".to_owned()],
+            unused_grants: vec!["port=81".to_owned()],
+            ..GitSource::default()
+        };
+        assert_eq!(grants(&source), ["port=80", "port=81 (unused by the deployed stack)"]);
+    }
 }

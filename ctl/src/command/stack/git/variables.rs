@@ -30,12 +30,8 @@ impl Variables {
     ) -> anyhow::Result<Self> {
         let mut variables = Self::default();
         for text in arguments {
-            let unset = || format!("--var {text} has no value, and is not set in your environment");
-            let (name, value) = match text.split_once('=') {
-                Some((name, value)) => (name, value.to_owned()),
-                None => (text.as_str(), shell(text).with_context(unset)?),
-            };
-            variables.values.insert(name.to_owned(), value);
+            let (name, value) = assignment("--var", text, shell)?;
+            variables.values.insert(name, value);
         }
 
         let explicit = variables.values.clone();
@@ -79,6 +75,19 @@ impl Variables {
         self.values.insert(name.to_owned(), value);
         Ok(())
     }
+}
+
+/// Parses the argument `NAME[=VALUE]` of `option`. An omitted value comes from `shell`.
+pub(super) fn assignment(
+    option: &str,
+    text: &str,
+    shell: Lookup<'_>,
+) -> anyhow::Result<(String, String)> {
+    if let Some((name, value)) = text.split_once('=') {
+        return Ok((name.to_owned(), value.to_owned()));
+    }
+    let unset = || format!("{option} {text} has no value, and is not set in your environment");
+    Ok((text.to_owned(), shell(text).with_context(unset)?))
 }
 
 /// Returns the value that one entry of an env file assigns, if any.
