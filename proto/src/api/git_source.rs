@@ -22,12 +22,31 @@ pub const GENERATED_FILE: &str = "shoal.generated.yaml";
 pub const OVERRIDE_FILE: &str = "shoal.override.yaml";
 /// The name of the compose file that adds a source's domains to the project.
 pub const DOMAINS_FILE: &str = "shoal.domains.yaml";
+/// The key under which a list of refs has the name of the default branch. It is not a valid name of a
+/// reference.
+pub const DEFAULT_BRANCH: &str = "symref:HEAD";
+/// The variable with a preview's main host name.
+pub const PREVIEW_HOST_VARIABLE: &str = "SHOAL_PREVIEW_HOST";
+/// The variable with the URL of that host.
+pub const PREVIEW_URL_VARIABLE: &str = "SHOAL_PREVIEW_URL";
+
+/// Returns whether `text` is the full SHA-1 or SHA-256 ID of a commit.
+#[must_use]
+pub fn is_commit_id(text: &str) -> bool {
+    matches!(text.len(), 40 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
 
 /// Seconds before each further attempt of a sync. Together, they outlast most CI runs that push an
 /// image for the commit.
 const RETRY_DELAYS: [u64; 14] = [5, 10, 20, 30, 60, 60, 60, 60, 120, 120, 120, 180, 180, 180];
 /// The attempt in which a temporary error fails a sync.
 pub const MAX_SYNC_ATTEMPTS: u32 = RETRY_DELAYS.len() as u32 + 1;
+
+/// Returns the `BuildSpec.cache_scope` of the Git source of `stack`.
+#[must_use]
+pub fn cache_scope(stack: &str) -> String {
+    format!("[{USER_PREFIX}{stack}]")
+}
 
 /// The node that builds the images of a sync.
 #[derive(Debug, Clone)]

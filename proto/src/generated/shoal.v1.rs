@@ -5706,6 +5706,9 @@ pub struct NotifierOptions {
     /// Time between heartbeats, from a second to a day. Defaults to a minute.
     #[prost(message, optional, tag = "6")]
     pub heartbeat_interval: ::core::option::Option<::prost_types::Duration>,
+    /// Beside the messages about `stacks`, send those that concern no stack, such as a node's alerts.
+    #[prost(bool, tag = "7")]
+    pub include_cluster: bool,
 }
 impl ::prost::Name for NotifierOptions {
     const NAME: &'static str = "NotifierOptions";
@@ -14735,6 +14738,10 @@ pub struct BuildSpec {
     /// sets this field and the following fields for a deployer.
     #[prost(string, tag = "27")]
     pub cache_scope: ::prost::alloc::string::String,
+    /// Other scopes whose cached steps a preview may reuse, if they had no more access than the
+    /// Dockerfile gives. If there are any, no other scope gets a step or the image ID of this build.
+    #[prost(string, repeated, tag = "170")]
+    pub readable_cache_scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Repositories whose images the build must not read, such as "shop-web".
     #[prost(string, repeated, tag = "28")]
     pub denied_images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -17473,6 +17480,481 @@ crate::grpc::wire_message!(ReadBackupsResponse);
 crate::grpc::wire_message!(StateChunk);
 crate::grpc::wire_message!(SavedState);
 crate::grpc::wire_message!(RestoreImagesResponse);
+/// Compose files with the files and variables that they refer to.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ComposeProject {
+    /// Paths of the compose files in merge order. Defaults to the first entry of `files`.
+    #[prost(string, repeated, tag = "1")]
+    pub compose_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Compose files, included files, env files, and the files of configs and mounts. An upload may
+    /// also contain secret files and large paths, which are not returned later.
+    #[prost(message, repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<ProjectFile>,
+    /// Variables for interpolation. They take precedence over `env_files`.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Profiles to enable. Defaults to the variable COMPOSE_PROFILES.
+    #[prost(string, repeated, tag = "4")]
+    pub profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Paths of the files that supply variables, in order. Defaults to ".env", if that file exists.
+    #[prost(string, repeated, tag = "5")]
+    pub env_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ComposeProject {
+    const NAME: &'static str = "ComposeProject";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ComposeProject".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ComposeProject".into()
+    }
+}
+/// A file of a compose project.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectFile {
+    /// Path relative to the project directory, or an absolute path for a file outside it.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The file's contents.
+    #[prost(bytes = "vec", tag = "2")]
+    pub content: ::prost::alloc::vec::Vec<u8>,
+    /// Whether the file is executable when it is mounted.
+    #[prost(bool, tag = "3")]
+    pub executable: bool,
+}
+impl ::prost::Name for ProjectFile {
+    const NAME: &'static str = "ProjectFile";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProjectFile".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProjectFile".into()
+    }
+}
+/// A deployed project, and what became of the inputs that are not stored with it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackSource {
+    /// The text files and variables that were used. Unset if they exceed the size limit.
+    #[prost(message, optional, tag = "1")]
+    pub project: ::core::option::Option<ComposeProject>,
+    /// The small files of configs and mounts, unless `project` has them.
+    #[prost(message, repeated, tag = "6")]
+    pub mounted_files: ::prost::alloc::vec::Vec<ProjectFile>,
+    /// The used variables that env files supply. They serve only to mask values in plans.
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub file_variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Absolute path of the project directory on the machine that deployed it.
+    #[prost(string, tag = "2")]
+    pub directory: ::prost::alloc::string::String,
+    /// The file of each secret and config, keyed by "secret/NAME" or "config/NAME".
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub payload_files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The mounted project paths.
+    #[prost(message, repeated, tag = "4")]
+    pub mounts: ::prost::alloc::vec::Vec<SourceMount>,
+    /// The build sections.
+    #[prost(message, repeated, tag = "5")]
+    pub builds: ::prost::alloc::vec::Vec<SourceBuild>,
+    /// Whether the project was deployed through Projects, as by the dashboard's editor.
+    #[prost(bool, tag = "20")]
+    pub uploaded: bool,
+    /// The commit that a Git source deployed. The leader ignores it in the deploys of other users.
+    #[prost(message, optional, tag = "151")]
+    pub commit: ::core::option::Option<GitCommit>,
+    /// Hashes of the warnings about the project's files and of the notes about its mounts. The next
+    /// deploy does not repeat them.
+    #[prost(string, repeated, tag = "197")]
+    pub known_notices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Full names of the services with `restart: unless-stopped`, which their specs store as `always`.
+    #[prost(string, repeated, tag = "198")]
+    pub unless_stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The images that the files name with a digest. The next deploy does not resolve their tags.
+    #[prost(string, repeated, tag = "199")]
+    pub fixed_images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for StackSource {
+    const NAME: &'static str = "StackSource";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackSource".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackSource".into()
+    }
+}
+/// How a mounted project path reached a service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceMount {
+    /// Full service name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// Mount target in the container.
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    /// The path, in the form of ProjectFile.path.
+    #[prost(string, tag = "3")]
+    pub path: ::prost::alloc::string::String,
+    /// Whether the path is a single file.
+    #[prost(bool, tag = "4")]
+    pub is_file: bool,
+    /// Digest of the files, if they were copied, are merged into a volume or are the input of a job.
+    #[prost(string, tag = "5")]
+    pub digest: ::prost::alloc::string::String,
+    /// The path on the node, if it is mounted directly.
+    #[prost(string, tag = "6")]
+    pub host_path: ::prost::alloc::string::String,
+    /// ID of the node that has `host_path`. Empty if every node has its own.
+    #[prost(string, tag = "7")]
+    pub node_id: ::prost::alloc::string::String,
+    /// The volume that holds the path, if any.
+    #[prost(string, tag = "8")]
+    pub volume: ::prost::alloc::string::String,
+    /// Location of the path in `volume`.
+    #[prost(string, tag = "9")]
+    pub subpath: ::prost::alloc::string::String,
+    /// Whether the mount is read-only.
+    #[prost(bool, tag = "10")]
+    pub read_only: bool,
+    /// Digest of the path's files in the stored project. Empty if the path is not stored.
+    #[prost(string, tag = "11")]
+    pub stored_digest: ::prost::alloc::string::String,
+    /// Whether `digest` is that of the path in the revision's commit, so that a later commit deletes the
+    /// files that it lacks. With `host_path`, whether the node has recorded that commit's files.
+    #[prost(bool, tag = "50")]
+    pub is_committed: bool,
+    /// ID of the node from which the path was copied. Its later changes reach the copies. Only admins can
+    /// set it.
+    #[prost(string, tag = "350")]
+    pub origin_node_id: ::prost::alloc::string::String,
+    /// The path on that node, without symlinks.
+    #[prost(string, tag = "351")]
+    pub origin_path: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SourceMount {
+    const NAME: &'static str = "SourceMount";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SourceMount".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SourceMount".into()
+    }
+}
+/// The result of a build section.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SourceBuild {
+    /// Hash of the section's settings.
+    #[prost(string, tag = "1")]
+    pub fingerprint: ::prost::alloc::string::String,
+    /// Digest of the image. Empty if the deploy did not build it.
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
+    /// Hash of the settings and files that the image was built from. Only set by a deploy from Git.
+    #[prost(string, tag = "157")]
+    pub inputs: ::prost::alloc::string::String,
+    /// Name of the service in the compose file. Only set by a deploy from Git.
+    #[prost(string, tag = "170")]
+    pub service: ::prost::alloc::string::String,
+    /// Hashes of the inputs that are the same under any stack's name, by a description such as "files" or
+    /// "argument VERSION". Only set by a deploy from Git.
+    #[prost(btree_map = "string, string", tag = "171")]
+    pub parts: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for SourceBuild {
+    const NAME: &'static str = "SourceBuild";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SourceBuild".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SourceBuild".into()
+    }
+}
+/// A commit of a Git repository.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitCommit {
+    /// The full hash.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// First line of the message.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// Name of the author.
+    #[prost(string, tag = "3")]
+    pub author: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GitCommit {
+    const NAME: &'static str = "GitCommit";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitCommit".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitCommit".into()
+    }
+}
+/// Makes a source deploy what another stack has deployed. Only admins may send it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitFollowSettings {
+    /// The stack to follow. Its source must have the same repository. Empty returns to the source's own
+    /// branch or tag. Naming the stack again accepts a change of its repository, branch or tag.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The services that are built, because their builds differ from those of the followed stack.
+    #[prost(string, repeated, tag = "2")]
+    pub rebuild: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for GitFollowSettings {
+    const NAME: &'static str = "GitFollowSettings";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitFollowSettings".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitFollowSettings".into()
+    }
+}
+/// The stack that a source follows.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GitFollow {
+    /// Name of the followed stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// ID of its source.
+    #[prost(string, tag = "2")]
+    pub source_id: ::prost::alloc::string::String,
+    /// The branch or tag that its source had when an admin chose it.
+    #[prost(string, tag = "3")]
+    pub reference: ::prost::alloc::string::String,
+    /// See GitFollowSettings.rebuild.
+    #[prost(string, repeated, tag = "4")]
+    pub rebuild: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the followed stack has nothing that the source may deploy. GitSource.hold has the reason.
+    #[prost(bool, tag = "5")]
+    pub is_blocked: bool,
+    /// The commits that the followed stack has deployed and this stack has not, oldest first. At most 50.
+    #[prost(message, repeated, tag = "6")]
+    pub commits: ::prost::alloc::vec::Vec<GitCommit>,
+}
+impl ::prost::Name for GitFollow {
+    const NAME: &'static str = "GitFollow";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitFollow".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitFollow".into()
+    }
+}
+/// A commit that a source has deployed successfully, with the images that it ran.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GitRelease {
+    /// The commit.
+    #[prost(message, optional, tag = "1")]
+    pub commit: ::core::option::Option<GitCommit>,
+    /// The stack that has deployed it.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// The repository of its source.
+    #[prost(string, tag = "3")]
+    pub url: ::prost::alloc::string::String,
+    /// The branch or tag of its source.
+    #[prost(string, tag = "4")]
+    pub reference: ::prost::alloc::string::String,
+    /// The images that were built.
+    #[prost(message, repeated, tag = "5")]
+    pub builds: ::prost::alloc::vec::Vec<SourceBuild>,
+    /// The digests of the images from registries, by name and tag.
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub pulled: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The rollout's warnings about the commit.
+    #[prost(string, repeated, tag = "7")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The stack's revision that has the images.
+    #[prost(uint64, tag = "8")]
+    pub revision: u64,
+    /// The services that were already failing, which the rollout therefore did not judge.
+    #[prost(string, repeated, tag = "9")]
+    pub already_failing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for GitRelease {
+    const NAME: &'static str = "GitRelease";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitRelease".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitRelease".into()
+    }
+}
+/// Gives branches a stack of their own. Only admins may send it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitPreviewSettings {
+    /// Names of branches, in which "*" matches any text. Empty turns previews off and removes them.
+    #[prost(string, repeated, tag = "1")]
+    pub branches: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The DNS name below which each preview gets its host names.
+    #[prost(string, tag = "2")]
+    pub domain: ::prost::alloc::string::String,
+    /// The stack whose volumes each new preview gets a copy of. Empty for empty volumes.
+    #[prost(string, tag = "3")]
+    pub data: ::prost::alloc::string::String,
+    /// The variables and secret files of `data` that previews get too.
+    #[prost(string, repeated, tag = "4")]
+    pub inherit: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Maximum number of previews, at most 50. Zero selects the default of 3.
+    #[prost(uint32, tag = "5")]
+    pub limit: u32,
+    /// Whether the containers of previews may make outbound connections.
+    #[prost(bool, tag = "6")]
+    pub outbound: bool,
+}
+impl ::prost::Name for GitPreviewSettings {
+    const NAME: &'static str = "GitPreviewSettings";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitPreviewSettings".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitPreviewSettings".into()
+    }
+}
+/// The previews of a source. Each is a source whose `preview` names this one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitPreviews {
+    /// The settings.
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<GitPreviewSettings>,
+    /// ID of the stack `settings.data`.
+    #[prost(string, tag = "2")]
+    pub data_stack_id: ::prost::alloc::string::String,
+    /// Names of the variables that are stored for previews.
+    #[prost(string, repeated, tag = "3")]
+    pub variables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The branches that wait because the limit is reached. At most 50 are listed.
+    #[prost(string, repeated, tag = "4")]
+    pub waiting: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for GitPreviews {
+    const NAME: &'static str = "GitPreviews";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitPreviews".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitPreviews".into()
+    }
+}
+/// What a source is the preview of.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GitPreview {
+    /// The stack whose source has the previews.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// ID of that source.
+    #[prost(string, tag = "2")]
+    pub parent_id: ::prost::alloc::string::String,
+    /// Name of the branch.
+    #[prost(string, tag = "3")]
+    pub branch: ::prost::alloc::string::String,
+    /// The main host name. Further ones are NAME-HOST.
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
+    /// The address of the main route, once it is deployed.
+    #[prost(string, tag = "5")]
+    pub url: ::prost::alloc::string::String,
+    /// The stack whose data the preview starts with. Empty if there is none.
+    #[prost(string, tag = "6")]
+    pub data: ::prost::alloc::string::String,
+    /// When the branch last had a new commit. The preview is removed seven days later.
+    #[prost(message, optional, tag = "7")]
+    pub pushed_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why the preview is being removed, such as "its branch was deleted". Empty if it is not.
+    #[prost(string, tag = "8")]
+    pub removal: ::prost::alloc::string::String,
+    /// What a removal has yet to delete. Unset until the stack has stopped.
+    #[prost(message, optional, tag = "9")]
+    pub remains: ::core::option::Option<PreviewRemains>,
+    /// Whether a deployer has set the parent's URL, so that it may not name a manager's own addresses.
+    #[prost(bool, tag = "10")]
+    pub has_deployers_url: bool,
+    /// See GitPreviewSettings.outbound.
+    #[prost(bool, tag = "11")]
+    pub outbound: bool,
+}
+impl ::prost::Name for GitPreview {
+    const NAME: &'static str = "GitPreview";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitPreview".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitPreview".into()
+    }
+}
+/// The data of a removed preview that nodes may still have.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreviewRemains {
+    /// IDs of the nodes that have not confirmed the deletion.
+    #[prost(string, repeated, tag = "1")]
+    pub node_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of the preview's anonymous volumes.
+    #[prost(string, repeated, tag = "2")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for PreviewRemains {
+    const NAME: &'static str = "PreviewRemains";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PreviewRemains".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PreviewRemains".into()
+    }
+}
+/// The part of a source's relations that only the managers read.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GitEnvironment {
+    /// What the source offers to its followers. Unset after a rollback.
+    #[prost(message, optional, tag = "1")]
+    pub tested: ::core::option::Option<GitRelease>,
+    /// What the source is to deploy, if it follows a stack.
+    #[prost(message, optional, tag = "2")]
+    pub promoted: ::core::option::Option<GitRelease>,
+    /// Hashes of the branches and commits that have, had or get no preview.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub seen_branches: ::prost::alloc::vec::Vec<u64>,
+    /// Whether `seen_branches` has the branches that existed when previews were turned on.
+    #[prost(bool, tag = "4")]
+    pub has_seen_branches: bool,
+}
+impl ::prost::Name for GitEnvironment {
+    const NAME: &'static str = "GitEnvironment";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GitEnvironment".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GitEnvironment".into()
+    }
+}
 /// A wait of an update in the state UPDATING. No further old task is replaced, and the leader compares
 /// the answers of both versions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -18386,220 +18868,6 @@ impl StackRolloutState {
         }
     }
 }
-/// Compose files with the files and variables that they refer to.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ComposeProject {
-    /// Paths of the compose files in merge order. Defaults to the first entry of `files`.
-    #[prost(string, repeated, tag = "1")]
-    pub compose_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Compose files, included files, env files, and the files of configs and mounts. An upload may
-    /// also contain secret files and large paths, which are not returned later.
-    #[prost(message, repeated, tag = "2")]
-    pub files: ::prost::alloc::vec::Vec<ProjectFile>,
-    /// Variables for interpolation. They take precedence over `env_files`.
-    #[prost(btree_map = "string, string", tag = "3")]
-    pub variables: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// Profiles to enable. Defaults to the variable COMPOSE_PROFILES.
-    #[prost(string, repeated, tag = "4")]
-    pub profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Paths of the files that supply variables, in order. Defaults to ".env", if that file exists.
-    #[prost(string, repeated, tag = "5")]
-    pub env_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for ComposeProject {
-    const NAME: &'static str = "ComposeProject";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ComposeProject".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ComposeProject".into()
-    }
-}
-/// A file of a compose project.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ProjectFile {
-    /// Path relative to the project directory, or an absolute path for a file outside it.
-    #[prost(string, tag = "1")]
-    pub path: ::prost::alloc::string::String,
-    /// The file's contents.
-    #[prost(bytes = "vec", tag = "2")]
-    pub content: ::prost::alloc::vec::Vec<u8>,
-    /// Whether the file is executable when it is mounted.
-    #[prost(bool, tag = "3")]
-    pub executable: bool,
-}
-impl ::prost::Name for ProjectFile {
-    const NAME: &'static str = "ProjectFile";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ProjectFile".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ProjectFile".into()
-    }
-}
-/// A deployed project, and what became of the inputs that are not stored with it.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct StackSource {
-    /// The text files and variables that were used. Unset if they exceed the size limit.
-    #[prost(message, optional, tag = "1")]
-    pub project: ::core::option::Option<ComposeProject>,
-    /// The small files of configs and mounts, unless `project` has them.
-    #[prost(message, repeated, tag = "6")]
-    pub mounted_files: ::prost::alloc::vec::Vec<ProjectFile>,
-    /// The used variables that env files supply. They serve only to mask values in plans.
-    #[prost(btree_map = "string, string", tag = "7")]
-    pub file_variables: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// Absolute path of the project directory on the machine that deployed it.
-    #[prost(string, tag = "2")]
-    pub directory: ::prost::alloc::string::String,
-    /// The file of each secret and config, keyed by "secret/NAME" or "config/NAME".
-    #[prost(btree_map = "string, string", tag = "3")]
-    pub payload_files: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// The mounted project paths.
-    #[prost(message, repeated, tag = "4")]
-    pub mounts: ::prost::alloc::vec::Vec<SourceMount>,
-    /// The build sections.
-    #[prost(message, repeated, tag = "5")]
-    pub builds: ::prost::alloc::vec::Vec<SourceBuild>,
-    /// Whether the project was deployed through Projects, as by the dashboard's editor.
-    #[prost(bool, tag = "20")]
-    pub uploaded: bool,
-    /// The commit that a Git source deployed. The leader ignores it in the deploys of other users.
-    #[prost(message, optional, tag = "151")]
-    pub commit: ::core::option::Option<GitCommit>,
-    /// Hashes of the warnings about the project's files and of the notes about its mounts. The next
-    /// deploy does not repeat them.
-    #[prost(string, repeated, tag = "197")]
-    pub known_notices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Full names of the services with `restart: unless-stopped`, which their specs store as `always`.
-    #[prost(string, repeated, tag = "198")]
-    pub unless_stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for StackSource {
-    const NAME: &'static str = "StackSource";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.StackSource".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.StackSource".into()
-    }
-}
-/// How a mounted project path reached a service.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SourceMount {
-    /// Full service name.
-    #[prost(string, tag = "1")]
-    pub service: ::prost::alloc::string::String,
-    /// Mount target in the container.
-    #[prost(string, tag = "2")]
-    pub target: ::prost::alloc::string::String,
-    /// The path, in the form of ProjectFile.path.
-    #[prost(string, tag = "3")]
-    pub path: ::prost::alloc::string::String,
-    /// Whether the path is a single file.
-    #[prost(bool, tag = "4")]
-    pub is_file: bool,
-    /// Digest of the files, if they were copied, are merged into a volume or are the input of a job.
-    #[prost(string, tag = "5")]
-    pub digest: ::prost::alloc::string::String,
-    /// The path on the node, if it is mounted directly.
-    #[prost(string, tag = "6")]
-    pub host_path: ::prost::alloc::string::String,
-    /// ID of the node that has `host_path`. Empty if every node has its own.
-    #[prost(string, tag = "7")]
-    pub node_id: ::prost::alloc::string::String,
-    /// The volume that holds the path, if any.
-    #[prost(string, tag = "8")]
-    pub volume: ::prost::alloc::string::String,
-    /// Location of the path in `volume`.
-    #[prost(string, tag = "9")]
-    pub subpath: ::prost::alloc::string::String,
-    /// Whether the mount is read-only.
-    #[prost(bool, tag = "10")]
-    pub read_only: bool,
-    /// Digest of the path's files in the stored project. Empty if the path is not stored.
-    #[prost(string, tag = "11")]
-    pub stored_digest: ::prost::alloc::string::String,
-    /// Whether `digest` is that of the path in the revision's commit, so that a later commit deletes the
-    /// files that it lacks. With `host_path`, whether the node has recorded that commit's files.
-    #[prost(bool, tag = "50")]
-    pub is_committed: bool,
-    /// ID of the node from which the path was copied. Its later changes reach the copies. Only admins can
-    /// set it.
-    #[prost(string, tag = "350")]
-    pub origin_node_id: ::prost::alloc::string::String,
-    /// The path on that node, without symlinks.
-    #[prost(string, tag = "351")]
-    pub origin_path: ::prost::alloc::string::String,
-}
-impl ::prost::Name for SourceMount {
-    const NAME: &'static str = "SourceMount";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.SourceMount".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.SourceMount".into()
-    }
-}
-/// The result of a build section.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SourceBuild {
-    /// Hash of the section's settings.
-    #[prost(string, tag = "1")]
-    pub fingerprint: ::prost::alloc::string::String,
-    /// Digest of the image. Empty if the deploy did not build it.
-    #[prost(string, tag = "2")]
-    pub digest: ::prost::alloc::string::String,
-    /// Hash of the settings and files that the image was built from. Only set by a deploy from Git.
-    #[prost(string, tag = "157")]
-    pub inputs: ::prost::alloc::string::String,
-}
-impl ::prost::Name for SourceBuild {
-    const NAME: &'static str = "SourceBuild";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.SourceBuild".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.SourceBuild".into()
-    }
-}
-/// A commit of a Git repository.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GitCommit {
-    /// The full hash.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    /// First line of the message.
-    #[prost(string, tag = "2")]
-    pub subject: ::prost::alloc::string::String,
-    /// Name of the author.
-    #[prost(string, tag = "3")]
-    pub author: ::prost::alloc::string::String,
-}
-impl ::prost::Name for GitCommit {
-    const NAME: &'static str = "GitCommit";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GitCommit".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GitCommit".into()
-    }
-}
 /// The project's version of the files in a mounted path.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeFiles {
@@ -18924,6 +19192,18 @@ pub struct GitSource {
     /// The value of GitSync.attempts at which a temporary error fails the sync.
     #[prost(uint32, tag = "82")]
     pub max_attempts: u32,
+    /// Set if the source deploys what another stack has deployed, instead of a branch or tag.
+    #[prost(message, optional, tag = "170")]
+    pub follow: ::core::option::Option<GitFollow>,
+    /// Set if branches get previews.
+    #[prost(message, optional, tag = "171")]
+    pub previews: ::core::option::Option<GitPreviews>,
+    /// Set if the source is a preview. Only the leader changes such a source.
+    #[prost(message, optional, tag = "172")]
+    pub preview: ::core::option::Option<GitPreview>,
+    /// The grants that the deployed stack does not need. Only set by GitSources.GetGitSource.
+    #[prost(string, repeated, tag = "173")]
+    pub unused_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for GitSource {
     const NAME: &'static str = "GitSource";
@@ -18941,7 +19221,7 @@ pub struct GitSourceSpec {
     /// An <https://,> http:// or ssh:// URL, or USER@HOST:PATH. It must not contain a password.
     #[prost(string, tag = "1")]
     pub url: ::prost::alloc::string::String,
-    /// Branch or tag. Defaults to the repository's default branch.
+    /// Branch, tag or full commit ID. Defaults to the repository's default branch.
     #[prost(string, tag = "2")]
     pub reference: ::prost::alloc::string::String,
     /// Project directory within the repository. Defaults to its root.
@@ -20716,7 +20996,7 @@ impl ::prost::Name for StackReservations {
         "/shoal.v1.StackReservations".into()
     }
 }
-/// What a clone was made from. It does not change during the life of the clone.
+/// What a clone or a preview was made from.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CloneOrigin {
     /// Name of the original stack.
@@ -20741,6 +21021,9 @@ pub struct CloneOrigin {
     /// "shoal.clone.outbound". True for every new clone.
     #[prost(bool, tag = "310")]
     pub offline: bool,
+    /// Set if the stack is the preview of a branch. It then has nothing of `stack` but a copy of its data.
+    #[prost(message, optional, tag = "170")]
+    pub preview: ::core::option::Option<PreviewOrigin>,
 }
 impl ::prost::Name for CloneOrigin {
     const NAME: &'static str = "CloneOrigin";
@@ -20750,6 +21033,29 @@ impl ::prost::Name for CloneOrigin {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.CloneOrigin".into()
+    }
+}
+/// What a preview adds to the overrides of a clone.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreviewOrigin {
+    /// See GitPreview.host.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// Whether the tasks wait until the leader has started to copy the data.
+    #[prost(bool, tag = "2")]
+    pub awaits_data: bool,
+    /// Why the copy cannot start. Empty if it only waits for its turn.
+    #[prost(string, tag = "3")]
+    pub copy_error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for PreviewOrigin {
+    const NAME: &'static str = "PreviewOrigin";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PreviewOrigin".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PreviewOrigin".into()
     }
 }
 /// The state of a stack that is taking over from another engine, and must not serve clients yet.
@@ -27206,6 +27512,38 @@ impl ::prost::Name for RemoveVolumeResponse {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveStackDataRequest {
+    /// Name of the stack. It owns the volumes with its label, and those without a stack's label whose
+    /// names start with "STACK_".
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of the stack's anonymous volumes, which may have no label.
+    #[prost(string, repeated, tag = "2")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for RemoveStackDataRequest {
+    const NAME: &'static str = "RemoveStackDataRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveStackDataRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveStackDataRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveStackDataResponse {}
+impl ::prost::Name for RemoveStackDataResponse {
+    const NAME: &'static str = "RemoveStackDataResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveStackDataResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveStackDataResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneVolumesRequest {
     /// Remove named volumes as well as anonymous volumes.
     #[prost(bool, tag = "1")]
@@ -27552,6 +27890,23 @@ pub mod volumes_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Deletes the volumes, images, build cache and usage history that a removed stack has left on the
+        /// node, except what another stack or a container uses. Fails while the node has a task of the
+        /// stack, or an operation or a build holds its data. The call can be repeated.
+        pub fn remove_stack_data(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveStackDataRequest>,
+        ) -> crate::grpc::Reply<'_, super::RemoveStackDataResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Volumes/RemoveStackData",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Streams a volume as a tar archive.
         pub fn export_volume(
             &mut self,
@@ -27782,6 +28137,16 @@ pub mod volumes_server {
             request: tonic::Request<super::PruneVolumesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::PruneVolumesResponse>,
+            tonic::Status,
+        >;
+        /// Deletes the volumes, images, build cache and usage history that a removed stack has left on the
+        /// node, except what another stack or a container uses. Fails while the node has a task of the
+        /// stack, or an operation or a build holds its data. The call can be repeated.
+        async fn remove_stack_data(
+            &self,
+            request: tonic::Request<super::RemoveStackDataRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveStackDataResponse>,
             tonic::Status,
         >;
         /// Server streaming response type for the ExportVolume method.
@@ -28022,6 +28387,13 @@ pub mod volumes_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Volumes/RemoveStackData" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_stack_data(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Volumes/ExportVolume" => {
                     call.with_message(
                         inner,
@@ -28148,6 +28520,8 @@ crate::grpc::wire_message!(VolumeRequest);
 crate::grpc::wire_message!(RemoveVolumeResponse);
 crate::grpc::wire_message!(PruneVolumesRequest);
 crate::grpc::wire_message!(PruneVolumesResponse);
+crate::grpc::wire_message!(RemoveStackDataRequest);
+crate::grpc::wire_message!(RemoveStackDataResponse);
 crate::grpc::wire_message!(ExportVolumeRequest);
 crate::grpc::wire_message!(ListVolumeDirectoryRequest);
 crate::grpc::wire_message!(ListVolumeDirectoryResponse);
@@ -29133,6 +29507,12 @@ pub struct ContainerRecord {
     /// ID of the container that this one was created to debug; see ExecHeader.image.
     #[prost(string, tag = "17")]
     pub debug_target: ::prost::alloc::string::String,
+    /// Whether RunContainer has created the container, which then ends with that call.
+    #[prost(bool, tag = "18")]
+    pub is_one_off: bool,
+    /// See RunHeader.image_limits.
+    #[prost(message, repeated, tag = "19")]
+    pub image_limits: ::prost::alloc::vec::Vec<ImageLimit>,
 }
 impl ::prost::Name for ContainerRecord {
     const NAME: &'static str = "ContainerRecord";
@@ -29234,6 +29614,68 @@ impl ::prost::Name for ExecStreamRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ExecStreamRequest".into()
+    }
+}
+/// Describes the container of a one-off command.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RunHeader {
+    /// The container. A deployer sets `service_name`, `auto_remove`, and only what it could choose for an
+    /// exec: the command, the environment, the user, the working directory and the terminal. The manager
+    /// takes everything else from the service, and chooses the node.
+    #[prost(message, optional, tag = "1")]
+    pub config: ::core::option::Option<ContainerConfig>,
+    /// See CreateContainerRequest.payloads.
+    #[prost(message, repeated, tag = "2")]
+    pub payloads: ::prost::alloc::vec::Vec<Payload>,
+    /// Restricts what the container's images may resolve to. A manager sets it for a deployer's call.
+    #[prost(message, repeated, tag = "3")]
+    pub image_limits: ::prost::alloc::vec::Vec<ImageLimit>,
+    /// Where the image comes from, as in TaskSpec.
+    #[prost(enumeration = "ImageOrigin", tag = "4")]
+    pub image_origin: i32,
+}
+impl ::prost::Name for RunHeader {
+    const NAME: &'static str = "RunHeader";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RunHeader".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RunHeader".into()
+    }
+}
+/// Request for Containers.RunContainer.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RunContainerRequest {
+    #[prost(oneof = "run_container_request::Part", tags = "1, 2, 3, 4")]
+    pub part: ::core::option::Option<run_container_request::Part>,
+}
+/// Nested message and enum types in `RunContainerRequest`.
+pub mod run_container_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Part {
+        /// The first message.
+        #[prost(message, tag = "1")]
+        Header(super::RunHeader),
+        /// Data for the command's stdin.
+        #[prost(bytes, tag = "2")]
+        Input(::prost::alloc::vec::Vec<u8>),
+        /// Closes the command's stdin.
+        #[prost(bool, tag = "3")]
+        CloseInput(bool),
+        /// The new size of the terminal.
+        #[prost(message, tag = "4")]
+        Resize(super::TerminalSize),
+    }
+}
+impl ::prost::Name for RunContainerRequest {
+    const NAME: &'static str = "RunContainerRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RunContainerRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RunContainerRequest".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -30628,6 +31070,24 @@ pub mod containers_client {
             );
             crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
+        /// Creates a container, starts it and attaches to it. The container is removed when the call ends.
+        /// The first request must be a RunHeader.
+        pub fn run_container(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::RunContainerRequest,
+            >,
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::AttachResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
+                "/shoal.v1.Containers/RunContainer",
+                request.into_streaming_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
+        }
         /// Creates an exec instance in a container of this node, without starting it. Unlike the process
         /// of ExecContainer, an instance outlives its client. It is lost when the agent restarts.
         pub fn create_exec(
@@ -31158,6 +31618,21 @@ pub mod containers_server {
             tonic::Response<Self::ExecContainerStream>,
             tonic::Status,
         >;
+        /// Server streaming response type for the RunContainer method.
+        type RunContainerStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::AttachResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Creates a container, starts it and attaches to it. The container is removed when the call ends.
+        /// The first request must be a RunHeader.
+        async fn run_container(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::RunContainerRequest>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::RunContainerStream>,
+            tonic::Status,
+        >;
         /// Creates an exec instance in a container of this node, without starting it. Unlike the process
         /// of ExecContainer, an instance outlives its client. It is lost when the agent restarts.
         async fn create_exec(
@@ -31591,6 +32066,13 @@ pub mod containers_server {
                         Responses::stream,
                     )
                 }
+                "/shoal.v1.Containers/RunContainer" => {
+                    call.with_stream(
+                        inner,
+                        |s, r| T::run_container(s, r),
+                        Responses::stream,
+                    )
+                }
                 "/shoal.v1.Containers/CreateExec" => {
                     call.with_message(
                         inner,
@@ -31808,6 +32290,7 @@ crate::grpc::wire_message!(ContainerLogsRequest);
 crate::grpc::wire_message!(AttachRequest);
 crate::grpc::wire_message!(AttachResponse);
 crate::grpc::wire_message!(ExecStreamRequest);
+crate::grpc::wire_message!(RunContainerRequest);
 crate::grpc::wire_message!(CreateExecRequest);
 crate::grpc::wire_message!(CreateExecResponse);
 crate::grpc::wire_message!(StartExecRequest);
@@ -33353,7 +33836,8 @@ pub struct PlanStackRequest {
     #[prost(bool, tag = "30")]
     pub reveal: bool,
     /// Set by a Git sync that has built nothing yet. The response is then empty, and the call fails if
-    /// the commit must wait for a user.
+    /// the commit must wait for a user. Other deployers can set `builds`, to learn before a build which
+    /// grants the builds and the deploy lack.
     #[prost(message, optional, tag = "40")]
     pub preview: ::core::option::Option<GitSyncPreview>,
 }
@@ -34056,7 +34540,8 @@ pub mod stacks_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
-        /// Returns a revision's compose source and its differences from another revision.
+        /// Returns a revision's compose source and its differences from another revision. Viewers get no
+        /// source, and only some of the changed values.
         pub fn get_stack_revision(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStackRevisionRequest>,
@@ -34381,7 +34866,8 @@ pub mod stacks_server {
             tonic::Response<super::ListStackRevisionsResponse>,
             tonic::Status,
         >;
-        /// Returns a revision's compose source and its differences from another revision.
+        /// Returns a revision's compose source and its differences from another revision. Viewers get no
+        /// source, and only some of the changed values.
         async fn get_stack_revision(
             &self,
             request: tonic::Request<super::GetStackRevisionRequest>,
@@ -34865,7 +35351,8 @@ pub struct SetGitSourceRequest {
     /// Stack name.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
-    /// Replaces all settings. Required for a new source.
+    /// Replaces all settings. A new source needs it, or `copy_from`. If the server responds and lacks a
+    /// new branch, tag or commit, the request fails.
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<GitSourceSpec>,
     /// Token or password for HTTP(S). Empty removes it. A stored token must be replaced or removed when
@@ -34890,7 +35377,7 @@ pub struct SetGitSourceRequest {
     /// Paths of the secret files to remove.
     #[prost(string, repeated, tag = "7")]
     pub remove_secret_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Grants to add. Only admins may change grants.
+    /// Grants to add. A deployer may add and remove only the host names that it holds.
     #[prost(string, repeated, tag = "8")]
     pub add_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Grants to remove.
@@ -34932,6 +35419,28 @@ pub struct SetGitSourceRequest {
     /// repository moves to another host, and only an admin can change the URL or the CA.
     #[prost(message, optional, tag = "80")]
     pub forge: ::core::option::Option<GitForgeSettings>,
+    /// Starts a new source with the spec, the credentials and the commit statuses of this stack's source.
+    /// Variables, secret files, grants, domains and the override file are not copied.
+    #[prost(string, tag = "170")]
+    pub copy_from: ::prost::alloc::string::String,
+    /// Starts or ends following another stack.
+    #[prost(message, optional, tag = "171")]
+    pub follow: ::core::option::Option<GitFollowSettings>,
+    /// Replaces the settings of the previews, which starts no sync.
+    #[prost(message, optional, tag = "172")]
+    pub previews: ::core::option::Option<GitPreviewSettings>,
+    /// Variables that only previews get. In their values, ${SHOAL_PREVIEW_HOST} and ${SHOAL_PREVIEW_URL}
+    /// stand for the preview's address. Only admins may change them, and they are never returned.
+    #[prost(btree_map = "string, string", tag = "173")]
+    pub set_preview_variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Names of the previews' variables to remove.
+    #[prost(string, repeated, tag = "174")]
+    pub remove_preview_variables: ::prost::alloc::vec::Vec<
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for SetGitSourceRequest {
     const NAME: &'static str = "SetGitSourceRequest";
@@ -34952,6 +35461,9 @@ pub struct SetGitSourceResponse {
     /// Whether the deploy key is new, and must be added to the repository.
     #[prost(bool, tag = "2")]
     pub new_deploy_key: bool,
+    /// Effects that the user may not expect.
+    #[prost(string, repeated, tag = "170")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for SetGitSourceResponse {
     const NAME: &'static str = "SetGitSourceResponse";
@@ -40641,6 +41153,9 @@ pub struct UserAccount {
     /// Names of the users whom the user invited.
     #[prost(string, repeated, tag = "11")]
     pub invited_users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time at which the user's access ends, or has ended. Unset if it does not expire.
+    #[prost(message, optional, tag = "12")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for UserAccount {
     const NAME: &'static str = "UserAccount";
@@ -40786,6 +41301,9 @@ pub struct InviteUserRequest {
     /// Time until the link expires. Defaults to 3 days, and is at most 30 days.
     #[prost(message, optional, tag = "3")]
     pub expires_in: ::core::option::Option<::prost_types::Duration>,
+    /// Time until the user's access ends. If unset or zero, it does not expire.
+    #[prost(message, optional, tag = "4")]
+    pub access_expires_in: ::core::option::Option<::prost_types::Duration>,
 }
 impl ::prost::Name for InviteUserRequest {
     const NAME: &'static str = "InviteUserRequest";
@@ -40859,6 +41377,10 @@ pub struct UpdateUserRequest {
     /// If set, the call fails unless the user still has these permissions.
     #[prost(message, optional, tag = "3")]
     pub previous_access: ::core::option::Option<Access>,
+    /// Time until the user's access ends. Zero removes the expiry, and unset keeps it. A user whose access
+    /// had ended needs a new link.
+    #[prost(message, optional, tag = "4")]
+    pub access_expires_in: ::core::option::Option<::prost_types::Duration>,
 }
 impl ::prost::Name for UpdateUserRequest {
     const NAME: &'static str = "UpdateUserRequest";
@@ -41264,7 +41786,7 @@ pub mod users_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
-        /// Changes the permissions of an invited user, and ends the user's open calls.
+        /// Changes the permissions or the expiry of an invited user. New permissions end the user's open calls.
         pub fn update_user(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateUserRequest>,
@@ -41415,7 +41937,7 @@ pub mod users_server {
             tonic::Response<super::ListUsersResponse>,
             tonic::Status,
         >;
-        /// Changes the permissions of an invited user, and ends the user's open calls.
+        /// Changes the permissions or the expiry of an invited user. New permissions end the user's open calls.
         async fn update_user(
             &self,
             request: tonic::Request<super::UpdateUserRequest>,
@@ -42406,6 +42928,8 @@ pub struct GitSourceRecord {
     pub log: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "80")]
     pub inputs: ::core::option::Option<GitInputs>,
+    #[prost(message, optional, tag = "170")]
+    pub environment: ::core::option::Option<GitEnvironment>,
 }
 impl ::prost::Name for GitSourceRecord {
     const NAME: &'static str = "GitSourceRecord";
@@ -42476,6 +43000,12 @@ pub struct GitSecrets {
     /// See GitForgeSettings.token.
     #[prost(string, tag = "80")]
     pub status_token: ::prost::alloc::string::String,
+    /// See SetGitSourceRequest.set_preview_variables.
+    #[prost(btree_map = "string, string", tag = "170")]
+    pub preview_variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for GitSecrets {
     const NAME: &'static str = "GitSecrets";
