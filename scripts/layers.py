@@ -33,8 +33,9 @@ LAYERS = {
     "manager/core/src/conflict": "scope table < backups stacks standing volumes < admission",
     "manager/core/src/backup": "retention check turn < history+begin+schedule+record+run+continuous",
     "manager/core/src/stack": "history < rollout built_images < commit",
-    "manager/core/src/git_source": "error findings inputs build_node image_update"
-    " < obstacle validate additions job_settings commit_status < machine submit < edit+requests+preview",
+    "manager/core/src/git_source": "error findings inputs build_node image_update release"
+    " < obstacle validate additions job_settings commit_status < machine < follow branches"
+    " < submit < edit+requests+preview",
     "manager/core/src/restore": "replay < restore_point volume_restore < stack_restore recovery",
     "manager/core/src/operation": "canary stack_rollout stack_clone < control",
     "agent/src": "host config < cluster < distribution < session metrics < api < server check git_runner < daemon",

@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use shoal_deploy::checkout::{self, Additions, CommitDeploy};
+use shoal_deploy::checkout::{self, Additions, CommitDeploy, Promotion};
 use shoal_deploy::upload::trial::ParserLimit;
 use shoal_engine::host::memory_limits::Helper;
 use shoal_engine::{FetchError, GitClient, Node, RemoteRepository};
 use shoal_manager::git::{DeployKey, GitError, GitRefs, GitRemote, GitRunner, SyncJob};
+use shoal_proto::NodeId;
 use shoal_proto::git_url::GitUrl;
-use shoal_proto::v1::{ComposeProject, ProjectFile};
-use shoal_rpc::auth::Principal;
+use shoal_proto::v1::{Author, ComposeProject, ProjectFile, RemoveStackDataRequest, UserRole};
+use shoal_rpc::auth::{Principal, User};
 use shoal_rpc::client::Client;
 
 use self::default_branches::DefaultBranches;
@@ -25,6 +26,8 @@ use crate::api::UserApi;
 
 /// How long the builds and the submission of a commit may take.
 const DEPLOY_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long a node may take to delete the data of a preview.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(600);
 /// GitHub, GitLab and Gitea accept a token with this user name.
 const DEFAULT_USER: &str = "x-access-token";
 
@@ -52,6 +55,19 @@ impl LocalGitRunner {
         self.api.get_or_init(|| api);
     }
 
+    /// Returns a client of this node's API for `user`.
+    fn client(&self, user: User) -> Result<Client, GitError> {
+        let api =
+            self.api.get().ok_or_else(|| GitError::Transient("the agent is starting".into()))?;
+        Ok(Client::new(api.transport(Principal::User(user))))
+    }
+
+    /// Returns a client for what the leader does for the source of `stack`, and the source may not do.
+    fn admin_client(&self, stack: &str) -> Result<Client, GitError> {
+        let author = Author { user: format!("leader for {stack}"), ..Author::default() };
+        self.client(User::new(author, UserRole::Admin))
+    }
+
     /// Returns the short name of the branch or tag that `reference` selects.
     async fn reference_name(
         &self,
@@ -77,17 +93,23 @@ impl GitRunner for LocalGitRunner {
     }
 
     async fn sync(&self, job: SyncJob) -> Result<(), GitError> {
-        let api =
-            self.api.get().ok_or_else(|| GitError::Transient("the agent is starting".into()))?;
+        let client = self.client(job.user.clone())?;
+        let admin = self.admin_client(&job.stack)?;
         let (spec, log, remote) = (job.spec, job.log, repository(&job.remote)?);
         log.line(&format!("Fetching {}", remote.url));
         let fetch_limit = spec.fetch_limit();
-        let fetched =
-            self.git.fetch(&job.stack, &remote, &spec.reference, &job.commit, fetch_limit).await;
+        let fetched = self
+            .git
+            .fetch(&job.cache_name, &remote, &spec.reference, &job.commit, fetch_limit)
+            .await;
         let (commit, archive) = fetched.map_err(|error| convert(&job.remote, &error))?;
         log.set_commit(commit.clone());
 
+        let (preview_host, preview_url) =
+            job.preview.map(|preview| (preview.host, preview.url)).unwrap_or_default();
         let additions = Additions {
+            preview_host,
+            preview_url,
             commit: commit.id.clone(),
             reference: self.reference_name(&job.remote, &spec.reference).await?,
             domains: job.domains,
@@ -95,6 +117,7 @@ impl GitRunner for LocalGitRunner {
         };
         let secret_file = |(path, content)| ProjectFile { path, content, executable: false };
         let results = log.clone();
+        let masks = log.clone();
         let grants = job.user.access.grants.clone();
         let request = CommitDeploy {
             stack: job.stack,
@@ -104,6 +127,11 @@ impl GitRunner for LocalGitRunner {
             fetcher: Box::new(ArchiveFetcher { archive, remote: job.remote, grants }),
             fetch_limit,
             build_node: job.build_node,
+            promotion: job.release.map(|release| Promotion {
+                release,
+                rebuild: job.rebuild,
+                admin,
+            }),
             directory: spec.directory,
             project: ComposeProject {
                 files: job.secret_files.into_iter().map(secret_file).collect(),
@@ -118,11 +146,11 @@ impl GitRunner for LocalGitRunner {
             parser_limit: self.parser_limit.clone(),
             deployed_inputs: job.deployed_inputs,
             report_inputs: Box::new(move |hash| results.set_inputs(hash)),
+            report_hosts: Box::new(move |hosts| masks.unmask_hosts(&hosts)),
             can_retry: job.can_retry,
             log: Arc::new(move |line: &str| log.line(line)),
         };
 
-        let client = Client::new(api.transport(Principal::User(job.user)));
         match tokio::time::timeout(DEPLOY_TIMEOUT, checkout::deploy(client, request)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) if error.is_transient => Err(GitError::Transient(error.message)),
@@ -131,6 +159,35 @@ impl GitRunner for LocalGitRunner {
                 "the build timed out after {} minutes",
                 DEPLOY_TIMEOUT.as_secs() / 60
             ))),
+        }
+    }
+
+    async fn find_commit(
+        &self,
+        stack: &str,
+        remote: &GitRemote,
+        commit: &str,
+        fetch_limit: u64,
+    ) -> Result<(), GitError> {
+        let fetched =
+            self.git.fetch(stack, &repository(remote)?, commit, commit, fetch_limit).await;
+        fetched.map(drop).map_err(|error| {
+            let cause = convert(remote, &error);
+            GitError::Permanent(format!("cannot get commit {commit} from the repository: {cause}"))
+        })
+    }
+
+    async fn clean_up(
+        &self,
+        node: NodeId,
+        request: RemoveStackDataRequest,
+    ) -> Result<(), GitError> {
+        let mut client = self.admin_client(&request.stack)?.for_node(&node.to_string());
+        let removed = client.volumes.remove_stack_data(request);
+        match tokio::time::timeout(CLEANUP_TIMEOUT, removed).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(status)) => Err(GitError::Transient(status.message().to_owned())),
+            Err(elapsed) => Err(GitError::Transient(elapsed.to_string())),
         }
     }
 

@@ -6,13 +6,14 @@
 mod handle;
 mod log;
 mod polls;
+mod previews;
 mod runner;
 mod statuses;
 mod sync_loop;
 
 pub use handle::GitHandle;
 pub use log::SyncLog;
-pub use runner::{GitRemote, GitRunner, SyncJob};
+pub use runner::{GitRemote, GitRunner, PreviewAddress, SyncJob};
 pub use shoal_core::git_source::DeployKey;
 pub use shoal_core::git_source::machine::{GitError, GitRefs};
 pub(crate) use statuses::StatusLoop;

@@ -16,6 +16,7 @@ mod transport;
 use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
+use shoal_proto::api::git_source::{DEFAULT_BRANCH, is_commit_id};
 use shoal_proto::v1::GitCommit;
 
 use self::cache::Cache;
@@ -27,7 +28,6 @@ pub use self::transport::RemoteRepository;
 use self::transport::Transport;
 use crate::node::Node;
 
-const SHA1_DIGITS: usize = 40;
 const SHA256_DIGITS: usize = 64;
 
 /// Lists and fetches repositories. Dropping a call's future kills its processes.
@@ -38,10 +38,6 @@ pub struct GitClient {
 }
 
 impl GitClient {
-    /// The key under which [`Self::list_refs`] returns the name of the default branch. It is not a valid
-    /// name of a reference.
-    pub const DEFAULT_BRANCH: &'static str = "symref:HEAD";
-
     /// Creates a client, which does nothing until it is called.
     #[must_use]
     pub fn new(node: Node) -> Self {
@@ -49,7 +45,7 @@ impl GitClient {
     }
 
     /// Returns the commit IDs of `HEAD`, the branches and the tags, by full name, and the entry
-    /// [`Self::DEFAULT_BRANCH`].
+    /// [`DEFAULT_BRANCH`].
     ///
     /// # Errors
     /// Fails if the server cannot be reached, denies access or exceeds a limit.
@@ -101,17 +97,12 @@ impl GitClient {
     }
 }
 
-fn is_commit_id(text: &str) -> bool {
-    matches!(text.len(), SHA1_DIGITS | SHA256_DIGITS)
-        && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
 /// Parses the output of git-ls-remote(1), in which the commit of an annotated tag follows the tag.
 fn parse_refs(output: &str) -> BTreeMap<String, String> {
     let mut refs = BTreeMap::new();
     for (id, name) in output.lines().filter_map(|line| line.split_once('\t')) {
         if let Some(branch) = id.strip_prefix("ref: refs/heads/").filter(|_| name == "HEAD") {
-            refs.insert(GitClient::DEFAULT_BRANCH.to_owned(), branch.to_owned());
+            refs.insert(DEFAULT_BRANCH.to_owned(), branch.to_owned());
         }
         let is_listed = name.starts_with("refs/heads/") || name.starts_with("refs/tags/");
         if is_commit_id(id) && (is_listed || name == "HEAD") {

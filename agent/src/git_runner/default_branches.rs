@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use shoal_engine::GitClient;
 use shoal_lock::Mutex;
 use shoal_manager::git::GitRefs;
+use shoal_proto::api::git_source::DEFAULT_BRANCH;
 
 /// Number of repositories at which all are forgotten. Their next polls find the branches again.
 const MAX_REPOSITORIES: usize = 10_000;
@@ -19,7 +19,7 @@ pub(super) struct DefaultBranches(Mutex<BTreeMap<String, String>>);
 impl DefaultBranches {
     /// Records the default branch in the `refs` of the repository at `url`.
     pub(super) fn record(&self, url: &str, refs: &GitRefs) {
-        let name = refs.get(GitClient::DEFAULT_BRANCH).filter(|name| name.len() <= MAX_NAME_LEN);
+        let name = refs.get(DEFAULT_BRANCH).filter(|name| name.len() <= MAX_NAME_LEN);
         let mut known = self.0.lock();
         if known.len() >= MAX_REPOSITORIES {
             known.clear();

@@ -7,8 +7,10 @@
 //! writes files and submits the stack.
 
 mod additions;
+mod branch;
 mod build_log;
 mod build_node;
+mod build_parts;
 mod builds;
 mod context;
 mod copied_paths;
@@ -19,6 +21,7 @@ mod image_grants;
 mod inputs;
 mod layout;
 mod preview;
+mod promotion;
 mod source;
 #[cfg(test)]
 #[cfg(target_os = "linux")]
@@ -41,6 +44,7 @@ use self::draft::Parser;
 use self::fetcher::Completer;
 pub use self::fetcher::Fetcher;
 use self::preview::Preview;
+pub use self::promotion::Promotion;
 pub(crate) use self::source::Checkout;
 use self::tree::{Observer, ROOT};
 use crate::pin_images::always_pulled_digests;
@@ -66,6 +70,8 @@ pub struct CommitDeploy {
     pub fetch_limit: u64,
     /// The node that builds the images.
     pub build_node: BuildNode,
+    /// The images to take instead of building any, if the source follows another stack.
+    pub promotion: Option<Promotion>,
     /// The directory within the repository to which the paths in `project` are relative.
     pub directory: String,
     /// The source's settings. Its `files` are secret files, which are added to the commit's files.
@@ -82,6 +88,8 @@ pub struct CommitDeploy {
     pub deployed_inputs: Option<String>,
     /// Receives the hash of the commit's inputs.
     pub report_inputs: Box<dyn FnOnce(String) + Send>,
+    /// Receives the host names of the commit's routes, once the leader has accepted it.
+    pub report_hosts: Box<dyn FnOnce(Vec<String>) + Send>,
     /// Whether a temporary error leads to another attempt. The last attempt leaves an image that the
     /// leader cannot resolve to the nodes, which may have it or reach its registry.
     pub can_retry: bool,
@@ -156,6 +164,7 @@ async fn submit(
         fetcher,
         fetch_limit,
         build_node,
+        promotion,
         directory,
         project,
         additions,
@@ -164,6 +173,7 @@ async fn submit(
         parser_limit,
         deployed_inputs,
         report_inputs,
+        report_hosts,
         can_retry,
         log,
     } = request;
@@ -177,12 +187,19 @@ async fn submit(
         Parser { stack: &name, additions: &additions, archive, limit: &parser_limit, observer };
     let mut completer = Completer::new(&name, fetcher, Arc::clone(&log));
     let parse = async |settings: StackSource| completer.parse(&parser, settings).await;
-    let draft = draft::load(settings, parse).await?;
+    let mut draft = draft::load(settings, parse).await?;
     drop(completer);
+    if let Some(((checkout, stack), promotion)) = draft.project.as_mut().zip(promotion) {
+        promotion.drop_pulled_builds(stack);
+        checkout.promotion = Some(Arc::new(promotion));
+    }
 
     if let Some((checkout, stack)) = draft.complete_project() {
         let state = DeployState::fetch(client.clone(), name.clone()).await?;
-        let images = always_pulled_digests(&client, stack, &state, !requires_approval).await;
+        let images = match &checkout.promotion {
+            Some(promotion) => promotion.digests(),
+            None => always_pulled_digests(&client, stack, &state, !requires_approval).await,
+        };
         if let Some(hash) = inputs::hash(checkout, stack, &images) {
             let is_unchanged = deployed_inputs.as_ref() == Some(&hash);
             report_inputs(hash);
@@ -218,6 +235,8 @@ async fn submit(
     let deployed =
         crate::deploy(&mut client, &checkout, &mut stack, &state, options, &events).await?;
 
+    let services = stack.spec.services.iter().flat_map(|service| &service.spec);
+    report_hosts(services.flat_map(|spec| &spec.routes).map(|route| route.host.clone()).collect());
     deployed.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
     deployed.notes.into_iter().for_each(note);
     Ok(())

@@ -88,8 +88,13 @@ pub trait ProjectSource: Sync {
         None
     }
 
-    /// Returns a hash of everything that the image of `build` was built from, if that is known.
-    fn build_inputs(&self, _build: &ServiceBuild) -> Option<&str> {
+    /// Returns the service's name and the hashes of a build's inputs, if a Git source deploys the project.
+    fn build_inputs(&self, _build: &ServiceBuild) -> Option<shoal_proto::v1::SourceBuild> {
+        None
+    }
+
+    /// Returns the digest that `image` had in the stack which the project's Git source follows.
+    fn tested_digest(&self, _image: &str) -> Option<&str> {
         None
     }
 

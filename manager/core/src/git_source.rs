@@ -5,17 +5,20 @@
 //! from `Building` to `Deploying` in its own change set, so no leader can deploy it again.
 
 mod additions;
+pub mod branches;
 pub mod build_node;
 pub mod commit_status;
 mod edit;
 mod error;
 mod findings;
+pub mod follow;
 pub mod image_update;
 pub mod inputs;
 mod job_settings;
 pub mod machine;
 mod obstacle;
 pub mod preview;
+mod release;
 mod requests;
 pub mod submit;
 #[cfg(test)]
@@ -24,10 +27,12 @@ mod validate;
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{Access, GitSourceState, GitSync, RemedyKind, UserRole};
-use shoal_proto::{Advice, advice};
+use shoal_proto::v1::{self, Access, GitSourceState, GitSync, RemedyKind, UserRole};
+use shoal_proto::{Advice, GitSourceId, advice};
 
-pub use edit::{DeployKey, needs_deploy_key, set};
+#[cfg(test)]
+pub(crate) use edit::set;
+pub use edit::{DeployKey, edited, needs_deploy_key};
 pub use error::SourceError;
 pub use obstacle::check_syncs_allowed;
 pub(crate) use requests::{bring_back, cancel_sync, new_webhook_secret};
@@ -35,8 +40,9 @@ pub use requests::{
     remove, request_sync, review, suspend, suspend_after_rollback, suspend_for_revoked_tokens,
 };
 
+use crate::access::Denied;
 use crate::clock_random::Context;
-use crate::store::{GitSource, Store, Token};
+use crate::store::{GitSource, Meta, Store, Token};
 
 /// The user who makes a request.
 #[derive(Debug, Clone, Copy)]
@@ -75,8 +81,9 @@ pub fn left_by_admin(store: &Store, old: &Token, new: Option<&Token>) -> Vec<Str
 /// post its commit statuses.
 #[must_use]
 pub fn status_notes(store: &Store) -> Vec<Advice> {
-    let suspended =
-        store.git_sources().filter(|source| source.is_suspended() && !store.is_paused());
+    let suspended = store
+        .git_sources()
+        .filter(|source| source.is_suspended() && !source.is_preview() && !store.is_paused());
     let notes = suspended.map(|source| {
         let stack = &source.status.stack;
         let reason = &source.status.suspension;
@@ -85,13 +92,53 @@ pub fn status_notes(store: &Store) -> Vec<Advice> {
             resume = RemedyKind::ResumeSource.of(stack)
         )
     });
-    let forge_notes = store.git_sources().filter_map(|source| forge_note(source));
+    let forge_notes = store
+        .git_sources()
+        .filter(|source| !source.is_preview())
+        .filter_map(|source| forge_note(source));
     notes.chain(forge_notes.map(Advice::from)).collect()
 }
 
 fn forge_note(source: &GitSource) -> Option<String> {
     let forge = source.status.forge.as_ref().filter(|forge| !forge.error.is_empty())?;
     Some(format!("stack {} cannot post commit statuses: {}", source.status.stack, forge.error))
+}
+
+/// Returns a source that has no settings yet.
+fn blank(stack: &str, context: &mut Context<'_>) -> GitSource {
+    let status = v1::GitSource {
+        stack: stack.to_owned(),
+        has_current_rules: true,
+        ..v1::GitSource::default()
+    };
+    GitSource {
+        id: GitSourceId::from_random(context.bits()),
+        meta: Meta::default(),
+        spec: v1::GitSourceSpec::default(),
+        status,
+        secrets: v1::GitSecrets::default(),
+        owner: None,
+        choices: v1::GitSyncChoices::default(),
+        plan: None,
+        log: String::new(),
+        inputs: v1::GitInputs::default(),
+        environment: v1::GitEnvironment::default(),
+    }
+}
+
+/// Gives `source` the means with which `original` reads its repository.
+fn copy_credentials(original: &GitSource, source: &mut GitSource) {
+    source.secrets.token.clone_from(&original.secrets.token);
+    source.secrets.private_key.clone_from(&original.secrets.private_key);
+    source.status.deploy_key.clone_from(&original.status.deploy_key);
+}
+
+/// Checks that the caller is an admin, whom `subject` needs.
+fn require_admin(caller: Caller<'_>, subject: &str) -> Result<(), SourceError> {
+    match caller.access {
+        None => Ok(()),
+        Some(_) => Err(Denied::Admin { subject: subject.to_owned() }.into()),
+    }
 }
 
 /// Moves the latest sync to `state`, and returns it for further changes.

@@ -32,6 +32,9 @@ pub(crate) fn denied_status(denied: Denied, user: &User) -> Status {
         Denied::OutOfScope { .. } => ("role", "viewer".to_owned()),
         Denied::Stack { stack, .. } => ("stack", stack),
         Denied::Grant { grant, .. } => ("grant", grant.to_string()),
+        Denied::Grants(needs) => {
+            ("grant", needs.first().map(|need| need.grant.to_string()).unwrap_or_default())
+        }
     };
     status.with_object(ErrorReason::PermissionRequired, kind, &name)
 }
@@ -98,6 +101,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::SharedVolume { .. }
         | DeployError::SharedMount { .. }
         | DeployError::CloneOverride { .. }
+        | DeployError::PreviewOverride { .. }
         | DeployError::VolumeCollision { .. }
         | DeployError::ReplicasUndecided { .. }
         | DeployError::ReplicasDecided { .. }

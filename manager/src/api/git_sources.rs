@@ -1,8 +1,10 @@
 //! Handlers of the `GitSources` service. The rules are in [`shoal_core::git_source`].
 
 mod deploy;
+mod set;
 mod watch;
 
+use shoal_core::access;
 use shoal_core::clock_random::Context;
 use shoal_core::git_source::{self, Caller, SourceError};
 use shoal_core::store::{Changes, Store};
@@ -93,20 +95,7 @@ impl GitSources for Api {
         &self,
         request: Request<v1::SetGitSourceRequest>,
     ) -> Reply<v1::SetGitSourceResponse> {
-        let request = request.into_inner();
-        let caller = self.caller();
-        let git = self.git()?;
-        let mut key = None;
-        if git_source::needs_deploy_key(&self.store().await?, &request, caller) {
-            let _permit = HELPERS.acquire().await;
-            let comment = format!("shoal-{:.128}", request.stack);
-            key = Some(git.runner.generate_key(&comment).await.map_err(runner_status)?);
-        }
-        let set = self.change_source(&request.stack, |store, context, changes| {
-            git_source::set(store, &request, key.as_ref(), caller, context, changes)
-        });
-        let source = set.await?;
-        Ok(Response::new(v1::SetGitSourceResponse { source, new_deploy_key: key.is_some() }))
+        self.handle_set_git_source(request.into_inner()).await.map(Response::new)
     }
 
     async fn get_git_source(
@@ -117,7 +106,10 @@ impl GitSources for Api {
         let source = git_source::find(&store, &request.get_ref().stack)
             .map_err(|error| self.source_status(error))?;
         Ok(Response::new(v1::GetGitSourceResponse {
-            source: Some((&**source).into()),
+            source: Some(v1::GitSource {
+                unused_grants: access::unused_grants(&store, source),
+                ..(&**source).into()
+            }),
             webhook_secret: source.secrets.webhook_secret.clone(),
             plan: source.plan.clone(),
             override_file: source.secrets.override_file.clone(),
@@ -141,9 +133,9 @@ impl GitSources for Api {
         request: Request<v1::RemoveGitSourceRequest>,
     ) -> Reply<v1::RemoveGitSourceResponse> {
         let stack = request.into_inner().stack;
-        let removed = self.change_source(&stack, |store, _, changes| {
+        let removed = self.change_source(&stack, |store, context, changes| {
             git_source::find(store, &stack)?;
-            git_source::remove(store, &stack, changes);
+            git_source::remove(store, &stack, context, changes);
             Ok(())
         });
         removed.await?;

@@ -62,7 +62,7 @@ impl<'a> Targets<'a> {
 
     fn remove(&self, context: &Context<'_>, changes: &mut Changes) {
         for name in &self.sources {
-            git_source::remove(self.store, name, changes);
+            git_source::remove(self.store, name, context, changes);
         }
         for stack in self.stacks.values() {
             deploy::remove_stack(stack, context, changes);

@@ -68,6 +68,7 @@ fn to_status(error: CloneError) -> Status {
         | CloneError::NoSnapshot(_)
         | CloneError::SameVolume(_)
         | CloneError::NotClone(_)
+        | CloneError::Preview(_)
         | CloneError::Copying(_)
         | CloneError::Unfilled(_) => Status::failed_precondition(message),
         CloneError::Lookup(error) => not_found(error),

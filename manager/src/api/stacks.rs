@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use shoal_core::access::Policy;
 use shoal_core::clock_random::Context;
 use shoal_core::consequence::ImageVolumes;
 use shoal_core::deploy::{self, DeploySummary, RequestError};
@@ -23,7 +24,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::consent::Intent;
-use super::error::{deploy_status, not_found, with_source_path};
+use super::error::{denied_status, deploy_status, not_found, with_source_path};
 use super::platforms::{FoundImages, RequestedService};
 use super::stack_history::find_revision;
 use super::{Api, secrets_configs, stack_size};
@@ -440,7 +441,12 @@ impl Api {
     ) -> Result<PlanStackResponse, Status> {
         let PlanStackRequest { deploy, reveal, preview } = request;
         if let Some(preview) = preview {
-            self.preview_sync(deploy.unwrap_or_default(), preview).await?;
+            match deploy.unwrap_or_default() {
+                deploy if deploy.git_sync == 0 => {
+                    self.preview_deploy(deploy, preview.builds).await?
+                }
+                deploy => self.preview_sync(deploy, preview).await?,
+            }
             return Ok(PlanStackResponse::default());
         }
 
@@ -451,6 +457,34 @@ impl Api {
         let mut planned = self.plan_stack_change(StackChange::Deploy(deploy), reveal).await?;
         planned.plan.get_or_insert_default().warnings.extend(warning);
         Ok(planned)
+    }
+
+    /// Checks that the user may run `builds`, and then make the deploy that uses their images.
+    async fn preview_deploy(
+        &self,
+        request: DeployStackRequest,
+        builds: Vec<shoal_proto::v1::BuildSpec>,
+    ) -> Result<(), Status> {
+        let store = self.store().await?;
+        let change = StackChange::Deploy(Box::new(request));
+        git_source::submit::check_unmanaged(&store, change.stack())
+            .map_err(|error| self.source_status(error))?;
+        let Some(user) = self.user.clone().filter(|user| !user.is_admin()) else { return Ok(()) };
+
+        let permit = PLANS.acquire().await;
+        let api = self.clone();
+        let checked = shoal_spawn::blocking(move || {
+            let _permit = permit;
+            let mut random = random::bits;
+            let mut changes = Changes::default();
+            let context = &mut Context { now: SystemTime::now(), random: &mut random };
+            api.decide_stack(&store, &change, context, &mut changes)?;
+
+            let policy = Policy::new(&store, &user.access).for_user(&user.author.user);
+            let checked = policy.authorize_deploy(&builds, &mut changes);
+            checked.map_err(|denied| denied_status(denied, &user))
+        });
+        checked.await.map_err(|_| Status::unavailable("the manager is shutting down"))?
     }
 
     /// Reports what committing `change` would do.
@@ -493,7 +527,7 @@ impl Api {
     ) -> Result<RemoveStackResponse, Status> {
         let name = request.stack;
         let removed = self.change_with_warnings(None, |store, context, changes| {
-            let git_source = git_source::remove(store, &name, changes);
+            let git_source = git_source::remove(store, &name, context, changes);
             if git_source && store.stack_by_name(&name).is_none() {
                 return Ok(RemoveStackResponse { git_source, ..RemoveStackResponse::default() });
             }

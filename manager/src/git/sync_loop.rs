@@ -5,30 +5,39 @@ use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
-use shoal_core::git_source::build_node;
 use shoal_core::git_source::machine::{self, GitError, Job, JobResult};
+use shoal_core::git_source::{branches, build_node, follow};
 use shoal_core::store::{Changes, GitSource, Object, Store};
 use shoal_proto::GitSourceId;
 use shoal_proto::v1::GitSourceState::{Building, Canceled, Deploying, Held, Pending};
+use shoal_proto::v1::StackPlan;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::handle::Shared;
 use super::polls::{Demand, Polls};
-use super::{GitHandle, GitRemote, SyncJob, SyncLog};
+use super::previews::Previews;
+use super::{GitHandle, GitRefs, GitRemote, SyncJob, SyncLog};
 use crate::loops::{Environment, Loop, Now, Step};
 use crate::raft::Commit;
 
-/// Maximum number of syncs that fetch or build at once.
+/// Maximum number of syncs that fetch or build at once, apart from the one of a preview.
 const MAX_JOBS: usize = 4;
 /// Time between checks of a sync that waits for another operation.
 const PENDING_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SLEEP: Duration = Duration::from_secs(60);
+/// The longest time between the polls of a source that has previews, which a lost webhook would leave.
+const MAX_PREVIEW_POLL_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The generation for which a source was polled, and its commit.
 type Head = (u64, Result<String, GitError>);
 
 enum Outcome {
-    Polled { remote: GitRemote, has_succeeded: bool, heads: Vec<(GitSourceId, Head)> },
+    /// `sources` are those of the remote when the poll started.
+    Polled {
+        remote: GitRemote,
+        sources: Vec<Arc<GitSource>>,
+        refs: Result<Arc<GitRefs>, GitError>,
+    },
     Synced(JobResult),
 }
 
@@ -36,6 +45,7 @@ enum Outcome {
 struct StartedJob {
     /// See [`GitSource::attempt`].
     attempt: (u64, u32),
+    is_for_preview: bool,
     task: AbortHandle,
     result: Option<JobResult>,
 }
@@ -55,10 +65,13 @@ pub(crate) struct SyncLoop {
     /// Results of polls that are not committed yet.
     heads: BTreeMap<GitSourceId, Head>,
     jobs: BTreeMap<GitSourceId, StartedJob>,
+    previews: Previews,
     /// The source that is being committed, and whether its job then starts.
     proposed: Option<(GitSourceId, bool)>,
     /// Whether a sync depends on the state of its stack.
     watches_stacks: bool,
+    /// Whether a preview is being removed, which waits for tasks, volumes and nodes.
+    watches_removals: bool,
 }
 
 impl SyncLoop {
@@ -71,8 +84,10 @@ impl SyncLoop {
             tasks: JoinSet::new(),
             heads: BTreeMap::new(),
             jobs: BTreeMap::new(),
+            previews: Previews::default(),
             proposed: None,
             watches_stacks: false,
+            watches_removals: false,
         }
     }
 
@@ -96,20 +111,30 @@ impl SyncLoop {
         self.jobs.retain(|other, job| *other != id || job.result.is_none());
     }
 
+    /// Returns whether a job for `source` may start. A preview's starts only while no other runs, and
+    /// takes none of the others' places.
+    fn has_room_for(&self, source: &GitSource) -> bool {
+        if source.is_preview() {
+            return self.jobs.is_empty();
+        }
+        self.jobs.values().filter(|job| !job.is_for_preview).count() < MAX_JOBS
+    }
+
     /// Returns the change to the source that has waited longest for one. One source per step bounds
     /// the size of a Raft entry.
     fn advance(&mut self, store: &Store, now: &Now<'_>) -> Changes {
         let mut changes = Changes::default();
         let mut sources = Vec::from_iter(store.git_sources());
-        sources.sort_by_key(|source| source.meta.version);
+        sources.sort_by_key(|source| (source.is_preview(), source.meta.version));
         for old in sources {
             let job = match self.jobs.get(&old.id) {
                 Some(job) => job.result.as_ref().map_or(Job::Running, Job::Ended),
-                None if self.jobs.len() < MAX_JOBS => Job::Available,
+                None if self.has_room_for(old) => Job::Available,
                 None => Job::Unavailable,
             };
-            let head = self.heads.get(&old.id);
-            let is_idle = !is_active(old) && machine::retry_at(old).is_none();
+            let head = self.heads.get(&old.id).filter(|_| old.status.follow.is_none());
+            let is_idle =
+                !is_active(old) && machine::retry_at(old).is_none() && old.status.follow.is_none();
             if is_idle && head.is_none() && !matches!(job, Job::Ended(_)) {
                 continue;
             }
@@ -118,6 +143,7 @@ impl SyncLoop {
             if let Some((generation, head)) = head {
                 machine::record_poll(&mut new, *generation, head, &now.context);
             }
+            follow::update(store, &mut new, &now.context);
             let starts_job = machine::advance(store, &mut new, job, &now.context);
             if new != **old {
                 self.proposed = Some((old.id, starts_job));
@@ -132,13 +158,16 @@ impl SyncLoop {
     /// Starts the polls that are due. Returns the uptime of the next.
     fn start_polls(&mut self, store: &Store, now: &mut Now<'_>) -> Option<Duration> {
         let notified = std::mem::take(&mut self.git.shared.lock().requested);
-        let sources = || store.git_sources().filter(|source| !source.is_suspended());
+        let sources = || store.git_sources().filter(|source| is_polled(store, source));
         let mut demands = BTreeMap::<GitRemote, Demand>::new();
         for source in sources() {
             let demand = demands.entry(GitRemote::of(source)).or_default();
-            demand.interval =
-                demand.interval.into_iter().chain(machine::poll_interval(source)).min();
-            demand.is_changed |= source.needs_poll() && !self.heads.contains_key(&source.id);
+            let bound = has_previews(store, source).then_some(MAX_PREVIEW_POLL_INTERVAL);
+            let intervals = [demand.interval, machine::poll_interval(source), bound];
+            demand.interval = intervals.into_iter().flatten().min();
+            demand.is_changed |= reads_own_ref(source)
+                && source.needs_poll()
+                && !self.heads.contains_key(&source.id);
             demand.is_notified |= notified.contains(&source.id);
         }
 
@@ -148,13 +177,8 @@ impl SyncLoop {
                 sources().filter(|source| GitRemote::of(source) == remote).cloned().collect();
             let runner = Arc::clone(&self.git.runner);
             self.tasks.spawn(async move {
-                let refs = runner.list_refs(&remote).await;
-                let heads = wanted.iter().map(|source| {
-                    let refs = refs.as_ref().map_err(GitError::clone);
-                    let head = refs.and_then(|refs| machine::resolve(refs, &source.spec.reference));
-                    (source.id, (source.status.generation, head))
-                });
-                Outcome::Polled { heads: heads.collect(), has_succeeded: refs.is_ok(), remote }
+                let refs = runner.list_refs(&remote).await.map(Arc::new);
+                Outcome::Polled { remote, sources: wanted, refs }
             });
         }
         next
@@ -172,7 +196,8 @@ impl SyncLoop {
         let builder =
             build_node::choose(store, stack, constraints, &imposed, leader.map(|node| node.id));
         let leader_name = leader.map_or("", |node| &node.spec.name);
-        let job = SyncJob::new(source, leader_name, builder, log.clone());
+        describe_promotion(store, source, &log);
+        let job = SyncJob::new(store, source, leader_name, builder, log.clone());
         let runner = Arc::clone(&self.git.runner);
         let env = Arc::clone(&self.env);
         let task = self.tasks.spawn(async move {
@@ -181,17 +206,26 @@ impl SyncLoop {
             let state = env.raft().store().git_source_by_id(id).map(|source| source.sync_state());
             Outcome::Synced(log.finish(error.filter(|_| state == Some(Building))))
         });
-        self.jobs.insert(id, StartedJob { attempt, task, result: None });
+        let is_for_preview = source.is_preview();
+        self.jobs.insert(id, StartedJob { attempt, is_for_preview, task, result: None });
     }
 
     /// Keeps the result of a poll or job for the next step.
     fn collect(&mut self, task: tokio::task::Id, outcome: Outcome) {
         match outcome {
-            Outcome::Polled { remote, has_succeeded, heads } => {
-                self.polls.finish(&remote, has_succeeded, self.env.uptime());
+            Outcome::Polled { remote, sources, refs } => {
+                self.polls.finish(&remote, refs.is_ok(), self.env.uptime());
                 let now = shoal_proto::api::time::timestamp(self.env.now());
-                self.git.shared.lock().polled_at.extend(heads.iter().map(|(id, _)| (*id, now)));
-                self.heads.extend(heads);
+                for source in sources {
+                    self.git.shared.lock().polled_at.insert(source.id, now);
+                    self.previews.record_poll(&source, refs.as_ref().ok());
+                    if reads_own_ref(&source) {
+                        let refs = refs.as_ref().map_err(GitError::clone);
+                        let head =
+                            refs.and_then(|refs| machine::resolve(refs, &source.spec.reference));
+                        self.heads.insert(source.id, (source.status.generation, head));
+                    }
+                }
             }
             Outcome::Synced(result) => {
                 if let Some(job) = self.jobs.values_mut().find(|job| job.task.id() == task) {
@@ -200,6 +234,32 @@ impl SyncLoop {
             }
         }
     }
+}
+
+/// Returns whether `source` takes its commit from a poll. A follower takes it from another source, and a
+/// preview from its parent's polls, unless it has changed.
+fn reads_own_ref(source: &GitSource) -> bool {
+    let has_parents_poll = source.is_preview() && !source.needs_poll();
+    !source.is_suspended() && source.status.follow.is_none() && !has_parents_poll
+}
+
+fn has_previews(store: &Store, source: &GitSource) -> bool {
+    source.status.previews.is_some() && branches::previews_of(store, source).next().is_some()
+}
+
+/// Returns whether `source` needs listings. Its previews go with their branches even while it is
+/// suspended.
+fn is_polled(store: &Store, source: &GitSource) -> bool {
+    let starts_previews = source.status.previews.is_some() && !source.is_suspended();
+    reads_own_ref(source) || starts_previews || has_previews(store, source)
+}
+
+/// Writes the plan's lines about a promotion to `log`, because a sync that needs no approval has no plan.
+fn describe_promotion(store: &Store, source: &GitSource, log: &SyncLog) {
+    let mut plan = StackPlan::default();
+    follow::describe(store, source, &mut plan);
+    plan.notes.iter().for_each(|note| log.line(note));
+    plan.warnings.iter().for_each(|warning| log.line(&format!("warning: {warning}")));
 }
 
 fn is_active(source: &GitSource) -> bool {
@@ -217,7 +277,12 @@ impl Loop for SyncLoop {
         self.prune(store);
         self.watches_stacks = store.git_sources().any(|source| is_active(source));
         let jobs_before = self.jobs.len();
-        let changes = self.advance(store, now);
+        self.watches_removals = store.git_sources().any(|source| source.is_retired());
+        let mut changes = self.advance(store, now);
+        if changes.is_empty() {
+            changes = self.previews.advance(store, now);
+        }
+        let cleanup_at = self.previews.start_cleanups(store, &self.git.runner, now.uptime);
         // A source that was examined earlier may have been waiting for a job to end.
         let again = (self.jobs.len() < jobs_before).then_some(now.uptime);
         let poll_at = self.start_polls(store, now);
@@ -225,13 +290,23 @@ impl Loop for SyncLoop {
         let retry_at = retry_at.map(|at| now.uptime_at(at, MAX_SLEEP));
         let is_pending = store.git_sources().any(|source| is_queued(source));
         let check_at = is_pending.then_some(now.uptime + PENDING_INTERVAL);
-        Step::new(changes, [again, check_at, poll_at, retry_at].into_iter().flatten().min())
+        Step::new(
+            changes,
+            [again, check_at, poll_at, retry_at, cleanup_at].into_iter().flatten().min(),
+        )
     }
 
     fn observe(&mut self, commit: &Commit) -> bool {
         commit.touches(|object| match object {
             Object::GitSource(_) => true,
+            Object::Stack(_) | Object::Task(_) | Object::Volume(_) | Object::Node(_)
+                if self.watches_removals =>
+            {
+                true
+            }
             Object::Stack(_) | Object::Service(_) | Object::Restore(_) => self.watches_stacks,
+            // The copy of a preview's data may have failed.
+            Object::Volume(volume) => volume.is_unwritten() && volume.operation.is_some(),
             Object::Task(task) => self.watches_stacks && task.is_suspended(),
             _ => false,
         })
@@ -246,7 +321,7 @@ impl Loop for SyncLoop {
     }
 
     fn poll_jobs(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
-        let mut is_due = false;
+        let mut is_due = self.previews.collect(context, self.env.uptime());
         while let Poll::Ready(Some(ended)) = self.tasks.poll_join_next_with_id(context) {
             if let Ok((task, outcome)) = ended {
                 self.collect(task, outcome);

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use shoal_compose::{SourceFile, Stack};
-use shoal_proto::api::git_source::{DOMAINS_FILE, GENERATED_FILE, OVERRIDE_FILE};
+use shoal_proto::api::git_source::{
+    DOMAINS_FILE, GENERATED_FILE, OVERRIDE_FILE, PREVIEW_HOST_VARIABLE, PREVIEW_URL_VARIABLE,
+};
 use shoal_proto::v1::GitDomain;
 use tonic::Status;
 
@@ -39,13 +41,29 @@ pub struct Additions {
     /// A compose file to merge over those of the commit. Empty if there is none.
     #[prost(string, tag = "4")]
     pub override_file: String,
+    /// The main host name, if the commit is deployed as the preview of its branch.
+    #[prost(string, tag = "5")]
+    pub preview_host: String,
+    /// The URL of that host.
+    #[prost(string, tag = "6")]
+    pub preview_url: String,
 }
 
 impl Additions {
     /// Returns the variables that describe the commit. They reach only the values that refer to them,
     /// so that a commit does not restart every task or invalidate the build cache.
-    pub(super) fn variables(&self) -> [(&'static str, &str); 2] {
-        [("SHOAL_GIT_COMMIT", self.commit.as_str()), ("SHOAL_GIT_REF", self.reference.as_str())]
+    pub(super) fn variables(&self) -> Vec<(&'static str, &str)> {
+        let mut variables =
+            vec![("SHOAL_GIT_COMMIT", &*self.commit), ("SHOAL_GIT_REF", &*self.reference)];
+        if self.is_preview() {
+            variables.push((PREVIEW_HOST_VARIABLE, &self.preview_host));
+            variables.push((PREVIEW_URL_VARIABLE, &self.preview_url));
+        }
+        variables
+    }
+
+    pub(super) fn is_preview(&self) -> bool {
+        !self.preview_host.is_empty()
     }
 
     /// Returns the project's compose files in `dir`, given those of the commit.

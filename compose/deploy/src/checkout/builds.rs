@@ -31,9 +31,11 @@ use tonic::Status;
 
 use super::build_log::BuildLog;
 use super::build_node;
+use super::build_parts::{self, Parts};
 use super::context::{self, Context};
 use super::tree::Tree;
-use super::{Checkout, LogSink};
+use super::{Checkout, LogSink, Promotion};
+use crate::build::stack_builds::tag_for_stack;
 use crate::build::{self, BuildError, BuildPolicy, ContextWriter, Job, ProgressSender};
 use crate::{DeployError, DeployState};
 
@@ -50,10 +52,23 @@ const UNKNOWN_DIGEST: &str =
 struct Builder {
     client: Client,
     tree: Arc<Tree>,
+    stack: String,
     deployed: Vec<SourceBuild>,
+    promotion: Option<Arc<Promotion>>,
+    /// The services that have a build section, by its first tag.
+    services: BTreeMap<String, Vec<String>>,
     /// See [`Checkout::build_inputs`].
-    inputs: Mutex<BTreeMap<String, String>>,
+    inputs: Mutex<BTreeMap<String, SourceBuild>>,
     log: LogSink,
+}
+
+/// Where the image of a job comes from.
+enum Origin<'a> {
+    /// The stack already runs it, with this digest.
+    Deployed(String),
+    /// The followed stack has built it, with this digest.
+    Promoted(&'a Promotion, &'a str),
+    Built,
 }
 
 /// A job with the files of its directory contexts, by context name.
@@ -62,6 +77,7 @@ pub(super) struct ListedJob {
     files: BTreeMap<String, Vec<ListedFile>>,
     /// A hash of the settings and the files. Like the build cache, it ignores secrets.
     pub(super) inputs: String,
+    pub(super) parts: Parts,
 }
 
 /// Builds the images of `stack`, and pins its services to them.
@@ -72,7 +88,7 @@ pub(super) async fn run(
     node: &BuildNode,
     log: &LogSink,
 ) -> Result<(), DeployError> {
-    let jobs = build::plan(client, checkout, stack, BuildPolicy::Changed).await?;
+    let jobs = plan(client, checkout, stack, BuildPolicy::Changed).await?;
     let builder = Builder::new(client, checkout, stack, log).await?;
 
     let mut output = BuildLog::new(Arc::clone(log));
@@ -82,7 +98,7 @@ pub(super) async fn run(
     let built = build::run(&jobs, build::max_parallel(stack)?.min(MAX_PARALLEL), start, show).await;
 
     let tags: Vec<String> = jobs.iter().map(tag).collect();
-    let built = built.map_err(|error| build_status(error, &tags))?;
+    let built = built.map_err(|error| build_status(error, &tags, checkout))?;
 
     build::pin(stack, &tags, &built);
     checkout.build_inputs = std::mem::take(&mut builder.inputs.lock());
@@ -91,7 +107,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Returns the builds that [`run`] would start, and runs none. Pins the services of `stack` to the
+/// Returns the builds that [`run`] would start or promote, and runs none. Pins the services of `stack` to the
 /// images that are up to date, and to [`UNKNOWN_DIGEST`] otherwise.
 pub(super) async fn preview(
     client: &mut Client,
@@ -99,7 +115,7 @@ pub(super) async fn preview(
     stack: &mut Stack,
     policy: BuildPolicy,
 ) -> Result<Vec<BuildSpec>, DeployError> {
-    let jobs = build::plan(client, checkout, stack, policy).await?;
+    let jobs = plan(client, checkout, stack, policy).await?;
     let no_log: LogSink = Arc::new(|_: &str| {});
     let builder = Builder::new(client, checkout, stack, &no_log).await?;
 
@@ -108,19 +124,31 @@ pub(super) async fn preview(
     let predicted = build::run(&jobs, NonZeroUsize::MIN, start, |_, _| {}).await;
 
     let tags: Vec<String> = jobs.iter().map(tag).collect();
-    build::pin(stack, &tags, &predicted.map_err(|error| build_status(error, &tags))?);
+    build::pin(stack, &tags, &predicted.map_err(|error| build_status(error, &tags, checkout))?);
     let due = std::mem::take(&mut *due.lock());
     Ok(due)
 }
 
-fn build_status(error: BuildError<Status>, tags: &[String]) -> Status {
+/// Returns the jobs for `stack`. A follower has one for each image, because none may keep an earlier one.
+async fn plan(
+    client: &mut Client,
+    checkout: &Checkout,
+    stack: &Stack,
+    policy: BuildPolicy,
+) -> Result<Vec<Job<Context>>, DeployError> {
+    let policy = if checkout.promotion.is_some() { BuildPolicy::Always } else { policy };
+    build::plan(client, checkout, stack, policy).await
+}
+
+fn build_status(error: BuildError<Status>, tags: &[String], checkout: &Checkout) -> Status {
+    let action = if checkout.promotion.is_some() { "provide" } else { "build" };
     match error {
         BuildError::Failed { job, error } => {
             // The other lines can repeat a step's output, in which only the log masks variables.
             let cause = error.message().lines().next().unwrap_or_default();
             let is_temporary = error.reason() == ErrorReason::Temporary;
             let code = if is_temporary { tonic::Code::Unavailable } else { error.code() };
-            Status::new(code, format!("cannot build {}: {cause}", tags[job]))
+            Status::new(code, format!("cannot {action} {}: {cause}", tags[job]))
         }
         other => Status::invalid_argument(other.to_string()),
     }
@@ -144,8 +172,17 @@ impl Builder {
         let state = DeployState::fetch(client.clone(), stack.spec.name.clone()).await?;
         // Only a Git source can record a commit. Any other deployer could claim false inputs.
         let deployed = state.stack.source.filter(|source| source.commit.is_some());
+        let mut services = BTreeMap::<String, Vec<String>>::new();
+        for build in &stack.builds {
+            let tag = build.spec.tags.first().cloned().unwrap_or_default();
+            services.entry(tag).or_default().push(build.name.clone());
+        }
+
         Ok(Arc::new(Self {
             client: client.clone(),
+            stack: stack.spec.name.clone(),
+            promotion: checkout.promotion.clone(),
+            services,
             tree: Arc::clone(&checkout.tree),
             deployed: deployed.map(|source| source.builds).unwrap_or_default(),
             inputs: Mutex::default(),
@@ -163,9 +200,11 @@ impl Builder {
         let tree = Arc::clone(&self.tree);
         let listed = spawn_blocking(move || ListedJob::new(&tree, job)).await;
         let listed = listed.map_err(invalid)?.map_err(invalid)?;
-        if let Some(digest) = self.deployed_image(&tag, &listed).await {
-            return Ok(BuildDone { digest, ..BuildDone::default() });
-        }
+        let digest = match self.origin(&tag, &listed).await? {
+            Origin::Deployed(digest) => return Ok(BuildDone { digest, ..BuildDone::default() }),
+            Origin::Promoted(_, digest) => digest,
+            Origin::Built => UNKNOWN_DIGEST,
+        };
 
         due.lock().push(BuildSpec {
             dockerfile: None,
@@ -174,7 +213,7 @@ impl Builder {
             secrets: Vec::new(),
             ..listed.job.spec
         });
-        Ok(BuildDone { digest: UNKNOWN_DIGEST.to_owned(), ..BuildDone::default() })
+        Ok(BuildDone { digest: digest.to_owned(), ..BuildDone::default() })
     }
 
     async fn build(
@@ -188,17 +227,31 @@ impl Builder {
         let tree = Arc::clone(&self.tree);
         let listed = spawn_blocking(move || ListedJob::new(&tree, job)).await;
         let listed = listed.map_err(invalid)?.map_err(invalid)?;
-        self.inputs.lock().insert(tag.clone(), listed.inputs.clone());
+        let (inputs, parts) = (listed.inputs.clone(), listed.parts.clone());
+        self.inputs.lock().insert(tag.clone(), SourceBuild { inputs, parts, ..Default::default() });
 
-        if let Some(digest) = self.deployed_image(&tag, &listed).await {
-            (self.log)(&format!("Image {tag} is up to date"));
-            return Ok(BuildDone { digest, ..BuildDone::default() });
+        match self.origin(&tag, &listed).await? {
+            Origin::Deployed(digest) => {
+                (self.log)(&format!("Image {tag} is up to date"));
+                return Ok(BuildDone { digest, ..BuildDone::default() });
+            }
+            Origin::Promoted(promotion, digest) => {
+                (self.log)(&format!("Taking {tag} from {}: {digest}", promotion.release.stack));
+                promotion.adopt(&tag, digest).await?;
+                tag_for_stack(&self.client, &self.stack, &tag, digest).await?;
+                return Ok(BuildDone { digest: digest.to_owned(), ..BuildDone::default() });
+            }
+            Origin::Built => {}
         }
 
         let (client, location) = build_node::connect(&self.client, &node)?;
         (self.log)(&format!("Building {tag}{location}"));
         let platforms = listed.job.spec.platforms.clone();
-        let done = self.upload_and_follow(client, index, listed, progress).await?;
+        let mut listed = listed;
+        let bases = build::PeerBases::pin(&self.client, &client, &mut listed.job).await;
+        bases.notes.iter().for_each(|note| (self.log)(note));
+        let built = self.upload_and_follow(client, index, listed, progress).await;
+        let done = built.map_err(|error| bases.explain(error))?;
         build_node::collect(&self.client, &node, &tag, platforms, &done).await?;
         Ok(done)
     }
@@ -246,6 +299,22 @@ impl Builder {
             error = upload => Err(error),
             built = follow => built,
         }
+    }
+
+    /// Decides where the image of a job comes from.
+    async fn origin(&self, tag: &str, listed: &ListedJob) -> Result<Origin<'_>, Status> {
+        let services = self.services.get(tag).map_or(&[][..], Vec::as_slice);
+        if let Some(promotion) = &self.promotion
+            && let Some(digest) = promotion.select(&self.stack, services, &listed.parts)?
+        {
+            let is_deployed =
+                |old: &SourceBuild| old.digest == digest && old.inputs == listed.inputs;
+            return Ok(match self.deployed.iter().any(is_deployed) {
+                true => Origin::Deployed(digest.to_owned()),
+                false => Origin::Promoted(promotion, digest),
+            });
+        }
+        Ok(self.deployed_image(tag, listed).await.map_or(Origin::Built, Origin::Deployed))
     }
 
     /// Returns the digest of the deployed image with the same inputs, unless it has been lost.
@@ -300,7 +369,8 @@ impl ListedJob {
 
         let settings = BuildSpec { secrets: Vec::new(), stack: String::new(), ..job.spec.clone() };
         hasher.update(settings.encode_to_vec());
-        Ok(Self { job, files, inputs: hex::encode(hasher.finalize()) })
+        let parts = build_parts::hash(&job, &files);
+        Ok(Self { job, files, inputs: hex::encode(hasher.finalize()), parts })
     }
 
     /// Sends the spec, and then each directory's list and the files that the builder lacks.

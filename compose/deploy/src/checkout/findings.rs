@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use shoal_compose::{SourceFile, Stack, dotenv};
+use shoal_proto::api::git_source::PREVIEW_HOST_VARIABLE;
 use shoal_proto::v1::{
     ComposeProject, GitDomain, GitSettingKind, IneffectiveSetting, StackService,
 };
@@ -50,6 +51,10 @@ pub(super) fn unused_variables(
         used.extend(environment(service).into_keys().map(str::to_owned));
     }
 
+    let other_file = match project.variables.contains_key(PREVIEW_HOST_VARIABLE) {
+        true => "compose.preview.yaml",
+        false => "an override file (--override-file)",
+    };
     let mut found = Vec::new();
     for name in stored.keys() {
         let reason = match name.as_str() {
@@ -61,7 +66,7 @@ pub(super) fn unused_variables(
             _ if used.contains(name) => continue,
             _ => format!(
                 "no file refers to it; list {name} under a service's environment, or give the \
-                 service \"env_file: .env\", if necessary in an override file (--override-file)"
+                 service \"env_file: .env\", if necessary in {other_file}"
             ),
         };
         let description = format!("variable {name} has no effect, because {reason}");

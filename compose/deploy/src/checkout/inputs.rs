@@ -15,7 +15,8 @@ use super::{Checkout, context};
 use crate::ProjectSource;
 
 /// Returns the hash of the inputs of `stack`, or `None` if they exceed the limits of a deploy.
-/// `images` has the digests of the images with `pull_policy: always`.
+/// `images` has the digests that a source takes from the stack that it follows, or else those of the
+/// images with `pull_policy: always`.
 pub(super) fn hash(checkout: &Checkout, stack: &Stack, images: &[String]) -> Option<String> {
     let mut inputs = Inputs(Sha256::new());
     inputs.add(stack.spec.encode_to_vec());

@@ -11,6 +11,8 @@ use crate::upload::{Environment, limits};
 use crate::{DeployError, absolute};
 
 const HOME: &str = "HOME";
+/// The names of the compose file that only previews merge over the others.
+const PREVIEW_FILES: [&str; 2] = ["compose.preview.yaml", "compose.preview.yml"];
 
 /// The inputs for loading a project.
 pub(super) struct Layout {
@@ -47,13 +49,16 @@ impl Layout {
 
         let mut committed = Vec::new();
         for path in names.iter().map(|name| absolute(base, name)) {
-            let text = read_text(tree, &path).map_err(unusable("the compose file ", &path))?;
-            committed.push(SourceFile::new(path, text));
+            committed.push(read_compose_file(tree, path)?);
         }
 
         let dir = project_dir(base, &names);
         let has_dockerfile = first_existing(tree, &dir, &DOCKERFILES).is_some();
-        let compose_files = additions.compose_files(&dir, committed, has_dockerfile)?;
+        let mut compose_files = additions.compose_files(&dir, committed, has_dockerfile)?;
+        let preview_file = first_existing(tree, &dir, &PREVIEW_FILES);
+        if let Some(name) = preview_file.filter(|_| additions.is_preview()) {
+            compose_files.push(read_compose_file(tree, absolute(&dir, name))?);
+        }
         Ok(Self { dir, compose_files, environment })
     }
 
@@ -102,6 +107,11 @@ impl Layout {
             loaded => loaded,
         }
     }
+}
+
+fn read_compose_file(tree: &Tree, path: String) -> Result<SourceFile, DeployError> {
+    let text = read_text(tree, &path).map_err(unusable("the compose file ", &path))?;
+    Ok(SourceFile::new(path, text))
 }
 
 fn is_home(input: &MissingInput) -> bool {

@@ -13,16 +13,16 @@ use shoal_proto::Timestamp;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{
     ComposeProject, FileEntry, FileTree, GitCommit, GitSyncFindings, IneffectiveSetting,
-    RegistryAuth, StackSource,
+    RegistryAuth, SourceBuild, StackSource,
 };
 use tonic::Status;
 
 use super::additions::Additions;
 use super::context::{self, Context};
-use super::findings;
 use super::layout::Layout;
 use super::tree::{Node, Observer, Tree};
 use super::variables::StoredVariables;
+use super::{Promotion, branch, findings};
 use crate::build::Job;
 use crate::stored_source::ENV_FILE;
 use crate::upload::{Environment, limits};
@@ -47,8 +47,9 @@ pub(crate) struct Checkout {
     ineffective_settings: Vec<IneffectiveSetting>,
     /// The number of the sync and the commit that it deploys.
     pub(super) sync: (u64, GitCommit),
-    /// The hash of each built image's inputs, by its first tag.
-    pub(super) build_inputs: BTreeMap<String, String>,
+    /// The hashes of each built image's inputs, by its first tag.
+    pub(super) build_inputs: BTreeMap<String, SourceBuild>,
+    pub(super) promotion: Option<Arc<Promotion>>,
 }
 
 impl Checkout {
@@ -84,6 +85,9 @@ impl Checkout {
             layout.compose_files.push(file);
             stack = layout.load(name, &read)?;
         }
+        if additions.is_preview() {
+            branch::rename_builds(&tree, &mut stack);
+        }
         let written = variables.write_files(&mut tree, &stack).map_err(unusable(ENV_FILE, ""))?;
 
         // An application may read any variable from a file that it is given.
@@ -109,6 +113,7 @@ impl Checkout {
             ineffective_settings: ineffective,
             sync: Default::default(),
             build_inputs: BTreeMap::new(),
+            promotion: None,
         };
         Ok((checkout, stack))
     }
@@ -200,8 +205,13 @@ impl ProjectSource for Checkout {
         Some(GitSyncFindings { ineffective_settings: settings.cloned().collect() })
     }
 
-    fn build_inputs(&self, build: &ServiceBuild) -> Option<&str> {
-        self.build_inputs.get(build.spec.tags.first()?).map(String::as_str)
+    fn build_inputs(&self, build: &ServiceBuild) -> Option<SourceBuild> {
+        let hashes = build.spec.tags.first().and_then(|tag| self.build_inputs.get(tag));
+        Some(SourceBuild { service: build.name.clone(), ..hashes.cloned().unwrap_or_default() })
+    }
+
+    fn tested_digest(&self, image: &str) -> Option<&str> {
+        self.promotion.as_ref()?.release.pulled.get(image).map(String::as_str)
     }
 
     fn read_text(&self, path: &str) -> io::Result<String> {

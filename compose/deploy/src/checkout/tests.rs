@@ -1,6 +1,7 @@
 //! Tests of commits as archives in memory.
 
 mod encodings;
+mod environments;
 mod fetches;
 mod settings;
 

@@ -16,8 +16,8 @@ use shoal_proto::spec::image_name;
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    EarlierImage, ImageOrigin, Mount, MountType, PullPolicy, ResolveImageRequest, ServiceSpec,
-    TaskSpec,
+    EarlierImage, ImageOrigin, Mount, MountType, PullPolicy, ResolveImageRequest,
+    ResolveImageResponse, ServiceSpec, TaskSpec,
 };
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
@@ -52,7 +52,14 @@ pub(crate) async fn pin_stack(
 
     let credentials = |image: &str| source.credentials(image);
     let lookups = targets.iter().map(|target| (target, rules.lookup_policy(target))).collect();
-    let found = look_up(client, lookups, options.send_credentials, &credentials, events).await;
+    let mut found = look_up(client, lookups, options.send_credentials, &credentials, events).await;
+    // For a follower, a tag stands for the image that was tested. The rules for data still apply.
+    for name in targets.iter().filter_map(PinTarget::requested_image) {
+        if let Some(digest) = source.tested_digest(&name).map(str::to_owned) {
+            let origin = ImageOrigin::Registry.into();
+            found.insert(name, ResolveImageResponse { digest, origin, ..Default::default() });
+        }
+    }
 
     let moved = targets.iter().filter_map(|target| rules.moved_image(target, &found));
     rules.comparisons = compare(client, source, moved.cloned().collect()).await;

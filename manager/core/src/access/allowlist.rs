@@ -34,7 +34,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     ("BuildSsh", "id"),
     ("Canary", "replicas duration"),
     ("ClientFile", "descriptor device inode path"),
-    ("CloneOrigin", "stack volumes paths nodes offline"),
+    ("CloneOrigin", "stack volumes paths nodes offline preview"),
     (
         "ContainerLimits",
         "memory_bytes memory_swap_bytes memory_reservation_bytes nano_cpus cpu_shares cpu_quota \
@@ -84,6 +84,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "protocol target_port published_port mode host_ip name published_from published_to \
          proxy_protocol extra_ports single_target",
     ),
+    ("PreviewOrigin", "host awaits_data copy_error"),
     ("RegistryAuth", "registry username password identity_token"),
     ("ReplicatedJobMode", "max_concurrent total_completions"),
     ("ReplicatedMode", "replicas"),

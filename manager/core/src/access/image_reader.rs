@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use prost::{DecodeError, Message};
+use shoal_proto::api::git_source::USER_PREFIX;
 use shoal_proto::spec::image_name::{self, CLUSTER, STACK_SEPARATORS, local_path};
 use shoal_proto::v1::{self, Access, ImageLimit, ImageOwner, ImageReader, TaskState, UserRole};
 
@@ -151,7 +152,7 @@ impl Policy<'_> {
                 add_missing(&mut reader.other_repositories, &user_reader.other_repositories);
                 reader.other_repositories.retain(|name| self.rival_stack(name).is_some());
                 reader.user.clone_from(&user_reader.user);
-            } else if !known.contains(image) {
+            } else if !known.contains(image) && !self.is_promoted(image) {
                 limits.push(ImageLimit {
                     image: image.to_owned(),
                     reader: Some(user_reader.clone()),
@@ -159,6 +160,13 @@ impl Policy<'_> {
             }
         }
         Arc::make_mut(service).image_limits = limits;
+    }
+
+    /// Returns whether the user is a Git source that takes `image` from the stack that it follows. An
+    /// admin has chosen that stack, so its images need no limit.
+    fn is_promoted(&self, image: &str) -> bool {
+        let stack = self.user.strip_prefix(USER_PREFIX);
+        stack.and_then(|stack| self.store.git_source(stack)).is_some_and(|own| own.promotes(image))
     }
 }
 

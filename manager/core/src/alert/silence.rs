@@ -34,7 +34,8 @@ pub(crate) fn applies(
     now: SystemTime,
 ) -> bool {
     // The notifiers are the original's, and a clone is a place for experiments.
-    if store.stack_by_name(stack).is_some_and(|record| record.spec.clone_origin.is_some()) {
+    let is_clone = store.stack_by_name(stack).is_some_and(|own| own.spec.clone_origin.is_some());
+    if is_clone || store.git_source(stack).is_some_and(|source| source.is_preview()) {
         return true;
     }
     active(store, now).filter_map(|silence| silence.scope.as_ref()).any(|scope| {

@@ -138,7 +138,8 @@ pub(super) fn of_record(store: &Store, volume: &Volume) -> Protection {
 fn of_clone_record(store: &Store, volume: &Volume) -> Protection {
     let stacks = storage::users(store, volume).filter_map(|service| store.stack(service.stack?));
     for stack in stacks {
-        let Some(origin) = &stack.spec.clone_origin else { continue };
+        let origin = stack.spec.clone_origin.as_ref().filter(|origin| origin.preview.is_none());
+        let Some(origin) = origin else { continue };
         if store.stack_by_name(&origin.stack).is_none_or(|original| original.removing) {
             return Protection::Gap(format!(
                 "it belongs to a clone of the removed stack {}; run \"ctl stack promote {}\"",

@@ -4,6 +4,7 @@
 //! what its compose files gain later. Applying them twice changes nothing.
 
 mod outbound;
+mod preview;
 mod service;
 mod storage;
 
@@ -49,16 +50,23 @@ pub fn isolate_clone(store: &Store, spec: &mut StackSpec) -> Vec<String> {
     if let Some(old) = store.stack_by_name(&spec.name) {
         spec.clone_origin.clone_from(&old.spec.clone_origin);
     }
+    preview::set_origin(store, spec);
     let Some(origin) = spec.clone_origin.clone() else { return Vec::new() };
 
     let name = spec.name.clone();
     let names = CloneNames { original: &origin.stack, clone: &name };
     let mut pass = Overrides { store, origin: &origin, names, notes: BTreeSet::new() };
 
+    if let Some(preview) = &origin.preview {
+        pass.route_published_port(&preview.host, spec);
+    }
     pass.networks(spec);
     pass.storage(spec);
     for service in spec.services.iter_mut().flat_map(|declared| &mut declared.spec) {
         pass.service(service, &mut spec.networks);
+    }
+    if let Some(preview) = &origin.preview {
+        pass.preview(&preview.host, spec);
     }
     pass.payloads(spec);
 
@@ -88,10 +96,15 @@ pub(super) fn check_service(store: &Store, service: &Service) -> Result<(), Depl
         overrides.push(format!("service {}: joins only the clone's networks", service.spec.name));
     }
 
-    match overrides.is_empty() {
-        true => Ok(()),
-        false => Err(DeployError::CloneOverride { stack: stack.spec.name.clone(), overrides }),
+    if overrides.is_empty() {
+        return Ok(());
     }
+    let is_preview = stack.spec.clone_origin.iter().any(|origin| origin.preview.is_some());
+    let stack = stack.spec.name.clone();
+    Err(match is_preview {
+        true => DeployError::PreviewOverride { stack, overrides },
+        false => DeployError::CloneOverride { stack, overrides },
+    })
 }
 
 struct Overrides<'a> {

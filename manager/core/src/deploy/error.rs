@@ -317,6 +317,14 @@ pub enum DeployError {
         /// The other writers.
         services: Vec<String>,
     },
+    /// A change to one service would undo the overrides of a preview.
+    #[error("stack {stack} is a preview, which keeps these limits: {}", .overrides.join("; "))]
+    PreviewOverride {
+        /// The preview.
+        stack: String,
+        /// Descriptions of the overrides.
+        overrides: Vec<String>,
+    },
     /// A change to one service would undo the overrides of a clone.
     #[error(
         "stack {stack} is a clone, and the change conflicts with its overrides ({}); see \"ctl \

@@ -6,26 +6,36 @@ use shoal_proto::v1::{GitDomain, GitSecrets, SetGitSourceRequest};
 
 use super::validate::{self, MAX_SECRETS_BYTES, require};
 use super::{Caller, SourceError};
+use crate::access::Policy;
 use crate::rules::name::is_name;
-use crate::store::GitSource;
+use crate::store::{GitSource, Store};
 
+pub(super) const DOMAIN_GRANT: &str = "domain=";
 const MAX_DOMAINS: usize = 100;
 /// Maximum length of a chain of variables that refer to each other.
 const MAX_REFERENCE_DEPTH: usize = 16;
 
 /// Returns `request` with the grants for its domains, if the caller may give them.
 pub(super) fn with_domain_grants(
+    store: &Store,
     request: &SetGitSourceRequest,
     caller: Caller<'_>,
 ) -> Result<SetGitSourceRequest, SourceError> {
     request.set_domains.iter().try_for_each(check_domain)?;
 
     let mut request = request.clone();
-    if caller.access.is_none() {
-        let grants = request.set_domains.iter().map(|domain| format!("domain={}", domain.host));
-        request.add_grants.extend(grants);
-    }
+    let grants = request.set_domains.iter().map(|domain| format!("{DOMAIN_GRANT}{}", domain.host));
+    request.add_grants.extend(grants.filter(|grant| may_give(store, caller, grant)));
     Ok(request)
+}
+
+/// Returns whether the caller may give `grant` to a source, or take it away. A deployer may do so with
+/// the host names that it holds, which give a commit no access to anything.
+pub(super) fn may_give(store: &Store, caller: Caller<'_>, grant: &str) -> bool {
+    caller.access.is_none_or(|access| {
+        grant.starts_with(DOMAIN_GRANT)
+            && Policy::new(store, access).require_all(&[grant.to_owned()], "").is_ok()
+    })
 }
 
 fn check_domain(domain: &GitDomain) -> Result<(), SourceError> {

@@ -7,7 +7,7 @@ mod settings;
 
 use shoal_proto::v1::{CommitResult, CommitStatus, GitMissingInputs, GitSourceState};
 
-pub(super) use settings::{configure, turn_off};
+pub(super) use settings::{configure, copy, turn_off};
 
 use crate::store::GitSource;
 

@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::GitSourceId;
 use shoal_proto::api::grant::CONSTRAINT_PREFIX;
 use shoal_proto::git_url::{GitScheme, GitUrl};
-use shoal_proto::v1::{self, GitSecrets, GitSourceSpec, GitSyncChoices, SetGitSourceRequest};
+use shoal_proto::v1::{GitSecrets, GitSourceSpec, SetGitSourceRequest};
 
 use super::requests::{
     MAX_EDITORS, add_editor, new_webhook_secret, next_generation, require_grants, resume,
     set_owner_name, untrusted_editors,
 };
 use super::{
-    Caller, SourceError, additions, check_syncs_allowed, commit_status, job_settings, validate,
+    Caller, SourceError, additions, blank, branches, check_syncs_allowed, commit_status,
+    copy_credentials, find, follow, job_settings, validate,
 };
-use crate::access::{Denied, token};
+use crate::access::{Denied, Policy, token};
 use crate::clock_random::Context;
-use crate::store::{Changes, GitSource, Meta, Store};
+use crate::store::{GitSource, Store};
 
 /// An SSH key pair in OpenSSH format.
 #[derive(Clone, Default)]
@@ -27,10 +27,10 @@ pub struct DeployKey {
     pub public: String,
 }
 
-/// Returns whether [`set`] needs a new deploy key for `request`.
+/// Returns whether [`edited`] needs a new deploy key for `request`.
 #[must_use]
 pub fn needs_deploy_key(store: &Store, request: &SetGitSourceRequest, caller: Caller<'_>) -> bool {
-    let old = store.git_source(&request.stack);
+    let old = store.git_source(&request.stack).or_else(|| store.git_source(&request.copy_from));
     let Some(spec) = request.spec.as_ref().or(old.map(|old| &old.spec)) else { return false };
     // The old key may open other repositories, which a deployer must not read.
     let is_kept = old.is_some_and(|old| {
@@ -43,26 +43,37 @@ fn is_ssh(spec: &GitSourceSpec) -> bool {
     spec.url.parse::<GitUrl>().is_ok_and(|url| url.scheme == GitScheme::Ssh)
 }
 
-/// Creates or changes a source. `key` must be set if the request [needs one](needs_deploy_key).
-///
-/// # Errors
-/// Fails if the result is invalid, or would give a deployer more than the deployer has.
-pub fn set(
+/// Stores the source that [`edited`] returns.
+#[cfg(test)]
+pub(crate) fn set(
     store: &Store,
     request: &SetGitSourceRequest,
     key: Option<&DeployKey>,
     caller: Caller<'_>,
     context: &mut Context<'_>,
-    changes: &mut Changes,
+    changes: &mut crate::store::Changes,
 ) -> Result<(), SourceError> {
+    let source = edited(store, request, key, caller, context)?;
+    changes.put(context, source);
+    Ok(())
+}
+
+/// Returns the source as `request` creates or changes it. `key` must be set if the request [needs one](needs_deploy_key).
+///
+/// # Errors
+/// Fails if the result is invalid, or would give a deployer more than the deployer has.
+pub fn edited(
+    store: &Store,
+    request: &SetGitSourceRequest,
+    key: Option<&DeployKey>,
+    caller: Caller<'_>,
+    context: &mut Context<'_>,
+) -> Result<GitSource, SourceError> {
     check_syncs_allowed(store)?;
     validate::stack(&request.stack)?;
 
-    let old = match store.git_source(&request.stack) {
-        Some(old) => GitSource::clone(old),
-        None if request.spec.is_some() => blank(&request.stack, context),
-        None => return Err(SourceError::Missing(request.stack.clone())),
-    };
+    let old = starting_point(store, request, caller, context)?;
+    let is_new = old.meta.version == 0;
     let has_other_generation =
         request.expected_generation.is_some_and(|expected| expected != old.status.generation);
     // The caller has decided on an earlier state whether to generate a key.
@@ -71,7 +82,7 @@ pub fn set(
     }
     require_grants(store, &old, caller, "changing")?;
 
-    let request = &additions::with_domain_grants(request, caller)?;
+    let request = &additions::with_domain_grants(store, request, caller)?;
     let mut new = old.clone();
     set_spec(&mut new, request, caller)?;
     job_settings::apply(&old.spec, &mut new.spec, caller)?;
@@ -82,13 +93,12 @@ pub fn set(
     set_grants(store, &mut new, request, caller)?;
     set_secrets(&mut new, request, key)?;
     additions::set(&mut new, request)?;
+    follow::configure(store, &old, &mut new, request.follow.as_ref(), caller)?;
+    branches::configure(store, &old, &mut new, request, caller)?;
 
-    // A new poll interval alone does not count as new settings.
-    let spec = GitSourceSpec { poll_interval: old.spec.poll_interval, ..new.spec.clone() };
-    let has_new_settings = (&spec, &new.secrets, &new.status.domains)
-        != (&old.spec, &old.secrets, &old.status.domains);
+    let has_new_settings = is_new || has_other_settings(&old, &new);
     let has_new_grants = new.status.grants != old.status.grants;
-    let is_foreign = old.meta.version > 0 && old.status.configured_by != caller.name;
+    let is_foreign = !is_new && old.status.configured_by != caller.name;
     if caller.access.is_some() && is_foreign && has_new_settings {
         add_editor(&mut new, caller.name);
     }
@@ -103,8 +113,17 @@ pub fn set(
         new.secrets.webhook_secret = new_webhook_secret(context);
     }
     commit_status::configure(&mut new, &old.spec, request.forge.as_ref(), caller)?;
-    changes.put(context, new);
-    Ok(())
+    Ok(new)
+}
+
+/// Returns whether `new` would deploy its commit otherwise than `old`. The poll interval and the settings
+/// of previews have no part in that.
+fn has_other_settings(old: &GitSource, new: &GitSource) -> bool {
+    let spec = GitSourceSpec { poll_interval: old.spec.poll_interval, ..new.spec.clone() };
+    let preview_variables = old.secrets.preview_variables.clone();
+    let secrets = GitSecrets { preview_variables, ..new.secrets.clone() };
+    (&spec, &secrets, &new.status.domains, &new.status.follow)
+        != (&old.spec, &old.secrets, &old.status.domains, &old.status.follow)
 }
 
 /// Returns whether a deployer may lift `require_approval` after the caller has stored a spec with it.
@@ -133,24 +152,51 @@ pub(super) fn add_answers(
     Ok(())
 }
 
-fn blank(stack: &str, context: &mut Context<'_>) -> GitSource {
-    let status = v1::GitSource {
-        stack: stack.to_owned(),
-        has_current_rules: true,
-        ..v1::GitSource::default()
-    };
-    GitSource {
-        id: GitSourceId::from_random(context.bits()),
-        meta: Meta::default(),
-        spec: GitSourceSpec::default(),
-        status,
-        secrets: GitSecrets::default(),
-        owner: None,
-        choices: GitSyncChoices::default(),
-        plan: None,
-        log: String::new(),
-        inputs: v1::GitInputs::default(),
+/// Returns the source that `request` changes, which need not be stored yet.
+fn starting_point(
+    store: &Store,
+    request: &SetGitSourceRequest,
+    caller: Caller<'_>,
+    context: &mut Context<'_>,
+) -> Result<GitSource, SourceError> {
+    let stack = request.stack.clone();
+    let is_copy = !request.copy_from.is_empty();
+    match store.git_source(&stack) {
+        Some(_) if is_copy => Err(SourceError::Exists(stack)),
+        Some(old) => branches::check_not_preview(old).map(|()| GitSource::clone(old)),
+        None if is_copy => copy(store, request, caller, context),
+        None if request.spec.is_some() => Ok(blank(&stack, context)),
+        None => Err(SourceError::Missing(stack)),
     }
+}
+
+/// Returns a new source with the settings and the credentials of `request.copy_from`. It has none of
+/// the values and grants that belong to that environment.
+fn copy(
+    store: &Store,
+    request: &SetGitSourceRequest,
+    caller: Caller<'_>,
+    context: &mut Context<'_>,
+) -> Result<GitSource, SourceError> {
+    let stack = request.copy_from.clone();
+    if let Some(access) = caller.access.filter(|own| !Policy::new(store, own).manages(&stack)) {
+        return Err(Denied::Stack { stack, own: access.stacks.join(", ") }.into());
+    }
+    let original = find(store, &request.copy_from)?;
+    branches::check_not_preview(original)?;
+    require_grants(store, original, caller, "copying")?;
+
+    let mut source = blank(&request.stack, context);
+    source.spec.clone_from(&original.spec);
+    copy_credentials(original, &mut source);
+    source.status.configured_by = caller.name.to_owned();
+    source.status.approval_required_by_deployer =
+        caller.access.is_some() && source.spec.require_approval;
+    source.owner = caller.access.cloned();
+    if caller.access.is_none() {
+        commit_status::copy(original, &mut source);
+    }
+    Ok(source)
 }
 
 /// Replaces the spec. Fails if the stored token would go to a destination that the caller may not
@@ -185,7 +231,7 @@ fn set_spec(
     Ok(())
 }
 
-/// Adds and removes grants, which only admins may do. New grants are refused if deployers who could
+/// Adds and removes the grants that the caller may give. New grants are refused if deployers who could
 /// gain access by them may have edited the source, unless the request trusts those edits.
 fn set_grants(
     store: &Store,
@@ -200,17 +246,23 @@ fn set_grants(
     access.grants.retain(|grant| !request.remove_grants.contains(grant));
     access.grants.extend_from_slice(&request.add_grants);
     let grants = token::validate_source_access(access)?.grants;
-    if caller.access.is_some() && grants != source.status.grants {
-        let subject = "changing the grants of a Git source".to_owned();
+    let mut added = grants.clone();
+    added.retain(|grant| !source.status.grants.contains(grant));
+    let changed = added.iter().chain(&request.remove_grants).map(String::as_str);
+    let refused =
+        Vec::from_iter(changed.filter(|grant| !additions::may_give(store, caller, grant)));
+    if !refused.is_empty() {
+        let subject = format!(
+            "changing the grants {} of a Git source, which are not host names that you hold,",
+            refused.join(", ")
+        );
         return Err(Denied::Admin { subject }.into());
     }
 
-    let mut added = grants.clone();
-    added.retain(|grant| !source.status.grants.contains(grant));
     added.retain(|grant| !grant.starts_with(CONSTRAINT_PREFIX));
     if request.trust_edits && caller.access.is_none() {
         source.status.edited_by.clear();
-    } else if !added.is_empty() {
+    } else if caller.access.is_none() && !added.is_empty() {
         let users = untrusted_editors(store, source, &added);
         if !users.is_empty() {
             let rest = if users.len() > MAX_EDITORS { " and others" } else { "" };
@@ -248,6 +300,12 @@ fn set_secrets(
     }
 
     update("variable", &mut secrets.variables, &request.set_variables, &request.remove_variables)?;
+    update(
+        "variable for previews",
+        &mut secrets.preview_variables,
+        &request.set_preview_variables,
+        &request.remove_preview_variables,
+    )?;
     update(
         "secret file",
         &mut secrets.files,

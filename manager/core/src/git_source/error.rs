@@ -53,6 +53,28 @@ pub enum SourceError {
         inspect = RemedyKind::GitSource.of(.0)
     )]
     Stale(String),
+    #[error("stack {0} already has a Git source; change it with \"ctl stack source update {0}\"")]
+    Exists(String),
+    #[error("cannot follow stack {stack}: {reason}")]
+    Unfollowable { stack: String, reason: String },
+    #[error(
+        "stack {stack} follows {followed}, so another branch, tag or commit has no effect; to stop \
+         following, add --follow \"\""
+    )]
+    Follows { stack: String, followed: String },
+    #[error("cannot give previews {subject}: {reason}")]
+    Unshareable { subject: String, reason: String },
+    #[error(
+        "stack {stack} is a preview, which takes its settings from the Git source of {parent}; see \
+         the --preview options of \"ctl stack source update {parent}\""
+    )]
+    Preview { stack: String, parent: String },
+    #[error("preview {0} is being removed; push to its branch to get a new preview")]
+    Retired(String),
+    #[error("{0}")]
+    PreviewLacks(String),
+    #[error(transparent)]
+    Upgrade(#[from] crate::rules::version::UpgradeRequired),
     #[error(transparent)]
     Constraint(#[from] crate::rules::placement::ConstraintError),
     #[error(transparent)]

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::git_source::MAX_SYNC_ATTEMPTS;
+use shoal_proto::api::git_source::{MAX_SYNC_ATTEMPTS, is_commit_id};
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::GitSourceState::{
     Building, Canceled, Deploying, Failed, Held, Pending, Retrying, Synced,
@@ -15,7 +15,7 @@ use shoal_proto::v1::{
 };
 
 use super::obstacle::{hold, turn};
-use super::{enter, inputs, queue};
+use super::{enter, inputs, queue, release};
 use crate::clock_random::Context;
 use crate::conflict::{Activity, Turn, WAIT_TIMEOUT};
 use crate::store::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
@@ -72,13 +72,15 @@ pub fn poll_interval(source: &GitSource) -> Option<Duration> {
     (!interval.is_zero()).then_some(interval)
 }
 
-/// Returns the commit of a branch or tag. Unlike in Git, a branch takes precedence, so that pushing a
-/// tag cannot bypass the protection of a branch.
+/// Returns the commit of a branch, a tag or a commit ID. Unlike in Git, a branch takes precedence over a
+/// tag, so that pushing a tag cannot bypass the protection of a branch.
 ///
 /// # Errors
 /// Fails if the repository has no such reference.
 pub fn resolve(refs: &GitRefs, name: &str) -> Result<String, GitError> {
+    let is_short_id = name.len() >= 7 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let candidates = match name {
+        _ if is_commit_id(name) => return Ok(name.to_ascii_lowercase()),
         "" | "HEAD" => vec!["HEAD".to_owned()],
         _ if name.starts_with("refs/") => vec![name.to_owned()],
         _ => vec![format!("refs/heads/{name}"), format!("refs/tags/{name}")],
@@ -86,6 +88,9 @@ pub fn resolve(refs: &GitRefs, name: &str) -> Result<String, GitError> {
     candidates.iter().find_map(|candidate| refs.get(candidate)).cloned().ok_or_else(|| {
         GitError::Permanent(match name {
             "" => "the repository has no default branch; name a branch as URL#BRANCH".to_owned(),
+            _ if is_short_id => {
+                format!("the repository has no branch or tag {name}; a commit needs its full ID")
+            }
             _ => format!("the repository has no branch or tag {name}"),
         })
     })
@@ -107,6 +112,9 @@ pub fn record_poll(
     status.polled_generation = generation;
     match head {
         Ok(head) => {
+            if let Some(preview) = status.preview.as_mut().filter(|_| status.head != *head) {
+                preview.pushed_at = Some(context.stamp());
+            }
             status.head.clone_from(head);
             status.poll_error.clear();
             status.unreachable_since = None;
@@ -164,7 +172,10 @@ pub fn advance(store: &Store, source: &mut GitSource, job: Job<'_>, context: &Co
 
 /// Returns whether the source follows its repository, and its latest poll has succeeded.
 fn knows_head(source: &GitSource) -> bool {
-    !source.is_suspended() && !source.needs_poll() && source.status.unreachable_since.is_none()
+    !source.is_suspended()
+        && !source.needs_poll()
+        && !source.is_blocked()
+        && source.status.unreachable_since.is_none()
 }
 
 /// Returns whether a newer commit, or new settings, need not wait for the rollout of the latest sync,
@@ -289,6 +300,7 @@ fn keep_stack(store: &Store, source: &mut GitSource, context: &Context<'_>) {
         sync.revision = stack.revision;
     }
     source.status.deployed = sync.commit.clone();
+    release::keep(source);
 }
 
 /// Returns when the next attempt of a sync is due.
@@ -333,6 +345,7 @@ pub(crate) fn record_rollout(
         let sync = enter(&mut source, Synced, context);
         sync.verdicts.clone_from(&rollout.verdicts);
         source.status.deployed = sync.commit.clone();
+        release::record(store, stack, &mut source);
     } else if is_interrupted {
         // A user's stop has failed the rollout, so the commit gets another attempt.
         enter(&mut source, Pending, context).attempts = 0;

@@ -4,13 +4,16 @@
 //! or if its source requires approval and it would change something. [`super::submit`] reviews the
 //! finished deploy again, because some consequences depend on the images.
 
+use std::collections::BTreeSet;
+
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     DeployStackRequest, GitMissingInputs, GitSourceState, GitSyncPreview, MissingGrant,
     ReviewGitSyncRequest, SetGitSourceRequest, StackPlan,
 };
 
 use super::submit::{bounded, find_consequences, stack_name, syncing};
-use super::{Caller, SourceError, edit, enter, findings};
+use super::{Caller, SourceError, branches, edit, enter, findings, follow};
 use crate::access::{Policy, missing_grants};
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
@@ -54,6 +57,9 @@ pub fn review(
 ) -> Result<Option<Question>, SourceError> {
     let source = syncing(store, request)?;
     let missing = find_missing(store, &source, preview, draft.as_mut())?;
+    if let Some(branch) = &source.status.preview {
+        return branches::check_complete(branch, &missing).map(|()| None);
+    }
 
     let asks_for_unset = source.choices.ask_for_unset_variables && !missing.variables.is_empty();
     let needs_answers = missing.prevents_deploy() || asks_for_unset;
@@ -69,7 +75,7 @@ pub fn review(
         let (consequences, warnings) =
             find_consequences(store, &source, request, None, &draft.changes)?;
         let updates_services = !draft.summary.updated.is_empty();
-        let mut plan = plan(store, request, preview, draft, context)?;
+        let mut plan = plan(store, &source, request, preview, draft, context)?;
         plan.warnings.extend(warnings);
 
         has_effect = updates_services
@@ -149,6 +155,7 @@ fn limit_size(missing: &mut GitMissingInputs) {
 
 fn plan(
     store: &Store,
+    source: &GitSource,
     request: &DeployStackRequest,
     preview: &GitSyncPreview,
     Draft { summary, changes }: Draft,
@@ -158,7 +165,16 @@ fn plan(
     let planned = history::plan(store, stack_name(request), options, summary, context, &changes)?;
 
     let mut plan = planned.plan.unwrap_or_default();
-    for tag in preview.builds.iter().filter_map(|build| build.tags.first()) {
+    follow::describe(store, source, &mut plan);
+    follow::describe_builds(source, request, &mut plan);
+
+    let services = request.spec.iter().flat_map(|spec| &spec.services);
+    let specs = services.flat_map(|service| &service.spec);
+    let images = specs.map(|spec| spec.task().container().image.as_str());
+    let promoted = images.filter(|image| source.promotes(image)).map(image_name::without_digest);
+    let promoted: BTreeSet<&str> = promoted.collect();
+    let tags = preview.builds.iter().filter_map(|build| build.tags.first());
+    for tag in tags.filter(|tag| !promoted.contains(tag.as_str())) {
         let tag = truncate(tag, MAX_ITEM_LEN);
         plan.notes.push(format!("image {tag} is built after the approval; its digest is unknown"));
     }

@@ -11,7 +11,8 @@ use shoal_proto::{Advice, advice};
 
 use super::machine::queue_head;
 use super::{
-    Caller, SourceError, cancel, commit_status, enter, find, inputs, obstacle, queue, validate,
+    Caller, SourceError, branches, cancel, commit_status, enter, find, follow, inputs, obstacle,
+    queue, validate,
 };
 use crate::access::source_access::{changed_access, weaker_deployers};
 use crate::access::{Denied, Policy};
@@ -105,6 +106,9 @@ pub fn request_sync(
     changes: &mut Changes,
 ) -> Result<(), SourceError> {
     let mut source = GitSource::clone(find(store, &request.stack)?);
+    if source.is_retired() {
+        return Err(SourceError::Retired(request.stack.clone()));
+    }
     let ended = request.resume.then_some(Standing::SuspendedSource);
     obstacle::check_request(store, Action::Sync, &request.stack, ended)?;
 
@@ -197,6 +201,10 @@ pub fn suspend_after_rollback(
     changes: &mut Changes,
 ) -> Option<Advice> {
     let mut source = GitSource::clone(store.git_source(stack)?);
+    let followers = follow::rollback_note(store, &source).map(|note| format!("{note}; "));
+    let followers = followers.unwrap_or_default();
+    source.environment.tested = None;
+
     let revisions = changes.as_slice().iter().filter_map(|change| match change {
         Change::Put { object: Object::StackRevision(revision), .. } => Some(revision),
         _ => None,
@@ -209,7 +217,7 @@ pub fn suspend_after_rollback(
 
     suspend(&source, reason, context, changes);
     Some(advice!(
-        "syncing from Git is suspended; after you push a fix, run \"{resume}\"",
+        "{followers}syncing from Git is suspended; after you push a fix, run \"{resume}\"",
         resume = RemedyKind::ResumeSource.of(stack)
     ))
 }
@@ -234,6 +242,7 @@ pub(crate) fn bring_back(
     let mut source = GitSource { meta: Meta::default(), ..saved.clone() };
     source.status.suspension = format!("recreated for a restore by {}", caller.name);
     source.status.deployed = None;
+    source.environment.tested = None;
     inputs::forget(&mut source);
     source.choices = GitSyncChoices::default();
     cancel(&mut source, context);
@@ -251,6 +260,9 @@ pub(crate) fn bring_back(
     let mut omissions = Vec::from_iter(withhold_grants(store, &mut source, caller));
     if caller.access.is_some() {
         omissions.extend(withhold_credentials(&mut source, context));
+        if source.status.previews.take().is_some() {
+            omissions.push("only an admin can turn its previews on again".to_owned());
+        }
     }
 
     let grants = match &source.status.grants[..] {
@@ -342,9 +354,14 @@ pub fn suspend_for_revoked_tokens(store: &Store, context: &Context<'_>, changes:
     }
 }
 
-/// Deletes the source of the named stack. Returns whether there is one.
-pub fn remove(store: &Store, stack: &str, changes: &mut Changes) -> bool {
+/// Deletes the source of the named stack, or starts the removal of a preview with its data. Returns
+/// whether there is a source.
+pub fn remove(store: &Store, stack: &str, context: &Context<'_>, changes: &mut Changes) -> bool {
     let Some(source) = store.git_source(stack) else { return false };
-    changes.delete(&Object::GitSource(Arc::clone(source)));
+    if source.is_preview() {
+        branches::retire(source, "a user has removed it", context, changes);
+    } else {
+        changes.delete(&Object::GitSource(Arc::clone(source)));
+    }
     true
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use prost::Message;
-use shoal_proto::api::time::proto_duration;
+use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::v1::{
     ConsequenceKind, DeployStackRequest, GitSourceState, RolloutOptions, SecretChoice, StackPlan,
     StackSpec,
@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 
 use super::machine::describe_commit;
 use super::obstacle::{check_request, hold};
-use super::{SourceError, enter, findings};
+use super::{SourceError, enter, findings, follow};
 use crate::clock_random::Context;
 use crate::conflict::{Action, Standing};
 use crate::consequence::{self, ImageVolumes, Request};
@@ -22,6 +22,8 @@ use crate::stack::history::{self, PlanOptions};
 use crate::store::{Changes, GitSource, Store};
 
 const DEFAULT_ROLLOUT_TIMEOUT: Duration = Duration::from_secs(600);
+/// Additional time for the first rollout of a preview, which waits for a copy of its data.
+const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Size in bytes above which a stored plan loses its details.
 const MAX_PLAN_BYTES: usize = 256 << 10;
 
@@ -76,10 +78,17 @@ pub fn prepare(
     request.rollout = Some(RolloutOptions {
         monitor: settings.monitor,
         rollback_on_failure: true,
-        timeout: settings.timeout.or(Some(proto_duration(DEFAULT_ROLLOUT_TIMEOUT))),
+        timeout: Some(proto_duration(rollout_timeout(store, &source))),
     });
     request.source.get_or_insert_default().commit = source.status.sync.and_then(|sync| sync.commit);
     Ok(())
+}
+
+fn rollout_timeout(store: &Store, source: &GitSource) -> Duration {
+    let timeout = source.spec.timeout.as_ref().map_or(DEFAULT_ROLLOUT_TIMEOUT, std_duration);
+    let has_data = source.status.preview.as_ref().is_some_and(|preview| !preview.data.is_empty());
+    let is_first = store.stack_by_name(&source.status.stack).is_none();
+    if has_data && is_first { timeout.saturating_add(COPY_TIMEOUT) } else { timeout }
 }
 
 /// Makes `spec` replace a secret that was rotated by hand only if the project has changed it too.
@@ -110,6 +119,11 @@ pub fn await_approval(
     deploy: &Changes,
 ) -> Result<Option<GitSource>, SourceError> {
     let mut source = syncing(store, request)?;
+    // A preview has only what its branch may destroy, and nobody watches it.
+    if source.is_preview() {
+        return Ok(None);
+    }
+
     let (found, warnings) = find_consequences(store, &source, request, images, deploy)?;
     let sync = source.status.sync.clone().unwrap_or_default();
     // An approval covers only the consequences that the reviewer has seen.
@@ -129,6 +143,8 @@ pub fn await_approval(
     if found.is_empty() && plan.changes.is_empty() && summary.updated.is_empty() {
         return Ok(None);
     }
+    follow::describe(store, &source, &mut plan);
+    follow::describe_builds(&source, request, &mut plan);
 
     let sync = enter(&mut source, GitSourceState::AwaitingApproval, context);
     sync.consequences = found;
@@ -153,6 +169,7 @@ pub(super) fn find_consequences(
     let mut found: Vec<String> =
         verdict.unaccepted.into_iter().map(|consequence| consequence.description).collect();
     found.extend(findings::consequences(store, source, request));
+    found.extend(follow::consequences(store, source));
 
     if source.choices.secrets() == SecretChoice::Unspecified {
         let name = stack_name(request);

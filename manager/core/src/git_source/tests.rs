@@ -1,6 +1,8 @@
 //! Runs the syncs of the stack `app` on the real store, control loops and alert rules.
 
 mod approvals;
+mod branch_previews;
+mod following;
 mod permissions;
 mod previews;
 mod results;
@@ -65,7 +67,9 @@ impl Site {
         let mut site = Self::default();
         let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
         site.cluster.put(store::Cluster { meta: Meta::default(), state });
-        site.cluster.put(node(1));
+        let mut host = node(1);
+        host.description.protocol = PROTOCOL_VERSION;
+        site.cluster.put(host);
         let id = shoal_proto::NotifierId::from_bits(1).to_string();
         let notifier = v1::NotifierRecord { id, name: "ops".to_owned(), ..Default::default() };
         site.cluster.put(store::Notifier::try_from(notifier).unwrap());
@@ -79,7 +83,11 @@ impl Site {
     }
 
     fn source(&self) -> Arc<GitSource> {
-        Arc::clone(self.cluster.store.git_source("app").unwrap())
+        self.source_of("app")
+    }
+
+    fn source_of(&self, stack: &str) -> Arc<GitSource> {
+        Arc::clone(self.cluster.store.git_source(stack).unwrap())
     }
 
     fn sync(&self) -> GitSync {
@@ -128,11 +136,18 @@ impl Site {
 
     /// Takes the leader's step after a poll. Returns whether it has written anything.
     fn step(&mut self, head: Result<&str, &str>, job: Job<'_>) -> bool {
-        let head = head.map(str::to_owned).map_err(|text| GitError::Transient(text.to_owned()));
-        let old = self.source();
+        self.step_of("app", Some(head), job)
+    }
+
+    fn step_of(&mut self, stack: &str, head: Option<Result<&str, &str>>, job: Job<'_>) -> bool {
+        let old = self.source_of(stack);
         self.cluster.commit(|store, context, changes| {
             let mut new = GitSource::clone(&old);
-            machine::record_poll(&mut new, old.status.generation, &head, context);
+            if let Some(head) = head {
+                let head = head.map(str::to_owned).map_err(|text| GitError::Transient(text.into()));
+                machine::record_poll(&mut new, old.status.generation, &head, context);
+            }
+            follow::update(store, &mut new, context);
             machine::advance(store, &mut new, job, context);
             if new != *old {
                 changes.update(context, new);
@@ -148,7 +163,8 @@ impl Site {
 
     /// Returns the request that the job of the latest sync would send.
     fn request(&self, spec: &StackSpec) -> DeployStackRequest {
-        let GitSync { number, commit, .. } = self.sync();
+        let GitSync { number, commit, .. } =
+            self.source_of(&spec.name).status.sync.clone().unwrap();
         let source = Some(StackSource { commit, ..StackSource::default() });
         DeployStackRequest {
             spec: Some(spec.clone()),
@@ -160,16 +176,18 @@ impl Site {
 
     fn submit(&mut self, mut request: DeployStackRequest) -> Result<(), SourceError> {
         let images = self.images.clone();
+        let name = &request.spec.clone().unwrap().name;
+        let user = &format!("git:{name}");
         self.call(|store, context, changes| {
-            submit::prepare(store, "git:app", &mut request)?;
+            submit::prepare(store, user, &mut request)?;
             let mut spec = request.spec.clone().unwrap();
             deploy::keep_rotated_secrets(store, &mut spec, request.secrets()).unwrap();
             let mut summary =
                 deploy::deploy_stack(store, spec, request.prune, context, changes).unwrap();
             deploy::keep_stopped(store, &mut summary, changes);
-            let author = Author { user: "git:app".to_owned(), ..Author::default() };
+            let author = Author { user: user.clone(), ..Author::default() };
             let commit = Commit {
-                stack: "app",
+                stack: name,
                 action: Action::Deploy { options: request.rollout, access: None },
                 source: request.source.as_ref(),
                 author: Some(&author),
@@ -184,10 +202,10 @@ impl Site {
             }
             submit::record(store, &request, &summary, context, changes)?;
 
-            let source = store.git_source("app").unwrap();
-            if source.owner.is_some() {
-                let (access, user) = (source.access(), source.user());
-                Policy::new(store, &access).for_user(&user).authorize_changes(changes)?;
+            let source = store.git_source(name).unwrap();
+            if source.owner.is_some() || source.is_preview() {
+                let access = source.access();
+                Policy::new(store, &access).for_user(user).authorize_changes(changes)?;
             }
             Ok(())
         })
@@ -216,7 +234,8 @@ impl Site {
             cluster.apply(changes.into_vec());
             let reports = self.cluster.store.tasks().filter_map(|task| self.report(task)).collect();
             self.cluster.apply(reports);
-            idle += usize::from(self.source().state() != Deploying);
+            let is_idle = self.cluster.store.git_sources().all(|own| own.state() != Deploying);
+            idle += usize::from(is_idle);
             if idle == 4 {
                 break;
             }

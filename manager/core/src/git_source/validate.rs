@@ -54,17 +54,20 @@ fn is_host_key(key: &str) -> bool {
     key.split_once(' ').is_some_and(|(kind, data)| is_word(kind, "-@.") && is_word(data, "+/="))
 }
 
+/// Returns whether Git accepts `name` as a reference. See git-check-ref-format(1).
+pub(super) fn is_reference(name: &str) -> bool {
+    name.len() <= MAX_NAME_LEN
+        && !name.starts_with('-')
+        && !name.contains("..")
+        && !name.contains(|c: char| c.is_control() || " ~^:?*[\\".contains(c))
+}
+
 pub(super) fn spec(spec: &GitSourceSpec) -> Result<(), SourceError> {
     require(spec.encoded_len() <= MAX_SPEC_BYTES, "settings", "at most 64 KiB")?;
     let is_ssh = spec.url.parse::<GitUrl>()?.scheme == GitScheme::Ssh;
 
-    // See git-check-ref-format(1).
     let name = &spec.reference;
-    let is_reference = name.len() <= MAX_NAME_LEN
-        && !name.starts_with('-')
-        && !name.contains("..")
-        && !name.contains(|c: char| c.is_control() || " ~^:?*[\\".contains(c));
-    require(is_reference, &format!("reference {name:?}"), "the name of a branch or tag")?;
+    require(is_reference(name), &format!("reference {name:?}"), "a branch, a tag or a commit ID")?;
 
     path("directory", "", &spec.directory)?;
     for file in spec.compose_files.iter().chain(&spec.env_files) {
@@ -92,7 +95,7 @@ pub(super) fn secrets(secrets: &GitSecrets, directory: &str) -> Result<(), Sourc
     let fits = secrets.encoded_len() <= MAX_SECRETS_BYTES;
     require(fits, "variables and secret files", "at most 512 KiB in total")?;
     require(!secrets.token.contains(char::is_control), "token", "one line of text")?;
-    for name in secrets.variables.keys() {
+    for name in secrets.variables.keys().chain(secrets.preview_variables.keys()) {
         let is_valid = is_name(&name.replace('_', "x"));
         require(is_valid, &format!("variable name {name:?}"), "letters, digits and '_'")?;
     }

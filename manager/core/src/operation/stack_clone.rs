@@ -5,6 +5,7 @@
 //! from its original are part of every deploy; see [`crate::deploy::isolate_clone`].
 
 mod data;
+mod preview;
 mod promote;
 mod spec;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use prost::Message;
 use shoal_proto::v1::{Author, CloneStackRequest, PayloadKind, RegistryAuth, RunState, StackSpec};
 
+pub use preview::{fill_due_at, fill_preview};
 pub use promote::promote;
 
 use crate::clock_random::Context;
@@ -60,8 +62,17 @@ pub enum CloneError {
     #[error("the backup has no snapshot of {0}; choose a complete backup from \"ctl backup ls\"")]
     NoSnapshot(String),
     /// The stack to promote is an ordinary stack.
-    #[error("stack {0} is not a clone")]
+    #[error(
+        "stack {0} is not a clone, and this command only makes a clone an ordinary stack; to \
+         promote its releases, run \"ctl stack source update PRODUCTION --follow {0}\""
+    )]
     NotClone(String),
+    /// The stack to promote or to clone is the preview of a branch.
+    #[error(
+        "stack {0} is the preview of a branch, and nothing of it goes to another stack; merge the \
+         branch instead"
+    )]
+    Preview(String),
     /// A volume of the clone is being filled.
     #[error("volume {0} is still receiving its data; promote the clone when that has finished")]
     Copying(String),
@@ -146,7 +157,9 @@ pub fn create(
         }
     };
 
-    let names = CloneNames { original: &original.revision.snapshot.name, clone: &request.name };
+    let snapshot = &original.revision.snapshot;
+    preview::check_not_preview(snapshot)?;
+    let names = CloneNames { original: &snapshot.name, clone: &request.name };
     let prune = false;
     let mut deployed =
         deploy_stack(store, spec::renamed(&original, names)?, prune, context, changes)?;

@@ -116,9 +116,14 @@ fn hold_back_updates(
     }
 
     // The newest commit may be the reason for the restore.
-    for source in store.git_sources().filter(|source| !source.is_suspended()) {
-        let reason = "the cluster was restored from a backup".to_owned();
-        crate::git_source::suspend(source, reason, context, changes);
+    let reason = "the cluster was restored from a backup";
+    for source in store.git_sources() {
+        if source.is_preview() {
+            // No backup has its data.
+            crate::git_source::branches::retire(source, reason, context, changes);
+        } else if !source.is_suspended() {
+            crate::git_source::suspend(source, reason.to_owned(), context, changes);
+        }
     }
 }
 

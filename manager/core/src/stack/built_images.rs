@@ -11,7 +11,7 @@ use shoal_proto::volume::file_image;
 
 use super::history::previous_revision;
 use crate::rules::revision;
-use crate::store::{Restore, Service, Stack, StackRevision, Store};
+use crate::store::{GitSource, Restore, Service, Stack, StackRevision, Store};
 
 /// Minimum number of digits of an image ID. A shorter name would keep the images of other stacks.
 const SHORT_ID_LEN: usize = 12;
@@ -62,6 +62,9 @@ impl References {
         }
         for restore in store.restores() {
             self.add_restore(restore);
+        }
+        for source in store.git_sources() {
+            self.add_promotion(source);
         }
     }
 
@@ -121,6 +124,14 @@ impl References {
         let Some(stack) = restore.plan.as_ref().and_then(|plan| plan.spec.as_ref()) else { return };
         for spec in stack.services.iter().flat_map(|service| &service.spec) {
             self.add_spec(spec, restore.meta.created_version, Some(restore.status.stack.as_str()));
+        }
+    }
+
+    /// Adds the images that a follower is going to deploy. They may outlast their own stack's revision.
+    fn add_promotion(&mut self, source: &GitSource) {
+        for build in source.environment.promoted.iter().flat_map(|release| &release.builds) {
+            let usage = self.by_name.entry(build.digest.clone()).or_default();
+            usage.add(source.meta.created_version, Some(&source.status.stack));
         }
     }
 

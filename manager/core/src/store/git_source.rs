@@ -7,11 +7,11 @@ use shoal_proto::GitSourceId;
 use shoal_proto::api::git_source::{MAX_SYNC_ATTEMPTS, USER_PREFIX};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
-    self, Access, GitInputs, GitSecrets, GitSourceRecord, GitSourceSpec, GitSourceState,
-    GitSyncChoices, ObjectKind, StackPlan, UserRole,
+    self, Access, GitEnvironment, GitInputs, GitSecrets, GitSourceRecord, GitSourceSpec,
+    GitSourceState, GitSyncChoices, ObjectKind, StackPlan, UserRole,
 };
 
-use super::{ConvertError, Key, Meta, Store};
+use super::{ConvertError, Key, Meta, Stack, Store};
 
 /// The repository from which a stack is deployed.
 #[derive(Debug, Clone, PartialEq)]
@@ -36,6 +36,8 @@ pub struct GitSource {
     pub log: String,
     /// See [`crate::git_source::inputs`].
     pub inputs: GitInputs,
+    /// See [`crate::git_source::follow`] and [`crate::git_source::branches`].
+    pub environment: GitEnvironment,
 }
 
 impl GitSource {
@@ -65,6 +67,32 @@ impl GitSource {
     #[must_use]
     pub fn is_suspended(&self) -> bool {
         !self.status.suspension.is_empty()
+    }
+
+    /// Returns whether the source is the preview of a branch.
+    #[must_use]
+    pub fn is_preview(&self) -> bool {
+        self.status.preview.is_some()
+    }
+
+    /// Returns whether the source is a preview that is being removed.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.status.preview.as_ref().is_some_and(|preview| !preview.removal.is_empty())
+    }
+
+    /// Returns whether the source follows a stack that has nothing for it to deploy.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.status.follow.as_ref().is_some_and(|follow| follow.is_blocked)
+    }
+
+    /// Returns whether the source is to deploy `image`, because the stack that it follows has built it.
+    #[must_use]
+    pub fn promotes(&self, image: &str) -> bool {
+        let mut builds = self.environment.promoted.iter().flat_map(|release| &release.builds);
+        let digest = image.split_once('@').map(|(_, digest)| digest);
+        digest.is_some_and(|digest| builds.any(|build| build.digest == digest))
     }
 
     /// Returns whether the source has changed since its last poll.
@@ -111,6 +139,7 @@ impl GitSource {
             state @ (Building | AwaitingApproval | Deploying) => state,
             _ if self.is_suspended() => GitSourceState::Suspended,
             _ if self.needs_poll() => Pending,
+            _ if self.is_blocked() => GitSourceState::Held,
             _ if self.status.unreachable_since.is_some() => GitSourceState::Unreachable,
             _ if !self.has_current_sync() => Pending,
             _ if !self.status.hold.is_empty() && !self.is_waiting() => GitSourceState::Held,
@@ -176,6 +205,8 @@ impl From<&GitSource> for GitSourceRecord {
             plan: source.plan.clone(),
             log: source.log.clone(),
             inputs: Some(source.inputs.clone()).filter(|inputs| *inputs != GitInputs::default()),
+            environment: Some(source.environment.clone())
+                .filter(|environment| *environment != GitEnvironment::default()),
         }
     }
 }
@@ -196,6 +227,16 @@ impl TryFrom<GitSourceRecord> for GitSource {
             plan: record.plan,
             log: record.log,
             inputs: record.inputs.unwrap_or_default(),
+            environment: record.environment.unwrap_or_default(),
         })
+    }
+}
+
+impl Stack {
+    /// Returns the stack whose data this preview has yet to start copying.
+    #[must_use]
+    pub fn awaited_original(&self) -> Option<&str> {
+        let origin = self.spec.clone_origin.as_ref()?;
+        origin.preview.as_ref()?.awaits_data.then_some(&origin.stack)
     }
 }

@@ -121,6 +121,12 @@ pub(crate) fn for_task_cached(
     sources: &mut WrittenSources,
 ) -> Result<Vec<Requirement>, Unavailable> {
     let Some(service) = store.service(task.service) else { return Ok(Vec::new()) };
+    let stack = service.stack.and_then(|id| store.stack(id));
+    if let Some(preview) = stack.filter(|stack| stack.awaited_original().is_some()) {
+        let origin = preview.spec.clone_origin.clone().unwrap_or_default();
+        let error = origin.preview.unwrap_or_default().copy_error;
+        return Err(Unavailable::Uncopied { original: origin.stack, error });
+    }
     let request = Request {
         store,
         service,
@@ -177,6 +183,12 @@ impl Request<'_> {
             && let Some(stack) = self.service.stack.and_then(|id| self.store.stack(id))
             && stack.spec.clone_origin.iter().any(|origin| origin.volumes.contains(&record.name))
         {
+            // The leader repeats the copy for a preview.
+            let origin = stack.spec.clone_origin.as_ref();
+            if let Some(origin) = origin.filter(|origin| origin.preview.is_some()) {
+                let error = record.operation.iter().map(|failed| failed.error.clone()).collect();
+                return Err(Unavailable::Uncopied { original: origin.stack.clone(), error });
+            }
             return Err(Unavailable::Unfilled {
                 name: record.name.clone(),
                 stack: stack.spec.name.clone(),

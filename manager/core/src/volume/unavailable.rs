@@ -50,6 +50,7 @@ pub(crate) enum Unavailable {
     Unreported { name: String, node: String },
     External { name: String },
     Unfilled { name: String, stack: String },
+    Uncopied { original: String, error: String },
     Unrestored { name: String, choices: String },
     Mirror { name: String, reason: WaitReason },
     Held { name: String, kind: shoal_proto::v1::VolumeOperationKind },
@@ -116,6 +117,13 @@ impl Unavailable {
             Self::External { name } => WaitReason::new(
                 format!("external volume {name} not found on any node"),
                 "create it with \"ctl volume create\"",
+            ),
+            Self::Uncopied { original, error } => WaitReason::new(
+                match error.as_str() {
+                    "" => format!("the preview waits for a copy of the data of stack {original}"),
+                    _ => format!("the data of stack {original} cannot be copied: {error}"),
+                },
+                format!("see \"ctl stack ps {original}\""),
             ),
             Self::Unfilled { name, stack } => WaitReason::new(
                 format!("volume {name} did not receive the original's data"),

@@ -14,6 +14,9 @@ use shoal_core::store::GitSource;
 use shoal_proto::git_url::{GitScheme, GitUrl};
 use shoal_proto::v1::{CommitResult, CommitStatus, GitForgeKind};
 
+/// Maximum length of a URL in a description.
+const MAX_URL_LEN: usize = 128;
+
 /// Why a status was not posted. Viewers read the message, so it has nothing of a response's body.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PostError {
@@ -49,6 +52,8 @@ pub(super) struct ForgeApi {
     context: String,
     /// The source's page in the dashboard, if that has a domain.
     link: Option<String>,
+    /// The address of a preview, which takes the place of `link`. Empty if it has none.
+    preview_url: Option<String>,
 }
 
 impl ForgeApi {
@@ -57,13 +62,20 @@ impl ForgeApi {
         let forge = source.status.forge.as_ref()?;
         let stack = &source.status.stack;
         let repository = source.spec.url.parse().ok()?;
+        let preview = source.status.preview.as_ref();
+        // A branch has one status, whatever its preview's stack is called.
+        let context = match preview {
+            Some(preview) => format!("shoal/{}/preview", preview.parent),
+            None => format!("shoal/{stack}"),
+        };
         Some(Self {
             kind: forge.kind(),
             repository_url: repository_url(forge.kind(), &forge.api_url, &repository),
             reference: source.spec.reference.clone(),
             token: source.secrets.status_token.clone(),
             ca_pem: source.spec.ca_pem.clone(),
-            context: format!("shoal/{stack}"),
+            context,
+            preview_url: preview.map(|preview| preview.url.clone()),
             link: dashboard_url.map(|url| format!("{url}/stacks/{stack}/git")),
         })
     }
@@ -93,8 +105,16 @@ impl ForgeApi {
             "context": self.context,
             "description": description(status),
         });
-        if let Some(link) = &self.link {
+        let is_served = matches!(status.result(), CommitResult::Deployed | CommitResult::Unchanged);
+        let preview_url = self.preview_url.as_ref().filter(|_| is_served);
+        if let Some(link) = preview_url.filter(|url| !url.is_empty()).or(self.link.as_ref()) {
             body["target_url"] = json!(link);
+        }
+        if let Some(url) = preview_url {
+            body["description"] = json!(match url.as_str() {
+                "" => "Deployed without an address; add a route to compose.preview.yaml".to_owned(),
+                url => format!("Preview at {url:.MAX_URL_LEN$}"),
+            });
         }
         body
     }

@@ -81,11 +81,45 @@ fn service_keeps_the_limit_of_the_creator_after_its_source_is_removed() {
 
     deploy(&mut cluster, STACK, USER);
     assert!(cluster.store.service_by_name("bank-base_web").unwrap().untrusted_tag);
-    cluster.commit(|store, _, changes| sources::remove(store, STACK, changes));
+    cluster.commit(|store, context, changes| sources::remove(store, STACK, context, changes));
     assert!(is_excluded(&cluster));
 
     deploy(&mut cluster, "bank-*", "token:ci");
     assert!(is_excluded(&cluster));
     deploy(&mut cluster, STACK, "token:exact");
     assert!(!is_excluded(&cluster));
+}
+
+#[test]
+fn only_a_preview_reads_other_build_caches() {
+    let mut cluster = cluster_with_source(None);
+    let template = crate::store::GitSource::clone(cluster.store.git_source(STACK).unwrap());
+    let preview = |parent: &str, data: &str| {
+        Some(v1::GitPreview { parent: parent.into(), data: data.into(), ..Default::default() })
+    };
+    let follow = Some(v1::GitFollow { stack: "staging".to_owned(), ..Default::default() });
+    for (bits, stack, preview, follow) in [
+        (1, "shop", None, follow),
+        (2, "pr-1", preview("shop", "demo"), None),
+        (3, "pr-2", preview(STACK, ""), None),
+    ] {
+        let status =
+            v1::GitSource { stack: stack.into(), preview, follow, ..template.status.clone() };
+        let id = shoal_proto::GitSourceId::from_bits(bits);
+        cluster.put(crate::store::GitSource { id, status, ..template.clone() });
+    }
+
+    // The grant lets a request with any field pass.
+    let access = deployer(&["host"]);
+    for (user, expected) in [
+        ("git:pr-1", "[git:demo] [git:shop] [git:staging]"),
+        ("git:pr-2", "[git:bank-base]"),
+        ("git:shop", ""),
+        ("token:pr-1", ""),
+    ] {
+        let readable_cache_scopes = vec!["[git:bank]".to_owned()];
+        let mut spec = v1::BuildSpec { readable_cache_scopes, ..Default::default() };
+        Policy::new(&cluster.store, &access).for_user(user).confine_build(&mut spec).unwrap();
+        assert_eq!(spec.readable_cache_scopes.join(" "), expected, "{user}");
+    }
 }

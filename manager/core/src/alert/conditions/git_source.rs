@@ -25,6 +25,10 @@ const HELD_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
 impl Scan<'_> {
     pub(super) fn git_source(&mut self, source: &GitSource) {
+        // The commit status tells the author of a branch about its preview.
+        if source.is_preview() {
+            return;
+        }
         if source.is_suspended() && source.sync_state() != GitSourceState::Failed {
             return;
         }

@@ -350,7 +350,7 @@ pub(super) fn build(
         Action::Stop => set_run_state(store, RunState::Stopped, context, changes)?,
         Action::Remove => {
             deploy::remove_stack(store.stack_by_name(STACK).ok_or("no stack")?, context, changes);
-            git_source::remove(store, STACK, changes);
+            git_source::remove(store, STACK, context, changes);
         }
         Action::Restore => {
             let requester = Requester { consent: Consent::all(), ..Requester::default() };

@@ -30,8 +30,8 @@ fn scale_db_to_zero(store: &Store, context: &mut Context<'_>, changes: &mut Chan
     scale_service(store, store.service_by_name("shop_db").unwrap(), 0, context, changes).unwrap();
 }
 
-fn remove_source(store: &Store, _: &mut Context<'_>, changes: &mut Changes) {
-    assert!(git_source::remove(store, "shop", changes));
+fn remove_source(store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
+    assert!(git_source::remove(store, "shop", context, changes));
 }
 
 /// Returns a cluster with the stack `shop`, which has the services `db` and `web`.

@@ -48,6 +48,7 @@ fn synced_with(passwords: [&str; 2], edit: impl Fn(&mut ComposeProject)) -> Fixt
         plan: None,
         log: String::new(),
         inputs: Default::default(),
+        environment: Default::default(),
     });
     fixture
 }

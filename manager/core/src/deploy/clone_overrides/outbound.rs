@@ -12,10 +12,13 @@ impl Overrides<'_> {
         let clone = self.names.clone;
         let was_offline = spec.task().container().labels.contains_key(CLONE_OFFLINE_LABEL);
         if mark(self.origin, clone, spec) && !was_offline {
-            let text = format!(
-                "makes no outbound connections, except from services with the label \
-                 {CLONE_OUTBOUND_LABEL}={clone}"
-            );
+            let exception = match self.origin.preview {
+                Some(_) => "unless an admin sets --preview-outbound".to_owned(),
+                None => {
+                    format!("except from services with the label {CLONE_OUTBOUND_LABEL}={clone}")
+                }
+            };
+            let text = format!("makes no outbound connections, {exception}");
             self.note("stack", clone, text);
         }
     }
@@ -32,11 +35,13 @@ pub(in crate::deploy) fn follow_outbound_label(stack: Option<&Stack>, spec: &mut
 
 /// Sets or removes the container label that nodes enforce. Returns whether the service is offline.
 ///
-/// The permission must name the clone, so that a clone of a clone does not inherit it.
+/// The permission must name the clone, so that a clone of a clone does not inherit it. In a preview it
+/// has no effect, because the branch could give it to itself.
 fn mark(origin: &CloneOrigin, clone: &str, spec: &mut ServiceSpec) -> bool {
     let container = spec.task.get_or_insert_default().container.get_or_insert_default();
     let permission =
         spec.labels.get(CLONE_OUTBOUND_LABEL).or(container.labels.get(CLONE_OUTBOUND_LABEL));
+    let permission = permission.filter(|_| origin.preview.is_none());
     let is_offline = permission.map_or(origin.offline, |name| name != clone);
 
     if is_offline {

@@ -69,6 +69,17 @@ pub(in crate::git_source) fn configure(
     Ok(())
 }
 
+/// Makes `source` post its statuses where `original` does. Its own progress remains if that is unchanged.
+pub(in crate::git_source) fn copy(original: &GitSource, source: &mut GitSource) {
+    let Some(GitForge { kind, api_url, .. }) = &original.status.forge else {
+        return turn_off(source);
+    };
+    let own = source.status.forge.take().filter(|own| own.api_url == *api_url);
+    source.status.forge =
+        Some(GitForge { kind: *kind, api_url: api_url.clone(), ..own.unwrap_or_default() });
+    source.secrets.status_token.clone_from(&original.secrets.status_token);
+}
+
 /// Stops posting statuses, and deletes their token.
 pub(in crate::git_source) fn turn_off(source: &mut GitSource) {
     source.status.forge = None;

@@ -155,7 +155,7 @@ fn grant_stops_for_present_and_former_deployers_of_the_stack() {
         ("other", "port=80", "host", [false, false]),
     ] {
         let mut site = Site::new();
-        site.cluster.commit(|store, _, changes| remove(store, "app", changes));
+        site.cluster.commit(|store, context, changes| remove(store, "app", context, changes));
         let id = shoal_proto::TokenId::from_bits(1).to_string();
         let access = Some(Access { stacks: vec![pattern.to_owned()], ..access(&[own]) });
         let token = Some(v1::ApiToken { id, access, name: "ci".to_owned(), ..Default::default() });
@@ -180,7 +180,7 @@ fn grant_stops_for_present_and_former_deployers_of_the_stack() {
 /// Deletes the source, and has `caller` bring back its record. Returns the warning.
 fn restore_source(site: &mut Site, caller: Caller<'_>) -> String {
     let saved = site.source();
-    site.cluster.commit(|store, _, changes| remove(store, "app", changes));
+    site.cluster.commit(|store, context, changes| remove(store, "app", context, changes));
     site.cluster
         .commit(|store, context, changes| bring_back(store, &saved, caller, context, changes))
 }
@@ -246,4 +246,54 @@ fn only_an_admin_restores_the_credentials_of_a_source() {
         assert_ne!(secrets.webhook_secret, saved.webhook_secret);
         assert!(warning.contains(remedy), "{warning}");
     }
+}
+
+#[test]
+fn deployer_gives_its_source_only_the_host_names_that_it_holds() {
+    let own = access(&["domain=pr-*.shop.test", "port=80"]);
+    for (grant, is_given) in [
+        ("domain=pr-1.shop.test", true),
+        ("domain=pr-*.shop.test", true),
+        ("domain=*.shop.test", false),
+        ("domain=shop.test", false),
+        ("port=80", false),
+    ] {
+        let mut site = Site::new();
+        let request = SetGitSourceRequest { add_grants: vec![grant.to_owned()], ..with_url(URL) };
+
+        assert_eq!(site.set(deployer(&own), &request).is_ok(), is_given, "{grant}");
+        assert_eq!(site.source().status.grants.len(), usize::from(is_given), "{grant}");
+    }
+}
+
+#[test]
+fn second_environment_gets_the_credentials_and_no_value_or_grant() {
+    let mut site = Site::new();
+    let mut original = with_url(URL);
+    original.spec.get_or_insert_default().directory = "deploy".to_owned();
+    original.token = Some("token".to_owned());
+    original.add_grants = vec!["port=80".to_owned()];
+    original.set_variables.insert("DB_PASSWORD".to_owned(), "secret".to_owned());
+    original.override_file = Some("services: {}".to_owned());
+    site.set(ADMIN, &original).unwrap();
+    let copy = SetGitSourceRequest {
+        stack: "staging".to_owned(),
+        copy_from: "app".to_owned(),
+        ..SetGitSourceRequest::default()
+    };
+
+    let stranger = Access { stacks: vec!["staging".to_owned()], ..access(&["port=80"]) };
+    assert!(site.clone().set(deployer(&stranger), &copy).is_err());
+    assert!(site.clone().set(deployer(&access(&[])), &copy).is_err());
+    let elsewhere = SetGitSourceRequest { spec: with_url("https://x.test/a").spec, ..copy.clone() };
+    assert!(matches!(site.clone().set(ADMIN, &elsewhere), Err(SourceError::TokenRedirected)));
+
+    site.set(ADMIN, &copy).unwrap();
+    let new = site.cluster.store.git_source("staging").unwrap();
+    let webhook_secret = new.secrets.webhook_secret.clone();
+    assert_ne!(webhook_secret, site.source().secrets.webhook_secret);
+    let token = "token".to_owned();
+    assert_eq!(new.secrets, v1::GitSecrets { token, webhook_secret, ..Default::default() });
+    assert!(new.spec == site.source().spec && new.status.grants.is_empty() && new.needs_poll());
+    assert!(matches!(site.set(ADMIN, &copy), Err(SourceError::Exists(_))));
 }

@@ -229,8 +229,8 @@ fn only_an_admin_lifts_the_approval_that_an_admin_requires() {
             set(store, &requiring_approval(false), None, deployer, context, changes)?;
             Ok(Policy::new(store, &access).authorize_changes(changes)?)
         });
-        let removed = site.call(|store, _, changes| {
-            remove(store, "app", changes);
+        let removed = site.call(|store, context, changes| {
+            remove(store, "app", context, changes);
             Ok(Policy::new(store, &access).authorize_changes(changes)?)
         });
         assert_eq!((lifted.is_ok(), removed.is_ok()), (may_lift, may_lift), "{authors:?}");

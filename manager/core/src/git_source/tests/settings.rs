@@ -63,7 +63,7 @@ fn switching_between_a_dockerfile_and_a_compose_file_needs_approval() {
 }
 
 #[test]
-fn only_the_domain_of_an_admin_brings_its_grant() {
+fn domain_brings_its_grant_only_if_the_user_may_give_it() {
     let adding = |host: &str| {
         let domain = GitDomain { host: host.to_owned(), port: 80, service: String::new() };
         SetGitSourceRequest { set_domains: vec![domain], ..change() }
@@ -71,16 +71,17 @@ fn only_the_domain_of_an_admin_brings_its_grant() {
     let access = Access {
         role: v1::UserRole::Deployer.into(),
         stacks: vec!["app".to_owned()],
-        grants: vec!["domain=*".to_owned()],
+        grants: vec!["domain=a.test".to_owned(), "domain=own.test".to_owned()],
     };
     let deployer = Caller { name: "token:ci", access: Some(&access) };
 
     let mut site = Site::new();
     site.set(ADMIN, &adding("a.test")).unwrap();
     site.set(deployer, &adding("b.test")).unwrap();
+    site.set(deployer, &adding("own.test")).unwrap();
     site.set(ADMIN, &change()).unwrap();
-    assert_eq!(site.source().status.grants, ["domain=a.test"]);
-    assert_eq!(site.source().status.domains.len(), 2);
+    assert_eq!(site.source().status.grants, ["domain=a.test", "domain=own.test"]);
+    assert_eq!(site.source().status.domains.len(), 3);
 
     assert!(matches!(site.set(ADMIN, &adding("c.test")), Err(SourceError::Edited { .. })));
     assert!(matches!(site.set(ADMIN, &adding("*")), Err(SourceError::Invalid { .. })));

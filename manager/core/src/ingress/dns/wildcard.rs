@@ -28,6 +28,11 @@ pub(crate) fn find<'a>(store: &'a Store, host: &str) -> Option<(&'a DnsProvider,
     })
 }
 
+/// Returns whether a shared wildcard matches `host`, and its provider admits the stack `owner`.
+pub(crate) fn serves(store: &Store, host: &str, owner: &str) -> bool {
+    find(store, host).is_some_and(|(provider, _)| admits(provider, owner))
+}
+
 /// Returns whether an ACME host of `owner` uses a shared wildcard instead of its own certificate.
 pub(crate) fn is_used_by(store: &Store, host: &str, owner: &str) -> bool {
     let Some((provider, wildcard)) = find(store, host) else { return false };

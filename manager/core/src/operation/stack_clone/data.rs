@@ -19,7 +19,7 @@ use crate::volume::{describe, renumbering};
 use crate::volume_operation::{self, start_copy};
 
 /// A record of the original, and the record of its copy.
-type Pair = (Arc<Volume>, Volume);
+pub(super) type Pair = (Arc<Volume>, Volume);
 
 impl Original<'_> {
     /// Returns the records of a mount: one, or one for each slot or node.
@@ -106,7 +106,11 @@ pub(super) fn fill(
 
 /// Checks that no volume named `name` has data, and deletes the records that an earlier clone of the
 /// same name has left.
-fn free_name(store: &Store, name: &str, changes: &mut Changes) -> Result<(), CloneError> {
+pub(super) fn free_name(
+    store: &Store,
+    name: &str,
+    changes: &mut Changes,
+) -> Result<(), CloneError> {
     let is_used = |old: &Arc<Volume>| {
         let has_data = !old.is_unwritten() && old.state != VolumeState::Removed;
         has_data || old.running_operation().is_some()
@@ -120,7 +124,7 @@ fn free_name(store: &Store, name: &str, changes: &mut Changes) -> Result<(), Clo
 }
 
 /// Starts one copy for each node with live originals, or the restore of the backup's snapshots.
-fn start_operations(
+pub(super) fn start_operations(
     store: &Store,
     original: &Original<'_>,
     names: CloneNames<'_>,
@@ -157,7 +161,7 @@ fn start_operations(
 }
 
 /// Matches the mounts of both stacks by service and target. Warns of the data that is not copied.
-fn pairs(
+pub(super) fn pairs(
     store: &Store,
     original: &Original<'_>,
     names: CloneNames<'_>,
@@ -168,7 +172,8 @@ fn pairs(
     // The original's source for each volume of the clone. Those with a copy are removed below.
     let mut without_data = BTreeMap::new();
     for old in original.services() {
-        let new = lookup::service(store, &names.own(&old.spec.name))?;
+        // The branch of a preview may have dropped the service.
+        let Some(new) = store.service_by_name(&names.own(&old.spec.name)) else { continue };
         for (from, to) in matching_mounts(old, new) {
             without_data.insert(&to.source, &from.source);
             for record in

@@ -27,6 +27,7 @@ pub fn promote(
     let old = lookup::stack(store, name)?;
     let name = &old.spec.name;
     deploy::check_not_removing(old)?;
+    super::preview::check_not_preview(&old.spec)?;
     let origin = old.spec.clone_origin.as_ref();
     let origin = origin.ok_or_else(|| CloneError::NotClone(name.clone()))?;
     check_filled(store, origin)?;

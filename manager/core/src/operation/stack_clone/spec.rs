@@ -40,7 +40,14 @@ pub(super) fn renamed(
     let stack = names.original.to_owned();
     let nodes = pinned_nodes(original, names, &paths);
     Ok(StackSpec {
-        clone_origin: Some(CloneOrigin { stack, volumes: Vec::new(), paths, nodes, offline: true }),
+        clone_origin: Some(CloneOrigin {
+            stack,
+            volumes: Vec::new(),
+            paths,
+            nodes,
+            offline: true,
+            preview: None,
+        }),
         ..spec
     })
 }
@@ -166,5 +173,6 @@ pub(super) fn source(original: &Original<'_>, names: CloneNames<'_>) -> Option<S
         commit: old.commit,
         known_notices: Vec::new(),
         unless_stopped: Vec::new(),
+        fixed_images: old.fixed_images,
     })
 }

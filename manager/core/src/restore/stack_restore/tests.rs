@@ -556,6 +556,7 @@ fn git_source_returns_suspended_within_the_permissions_of_the_user() {
         plan: None,
         log: String::new(),
         inputs: Default::default(),
+        environment: Default::default(),
     });
     point.store = archived.store;
 

@@ -17,6 +17,7 @@ fn api(kind: GitForgeKind, origin: &str, token: &str) -> ForgeApi {
         ca_pem: String::new(),
         context: "shoal/shop".to_owned(),
         link: Some("https://shoal.example.com/stacks/shop/git".to_owned()),
+        preview_url: None,
     }
 }
 

@@ -51,6 +51,7 @@ fn source(has_current_rules: bool, require_approval: bool) -> GitSource {
         plan: None,
         log: String::new(),
         inputs: Default::default(),
+        environment: Default::default(),
     }
 }
 
