@@ -45,6 +45,17 @@ pub(super) struct PreviewArgs {
         help_heading = HEADING
     )]
     preview_limit: Option<u32>,
+
+    /// Let the containers of previews make outbound connections, also to your private network
+    #[arg(
+        long,
+        num_args = 0..=1,
+        default_missing_value = "true",
+        require_equals = true,
+        value_name = "true|false",
+        help_heading = HEADING
+    )]
+    preview_outbound: Option<bool>,
 }
 
 impl PreviewArgs {
@@ -90,6 +101,7 @@ impl PreviewArgs {
         }
         replace_list(&mut settings.inherit, &self.preview_inherit);
         settings.limit = self.preview_limit.unwrap_or(settings.limit);
+        settings.outbound = self.preview_outbound.unwrap_or(settings.outbound);
     }
 
     /// Returns the variables to store.
@@ -119,7 +131,8 @@ mod tests {
             (&on, "", "unchanged"),
             (&off, "--preview a --preview b --preview-domain P.test", "a b|p.test|||0"),
             (&on, "--preview a", "a|p.test|staging|KEY|5"),
-            (&on, "--preview-limit 9", "f/*|p.test|staging|KEY|9"),
+            (&on, "--preview-limit 9", "f/*|p.test|staging|KEY|9|false"),
+            (&on, "--preview-outbound", "f/*|p.test|staging|KEY|5|true"),
             (&on, "--preview-var A=1", "f/*|p.test|staging|KEY|5"),
             (&on, "--preview-inherit A --preview-inherit b.txt", "f/*|p.test|staging|A b.txt|5"),
             (&on, "--preview-inherit=", "f/*|p.test|staging||5"),
@@ -133,8 +146,19 @@ mod tests {
             (&on, "--preview-data= --preview-inherit A", "--preview-inherit needs --preview-data"),
         ] {
             let outcome = match parse_options::<PreviewArgs>(line).settings(source) {
-                Ok(Some(GitPreviewSettings { branches, domain, data, inherit, limit })) => {
-                    format!("{}|{domain}|{data}|{}|{limit}", branches.join(" "), inherit.join(" "))
+                Ok(Some(GitPreviewSettings {
+                    branches,
+                    domain,
+                    data,
+                    inherit,
+                    limit,
+                    outbound,
+                })) => {
+                    format!(
+                        "{}|{domain}|{data}|{}|{limit}|{outbound}",
+                        branches.join(" "),
+                        inherit.join(" ")
+                    )
                 }
                 Ok(None) => "unchanged".to_owned(),
                 Err(error) => error.to_string(),

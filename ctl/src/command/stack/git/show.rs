@@ -279,6 +279,7 @@ fn describe_preview(page: &mut DetailView, preview: &GitPreview) {
     page.field("Branch", &preview.branch);
     page.field("URL", &preview.url);
     page.field("Data from", &preview.data);
+    page.field("Outbound connections", if preview.outbound { "allowed" } else { "blocked" });
     page.field("Last push", preview.pushed_at.as_ref().map(time::relative).unwrap_or_default());
 }
 
