@@ -68,7 +68,8 @@ fn removed_stack_leaves_only_what_other_containers_use() {
     assert!(remove_data(&agent, "pr").ends_with("a task of pr_db is on this node"));
     assert_eq!(volumes().lines().count(), 5, "{}", volumes());
 
-    agent.must(&["stack", "rm", "pr"]);
+    agent.must(&["run", "-d", "--like", "pr_db", "sleep", "1000"]);
+    agent.must(&["stack", "rm", "--detach", "pr"]);
     until("the data is deleted", || remove_data(&agent, "pr"), String::is_empty);
     assert_eq!(volumes(), "other\npr_held\n");
     assert!(images().contains("pr-tool") && !images().contains("pr-db"), "{}", images());

@@ -20,7 +20,7 @@ use crate::volume::{Volume, VolumeError};
 const STALE_INFIX: &str = ".stale-";
 
 impl VolumeOps {
-    /// Deletes the volumes, images, build cache and usage history of a stack.
+    /// Deletes the one-off containers, volumes, images, build cache and usage history of a stack.
     ///
     /// # Errors
     /// Fails if the name is invalid, a task, an operation or a build still holds the stack's data,
@@ -41,6 +41,8 @@ impl VolumeOps {
             return Err(busy(stack, &format!("a task of {} is on this node", task.service_name)));
         }
 
+        self.remove_one_offs_of(stack).await?;
+
         // A volume that cannot be deleted must not keep the images on the disk.
         let volumes_removed = self.remove_volumes_of(&request).await;
         let remains = self.standalone.node().images.remove_stack(stack).await?;
@@ -56,6 +58,18 @@ impl VolumeOps {
         let mut tasks = task::all(node);
         tasks.extend(node.leaving().values().cloned());
         tasks
+    }
+
+    /// Removes the containers that run like a service of the stack. They would keep its data for good.
+    async fn remove_one_offs_of(&self, stack: &str) -> Result<(), OpError> {
+        let prefix = format!("{stack}_");
+        for container in self.standalone.all() {
+            if container.record().config().service_name.starts_with(&prefix) {
+                let (force, with_volumes) = (true, true);
+                self.standalone.remove(&container, force, with_volumes).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes the stack's volumes. Returns the first error, after it has tried all of them.
