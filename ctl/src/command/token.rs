@@ -231,7 +231,7 @@ fn whoami(user: v1::WhoAmIResponse) -> anyhow::Result<()> {
     lines.try_for_each(|(label, value)| output::line(format!("{label:<9}{value}")))
 }
 
-fn expiry(expires_at: Option<&Timestamp>) -> String {
+pub(super) fn expiry(expires_at: Option<&Timestamp>) -> String {
     match expires_at {
         None => "never".to_owned(),
         Some(_) if time::is_pending(expires_at) => time::format_go(expires_at),

@@ -28,8 +28,14 @@ pub(crate) enum Command {
         name: String,
         #[command(flatten)]
         access: NewAccess,
+        /// End the user's access after this time, such as 30d (default: never)
+        #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+        access_expires: Option<Duration>,
         /// Expire the link after this time (default: 3d)
         #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+        link_expires: Option<Duration>,
+        /// Same as --link-expires, with a warning
+        #[arg(long, hide = true, conflicts_with = "link_expires", value_name = "DURATION", value_parser = duration::parse)]
         expires: Option<Duration>,
     },
     /// Print a link with which an invited user logs in on another device
@@ -37,19 +43,22 @@ pub(crate) enum Command {
         /// User name (default: you)
         name: Option<String>,
         /// Expire the link after this time (default: 3d, or 15m for your own)
-        #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+        #[arg(long, alias = "link-expires", value_name = "DURATION", value_parser = duration::parse)]
         expires: Option<Duration>,
     },
     /// List users
     #[command(visible_alias = "list")]
     Ls(ListArgs),
-    /// Change the role, stacks or grants of an invited user
+    /// Change the role, stacks, grants or expiry of an invited user
     #[command(after_help = GRANTS_HELP)]
     Update {
         /// User name
         name: String,
         #[command(flatten)]
         change: AccessChange,
+        /// End the user's access after this time from now, such as 30d, or "never"
+        #[arg(long, group = "AccessChange", value_name = "DURATION", value_parser = parse_lifetime)]
+        access_expires: Option<Duration>,
     },
     /// Remove users and end their sessions
     ///
@@ -87,12 +96,20 @@ pub(crate) enum Command {
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
     let mut users = client.users.clone();
     match command {
-        Command::Invite { name, access, expires } => {
+        Command::Invite { name, access, access_expires, link_expires, expires } => {
             require_public_url(client).await?;
+            // For a token, this flag ends the access.
+            if expires.is_some() {
+                output::note(
+                    "warning: --expires limits only the link, like --link-expires; to end the \
+                     user's access, use --access-expires",
+                );
+            }
             let request = v1::InviteUserRequest {
                 name,
                 access: Some(access.into()),
-                expires_in: expires.map(proto_duration),
+                expires_in: link_expires.or(expires).map(proto_duration),
+                access_expires_in: access_expires.map(proto_duration),
             };
             print_link(users.invite_user(request).await?.into_inner().link)?;
         }
@@ -108,15 +125,19 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let all = users.list_users(v1::ListUsersRequest {}).await?.into_inner().users;
             args.print(tables::USERS, &Vec::from_iter(all.iter().map(tables::user)), &all)?;
         }
-        Command::Update { name, change } => {
+        Command::Update { name, change, access_expires } => {
             let all = users.list_users(v1::ListUsersRequest {}).await?.into_inner().users;
             let found = all.into_iter().find(|user| user.name == name.trim_start_matches("user:"));
             let old = found.and_then(|user| user.access);
             let old = old.with_context(|| format!("no such user: {name}"))?;
 
             let access = Some(change.apply(&old)?);
-            let request =
-                v1::UpdateUserRequest { name: name.clone(), access, previous_access: Some(old) };
+            let request = v1::UpdateUserRequest {
+                name: name.clone(),
+                access,
+                previous_access: Some(old),
+                access_expires_in: access_expires.map(proto_duration),
+            };
             let updated = users.update_user(request).await?.into_inner();
             warn_of_git_sources(&name, &updated.git_sources);
             output::line(name)?;
@@ -156,6 +177,16 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Parses the lifetime of a user's access. The API takes zero for `never`.
+fn parse_lifetime(text: &str) -> anyhow::Result<Duration> {
+    if text == "never" {
+        return Ok(Duration::ZERO);
+    }
+    let lifetime = duration::parse(text)?;
+    ensure!(!lifetime.is_zero(), "expected a time longer than 0s, or \"never\"");
+    Ok(lifetime)
 }
 
 async fn require_public_url(client: &mut Client) -> anyhow::Result<()> {

@@ -130,15 +130,14 @@ impl Tokens for Api {
         let user = user.ok_or_else(|| Status::failed_precondition("the caller is not a user"))?;
         let store = self.shared.raft.store();
         let record = user.token.and_then(|id| store.token(id));
+        let session_end = user.session.and_then(|session| session.expires_at);
         Ok(Response::new(v1::WhoAmIResponse {
             method: record.map(|record| record.login_method()).unwrap_or_default().into(),
             name: user.author.user,
             address: user.author.address,
             access: Some(user.access),
-            expires_at: match user.session {
-                Some(session) => session.expires_at,
-                None => record.and_then(|record| record.expires_at),
-            },
+            expires_at: record
+                .and_then(|record| shoal_core::access::session::capped(record, session_end)),
         }))
     }
 }

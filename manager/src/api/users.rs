@@ -42,6 +42,7 @@ pub(super) fn user_status(error: UserError) -> Status {
         ),
         UserError::InvalidLink => Status::unauthenticated(message),
         UserError::NotInvited(_)
+        | UserError::Expired(_)
         | UserError::HasTokens { .. }
         | UserError::NoUser
         | UserError::NoSession => Status::failed_precondition(message),
@@ -57,6 +58,23 @@ pub(super) fn oidc_status(error: OidcError) -> Status {
         OidcError::TooManyUsers => Status::resource_exhausted(error.to_string()),
         _ => Status::invalid_argument(error.to_string()),
     }
+}
+
+/// Changes the expiry of `user`, if the request has a `lifetime`.
+fn set_expiry(
+    store: &Store,
+    user: &mut Token,
+    lifetime: Option<shoal_proto::ProtoDuration>,
+    now: SystemTime,
+) -> Result<(), Status> {
+    let Some(lifetime) = lifetime.as_ref().map(std_duration) else { return Ok(()) };
+    if !lifetime.is_zero() {
+        // An older manager would keep the user's open calls running.
+        let expiry = Feature { name: "an expiry for a user", since: 12 };
+        expiry.require(store).map_err(|error| Status::failed_precondition(error.to_string()))?;
+    }
+    user::set_expiry(user, lifetime, now);
+    Ok(())
 }
 
 fn base_url(store: &Store) -> String {
@@ -118,12 +136,14 @@ impl Users for Api {
         &self,
         request: Request<v1::InviteUserRequest>,
     ) -> Result<Response<v1::InviteUserResponse>, Status> {
-        let v1::InviteUserRequest { name, access, expires_in } = request.into_inner();
+        let v1::InviteUserRequest { name, access, expires_in, access_expires_in } =
+            request.into_inner();
         let access = access.unwrap_or_default();
         let lifetime = expires_in.as_ref().map(std_duration);
         let invited = self.change_token(|store, context, changes| {
             let record = user::invite(store, context, self.login_caller(), &name, access.clone());
             let mut record = record.map_err(user_status)?;
+            set_expiry(store, &mut record, access_expires_in, context.now)?;
             let link = self.issue_link(store, context, &mut record, lifetime)?;
             changes.create(context, record);
             Ok(v1::InviteUserResponse { link })
@@ -147,13 +167,15 @@ impl Users for Api {
         &self,
         request: Request<v1::UpdateUserRequest>,
     ) -> Result<Response<v1::UpdateUserResponse>, Status> {
-        let v1::UpdateUserRequest { name, access, previous_access } = request.into_inner();
+        let v1::UpdateUserRequest { name, access, previous_access, access_expires_in } =
+            request.into_inner();
         let access = access.unwrap_or_default();
         let updated = self.change_token(|store, context, changes| {
             let old = user::find(store, &name).map_err(not_found)?;
             user::check_invited(old).map_err(user_status)?;
             let new = token::with_access(old, &access, previous_access.as_ref());
-            let new = new.map_err(invalid)?;
+            let mut new = new.map_err(invalid)?;
+            set_expiry(store, &mut new, access_expires_in, context.now)?;
             let git_sources = left_by_admin(store, old, Some(&new));
             changes.update(context, new);
             Ok(v1::UpdateUserResponse { git_sources })

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use shoal_core::access::oidc::required;
-use shoal_core::access::session;
+use shoal_core::access::{session, user};
 use shoal_core::store::{Store, Token};
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::system_time;
@@ -115,11 +115,11 @@ impl Gate {
                     return status;
                 }
                 // Use extends a session, and the settings of the OIDC provider can shorten it.
-                let expiry = |store: &Store| match &user.session {
-                    Some(session) => {
-                        gate.sessions.find(store.token(id)?, &session.hash)?.expires_at
-                    }
-                    None => store.token(id)?.expires_at,
+                let expiry = |store: &Store| {
+                    let token = store.token(id)?;
+                    let used = user.session.as_ref();
+                    let stored = used.and_then(|used| gate.sessions.find(token, &used.hash));
+                    session::capped(token, stored.and_then(|stored| stored.expires_at))
                 };
                 let expires_at = expiry(&gate.raft.store());
                 let left = time_left(expires_at);
@@ -206,6 +206,12 @@ fn bearer_token(headers: &HeaderMap) -> Result<BearerToken, Status> {
 pub(super) fn valid(token: Option<&Arc<Token>>) -> Result<&Arc<Token>, Status> {
     let problem = match token {
         None => "the API token is unknown or was revoked".to_owned(),
+        Some(record) if record.user.is_some() => {
+            let checked = user::check_unexpired(record, SystemTime::now());
+            return checked
+                .map(|()| record)
+                .map_err(|error| Status::unauthenticated(error.to_string()));
+        }
         Some(token) if time_left(token.expires_at).is_zero() => {
             format!("the API token {} has expired", token.name)
         }

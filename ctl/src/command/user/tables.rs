@@ -3,6 +3,7 @@
 use shoal_docker::object;
 use shoal_proto::v1::{LoginMethod, LoginSession, UserAccount};
 
+use crate::command::token::expiry;
 use crate::ui::listing::{Row, Table};
 use crate::ui::time;
 
@@ -14,10 +15,11 @@ pub(super) const USERS: Table<'_> = Table {
         ("Stacks", "STACKS"),
         ("Grants", "GRANTS"),
         ("Status", "STATUS"),
+        ("Expires", "EXPIRES"),
         ("InvitedBy", "INVITED BY"),
         ("Subject", "SUBJECT"),
     ],
-    shown: &["Name", "Login", "Role", "Stacks", "Grants", "Status"],
+    shown: &["Name", "Login", "Role", "Stacks", "Grants", "Status", "Expires"],
 };
 
 pub(super) const SESSIONS: Table<'_> = Table {
@@ -50,6 +52,7 @@ pub(super) fn user(user: &UserAccount) -> Row {
         "Stacks": access.stacks.join(", "),
         "Grants": access.grants.join(", "),
         "Status": status,
+        "Expires": expiry(user.expires_at.as_ref()),
         "InvitedBy": &user.invited_by,
         "Subject": &user.subject,
     };

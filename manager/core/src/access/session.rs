@@ -5,6 +5,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{LoginMethod, TokenSession};
 
@@ -37,7 +38,14 @@ pub(super) fn started(session: TokenSession, now: SystemTime, lifetime: Duration
 
 /// Returns the sessions of `record` that have not expired.
 pub(super) fn live(record: &Token, now: SystemTime) -> impl Iterator<Item = &TokenSession> {
-    record.sessions.iter().filter(move |session| !time_left(session, now).is_zero())
+    let is_valid = record.expires_at.is_none_or(|end| now < system_time(&end));
+    record.sessions.iter().filter(move |session| is_valid && !time_left(session, now).is_zero())
+}
+
+/// Returns `expiry`, or that of `record` if it is earlier. `None` stands for no expiry.
+#[must_use]
+pub fn capped(record: &Token, expiry: Option<Timestamp>) -> Option<Timestamp> {
+    [record.expires_at, expiry].into_iter().flatten().min_by_key(system_time)
 }
 
 /// Returns whether a use of `session` should be recorded.

@@ -7,10 +7,10 @@ pub mod link;
 pub mod sessions;
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use shoal_proto::TokenId;
-use shoal_proto::api::time::system_time;
+use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{Access, LoginMethod, StoredUser, UserAccount};
 
 use super::session;
@@ -36,6 +36,11 @@ pub enum UserError {
          need no link; \"ctl oidc show\" lists the rules"
     )]
     NotInvited(String),
+    #[error(
+        "the access of user {0} has expired; an admin can renew it with \"ctl user update {0} \
+         --access-expires DURATION\""
+    )]
+    Expired(String),
     #[error("you are not logged in as an invited user; name the user who needs the link")]
     NoUser,
     #[error("this needs a login at the cluster's own dashboard; open its URL and log in")]
@@ -136,6 +141,29 @@ pub fn invite(
     Ok(Token { created_by: caller.name.to_owned(), ..record })
 }
 
+/// Makes the access of `user` end after `lifetime`, or never if that is zero. The sessions and the link
+/// of a user who has expired stay ended.
+pub fn set_expiry(user: &mut Token, lifetime: Duration, now: SystemTime) {
+    if check_unexpired(user, now).is_err() {
+        user.sessions.clear();
+        user.user.get_or_insert_default().link = None;
+    }
+    user.expires_at = (!lifetime.is_zero()).then(|| timestamp(now + lifetime));
+}
+
+/// Checks that the access of `user` has not ended.
+///
+/// # Errors
+/// Fails if it has.
+pub fn check_unexpired(user: &Token, now: SystemTime) -> Result<(), UserError> {
+    match &user.expires_at {
+        Some(end) if system_time(end) <= now => {
+            Err(UserError::Expired(user.short_name().to_owned()))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Checks that an admin, and not the OIDC provider, decides about `user`.
 ///
 /// # Errors
@@ -203,6 +231,7 @@ pub fn describe(store: &Store, user: &Token, now: SystemTime) -> UserAccount {
         link_expires_at: link::usable(store, user, now).and_then(|link| link.expires_at),
         created_tokens: token_names(store, user, now),
         invited_users: invited.map(|record| record.short_name().to_owned()).collect(),
+        expires_at: user.expires_at,
     }
 }
 

@@ -7,7 +7,7 @@ use ring::digest::{SHA256, digest};
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{LoginLink, StoredLoginLink, TokenSession, UserRole};
 
-use super::{Caller, UserError, check_invited, sessions};
+use super::{Caller, UserError, check_invited, check_unexpired, sessions};
 use crate::access::session;
 use crate::clock_random::Context;
 use crate::store::{Store, Token};
@@ -29,7 +29,8 @@ fn epoch(store: &Store) -> u64 {
 /// Replaces the link of `user`. The result has no base URL.
 ///
 /// # Errors
-/// Fails if the caller may not act for the user, the user is not invited, or the lifetime is invalid.
+/// Fails if the caller may not act for the user, the user is not invited or has expired, or the
+/// lifetime is invalid.
 pub fn issue(
     store: &Store,
     context: &mut Context<'_>,
@@ -42,6 +43,7 @@ pub fn issue(
         return Err(UserError::NotOwner);
     }
     check_invited(user)?;
+    check_unexpired(user, context.now)?;
 
     let lifetime = lifetime.unwrap_or(if is_own { OWN_LIFETIME } else { SENT_LIFETIME });
     if lifetime.is_zero() || lifetime > MAX_LIFETIME {
@@ -57,7 +59,7 @@ pub fn issue(
     };
 
     let code = format!("{}-{:032x}", user.id, context.bits());
-    let expires_at = Some(timestamp(context.now + lifetime));
+    let expires_at = session::capped(user, Some(timestamp(context.now + lifetime)));
     user.user.get_or_insert_default().link = Some(StoredLoginLink {
         hash: hash(&code),
         expires_at,
@@ -75,6 +77,7 @@ pub(super) fn usable<'a>(
     user: &'a Token,
     now: SystemTime,
 ) -> Option<&'a StoredLoginLink> {
+    check_unexpired(user, now).ok()?;
     let link = user.user.as_ref()?.link.as_ref()?;
     let issuer = link.issuer_id.parse().ok().and_then(|id| store.token(id));
     let has_issuer = link.issuer_id.is_empty()

@@ -56,7 +56,7 @@ pub fn list(
             address: session.address.clone(),
             created_at: session.created_at,
             used_at: session.used_at,
-            expires_at: session.expires_at,
+            expires_at: session::capped(record, session.expires_at),
             current: session.hash == caller.session_hash,
         }));
     }

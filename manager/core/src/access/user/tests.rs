@@ -52,6 +52,32 @@ fn team() -> Cluster {
 }
 
 #[test]
+fn expiry_ends_sessions_and_links_and_a_renewal_does_not_revive_them() {
+    let renew = |cluster: &mut Cluster, lifetime| {
+        let mut ann = record(cluster, "ann");
+        set_expiry(&mut ann, lifetime, cluster.now);
+        cluster.put(ann);
+    };
+    let session_count =
+        |cluster: &Cluster| describe(&cluster.store, &record(cluster, "ann"), cluster.now).sessions;
+
+    let mut cluster = team();
+    let code = issue(&mut cluster, ADMIN, "ann").unwrap();
+    renew(&mut cluster, DAY / 2);
+    renew(&mut cluster, DAY);
+    assert_eq!(session_count(&cluster), 1);
+
+    cluster.now += DAY;
+    assert!(matches!(issue(&mut cluster, ADMIN, "ann"), Err(UserError::Expired(_))));
+    assert_eq!((session_count(&cluster), redeem(&mut cluster, &code, 3)), (0, false));
+
+    renew(&mut cluster, Duration::ZERO);
+    assert_eq!((session_count(&cluster), redeem(&mut cluster, &code, 3)), (0, false));
+    let code = issue(&mut cluster, ADMIN, "ann").unwrap();
+    assert!(redeem(&mut cluster, &code, 3));
+}
+
+#[test]
 fn link_ends_with_its_use_its_time_its_issuer_and_a_restore() {
     let endings: [fn(&mut Cluster, &str); 5] = [
         |cluster, code| assert!(redeem(cluster, code, 3)),

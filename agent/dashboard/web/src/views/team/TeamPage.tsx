@@ -11,7 +11,8 @@ import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Tabs } from "@/ui/Tabs";
 import { ACCESS_COLUMNS, EditAccessDialog } from "./AccessFields";
-import { InviteDialog, NewLinkDialog, RemoveUserDialog } from "./dialogs";
+import { ExpiryDialog, InviteDialog, NewLinkDialog, RemoveUserDialog } from "./dialogs";
+import { expiry } from "./expiry";
 import { POLL_INTERVAL_MS, Sessions } from "./Sessions";
 import { SingleSignOn } from "./SingleSignOn";
 
@@ -37,6 +38,9 @@ function actions(account: UserAccount) {
           <DialogButton variant="quiet" dialog={edit}>
             Edit
           </DialogButton>
+          <DialogButton variant="quiet" dialog={<ExpiryDialog account={account} />}>
+            Expiry
+          </DialogButton>
           <DialogButton variant="quiet" dialog={<NewLinkDialog name={name} />}>
             New link
           </DialogButton>
@@ -54,6 +58,7 @@ const COLUMNS: Column<UserAccount>[] = [
   { title: "Login", cell: ({ method }) => (method === LoginMethod.OIDC ? "SSO" : "Invitation") },
   ...ACCESS_COLUMNS,
   { title: "Status", cell: status },
+  { title: "Expires", cell: expiry },
   { title: "Actions", kind: "actions", cell: actions },
 ];
 

@@ -8,6 +8,7 @@ import { InputField, SelectField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 import { Time } from "@/ui/text";
 import { AccessFields, readAccess } from "./AccessFields";
+import { readLifetime } from "./expiry";
 import { withRemainingSources } from "./remainingSources";
 
 const LIFETIME_SECONDS = {
@@ -39,11 +40,43 @@ function LifetimeField({ initial }: { initial: keyof typeof LIFETIME_SECONDS }) 
   );
 }
 
+function AccessDaysField() {
+  return (
+    <InputField
+      label="Days until their access ends"
+      name="days"
+      type="number"
+      min={1}
+      hint="Leave empty for access that never expires."
+    />
+  );
+}
+
+export function ExpiryDialog({ account: { name, access } }: { account: UserAccount }) {
+  const submit: SubmitHandler = async (field) => {
+    // Zero removes the expiry.
+    const accessExpiresIn = readLifetime(field("days")) ?? { seconds: 0n };
+    await api.users.updateUser({ name, access, previousAccess: access, accessExpiresIn });
+    return `Updated ${name}`;
+  };
+  return (
+    <FormDialog title={`Change the expiry of ${name}`} submitLabel="Save" onSubmit={submit}>
+      <AccessDaysField />
+      <p class="muted">If their access has already ended, they also need a new link.</p>
+    </FormDialog>
+  );
+}
+
 export function InviteDialog() {
   const submit: SubmitHandler = async (field) => {
     const [base, name] = [await sharedUrl(), field("name").trim()];
     const expiresIn = { seconds: BigInt(field("seconds")) };
-    const { link } = await api.users.inviteUser({ name, access: readAccess(field), expiresIn });
+    const { link } = await api.users.inviteUser({
+      name,
+      access: readAccess(field),
+      expiresIn,
+      accessExpiresIn: readLifetime(field("days")),
+    });
     return <LinkDialog name={name} base={base} link={link} />;
   };
   return (
@@ -55,6 +88,7 @@ export function InviteDialog() {
         hint="Shown in events, such as ann or ann@example.com."
       />
       <AccessFields />
+      <AccessDaysField />
       <LifetimeField initial="3 days" />
     </FormDialog>
   );

@@ -1,17 +1,14 @@
-import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { KeyRoundIcon, PlusIcon } from "lucide-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { ApiToken } from "@/generated";
-import { now } from "@/state/page";
-import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
 import { Page } from "@/ui/Page";
 import { Empty, Loaded, Notices } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
-import { Time } from "@/ui/text";
 import { ACCESS_COLUMNS, EditAccessDialog } from "@/views/team/AccessFields";
+import { expiry } from "@/views/team/expiry";
 import { CreateTokenDialog, RevokeTokenDialog } from "./dialogs";
 
 const POLL_INTERVAL_MS = 5000;
@@ -23,15 +20,6 @@ function narrowingAdvice({ name, access }: ApiToken) {
   const broad = BROAD_GRANTS.filter((grant) => access?.grants.includes(grant));
   if (broad.length === 0) return undefined;
   return `Token ${name} has the broad grants ${broad.join(" and ")}. Its stacks keep their ports and host names if you narrow them with Edit.`;
-}
-
-function expiry({ expiresAt }: ApiToken) {
-  if (!expiresAt) return "Never";
-  return timestampMs(expiresAt) < now.value ? (
-    <Badge tone="neutral" label="Expired" />
-  ) : (
-    <Time value={expiresAt} />
-  );
 }
 
 const COLUMNS: Column<ApiToken>[] = [

@@ -6,18 +6,16 @@ import { closeDialog, Dialog, FormDialog, openDialog, type SubmitHandler } from 
 import { InputField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 import { AccessFields, readAccess } from "@/views/team/AccessFields";
+import { readLifetime } from "@/views/team/expiry";
 import { withRemainingSources } from "@/views/team/remainingSources";
-
-const SECONDS_PER_DAY = 86_400;
 
 export function CreateTokenDialog() {
   const submit: SubmitHandler = async (field) => {
     const name = field("name");
-    const days = Number(field("days"));
     const { secret } = await api.tokens.createToken({
       name,
       access: readAccess(field),
-      expiresIn: days ? { seconds: BigInt(days * SECONDS_PER_DAY) } : undefined,
+      expiresIn: readLifetime(field("days")),
     });
     openDialog(<NewTokenDialog secret={secret} />);
     return `Created ${name}`;
