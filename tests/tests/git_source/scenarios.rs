@@ -87,7 +87,7 @@ fn syncs_do_not_undo_what_an_operator_has_done() {
     expect(0, "stack stop shop", "");
     let second = version(2);
     await_state(agent, "held");
-    expect(1, "stack sync shop", "the stack is stopped");
+    expect(1, "stack sync shop", "the stack is stopped (run \"ctl stack start shop\")");
     assert!(agent.running("shop").is_empty());
     expect(0, "stack start shop", "");
     await_state(agent, &format!("{second} synced"));
@@ -140,8 +140,7 @@ fn neither_a_commit_nor_a_deployer_gains_permissions() {
     };
     let viewer = user(50, "wall", &["--role", "viewer"]);
     let deployer = user(51, "ci", &["--role", "deployer", "--stack", "shop*"]);
-    assert!(!viewer(0, "stack source ls --format json", "shop").contains("privileged"));
-    viewer(1, "stack source logs shop", "permission denied");
+    viewer(0, "stack source inspect shop", "grant host");
     viewer(1, "stack source webhook shop", "permission denied");
     deployer(0, "stack source logs shop", "privileged");
     deployer(1, "stack source update shop --grant host", "needs the admin role");
@@ -171,6 +170,44 @@ fn neither_a_commit_nor_a_deployer_gains_permissions() {
     expect(0, "stack source update shop --detach --grant host --trust-edits", "");
     deployer(1, "stack source resume shop", "needs the grant host");
     expect(2, "stack source resume shop", "keeps the image that token:dev deployed");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn viewer_sees_why_a_sync_failed_but_no_value() {
+    let GitFixture { agent, server, switch } = &GitFixture::start();
+    let expect = |code, line: &str, text: &str| check(|args| agent.ctl(args), code, line, text);
+    let mut laptop = Laptop::new(switch.host(50));
+    laptop.set_env("SHOAL_HOST", &agent.api_url());
+    laptop.set_env(
+        "SHOAL_TOKEN",
+        &agent.create_token("wall", &["--role", "viewer", "--stack", "shop"]),
+    );
+    let viewer = |code, line: &str, text: &str| {
+        let shown = check(|args| laptop.ctl(args), code, line, text);
+        assert!(!shown.contains("hunter"), "{line}: {shown}");
+    };
+
+    let repository = server.repository("shop");
+    push(&repository, "image: busybox, environment: {A: $KEY}, entrypoint: [env, B=hunter1]", "");
+    let flags = "--poll-interval 0 --var KEY=hunter2";
+    expect(0, &format!("stack deploy shop --git {} {flags}", repository.url), "revision 1");
+    viewer(0, "stack history shop --revision 1 --reveal", "busybox");
+    viewer(1, "stack source inspect other", "permission denied");
+    viewer(1, "stack source rm shop", "\"ctl stack source rm\" needs the deployer role");
+
+    let dockerfile = "FROM busybox\nARG KEY\nRUN echo hunter3 $KEY; exit 7\n";
+    repository.commit("Add a Dockerfile", &[("Dockerfile", dockerfile)]);
+    for (keys, reason) in [
+        ("image: busybox, shm_size: $KEY, user: hunter4", "services.web.shm_size"),
+        ("build: {context: ., args: [KEY]}", "Dockerfile:3:1: the command failed with exit code 7"),
+    ] {
+        push(&repository, keys, "");
+        expect(1, "stack sync shop", "hunter");
+        for line in ["inspect shop", "logs shop", "inspect shop --format api", "ls --format api"] {
+            viewer(0, &format!("stack source {line}"), reason);
+        }
+    }
 }
 
 #[test]

@@ -81,6 +81,11 @@ impl History {
             });
         }
 
+        let is_stored = found.revision.is_some_and(|revision| revision.has_source);
+        ensure!(
+            found.project.is_some() || !is_stored,
+            "permission denied: --source needs the deployer role for this stack"
+        );
         let project = found.project.context("no compose source is stored for this revision")?;
         for file in project.files.iter().filter(|file| project.compose_files.contains(&file.path)) {
             if project.compose_files.len() > 1 {

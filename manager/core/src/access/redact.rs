@@ -1,6 +1,8 @@
 //! Removes the fields marked `debug_redact` from encoded responses. Only the messages that can
 //! contain such fields are parsed.
 
+mod excerpt;
+
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -34,6 +36,8 @@ pub struct Redaction {
     actions: BTreeMap<u32, Action>,
     /// The number of the field that identifies the owner, and the test for its value.
     owner: Option<(u32, OwnerTest)>,
+    /// Restores the harmless parts of the omitted fields.
+    excerpt: Option<excerpt::Excerpt>,
 }
 
 /// Returns whether the user owns the object with the given ID.
@@ -77,6 +81,7 @@ static RULES: LazyLock<BTreeMap<String, Redaction>> = LazyLock::new(|| {
         let owner = OWNERS.into_iter().find(|(owned, ..)| *owned == message.name());
         rule.owner =
             owner.and_then(|(_, id, test)| Some((message.get_field_by_name(id)?.number(), test)));
+        rule.excerpt = excerpt::of(message.name());
         let outer = uses.remove(name).into_iter().flatten();
         queue.extend(outer.map(|outer| (outer, Action::Descend(name.to_owned()))));
     }
@@ -187,6 +192,11 @@ impl Policy<'_> {
                 }
             };
             encoding::bytes::encode(number, &replacement, &mut output);
+        }
+
+        // A decoder merges concatenated messages.
+        if let Some(excerpt) = rules.excerpt {
+            output.extend(excerpt(self.store, message)?);
         }
         Ok(output)
     }

@@ -37,7 +37,9 @@ impl StackScope<'_> {
             "GetInfo" | "GetCluster" | "GetIngress" | "GetNode" | "ListNodes"
             | "ListGitSources" | "ListContainers" | "ListVolumes" | "ListNodeNetworks"
             | "GetRouteTraffic" | "WatchHistory" | "WatchNode" => {}
-            "GetStack" => self.require_stack(&target(encoded)?)?,
+            "GetStack" | "GetStackRevision" | "GetGitSource" | "WatchGitSync" => {
+                self.require_stack(&target(encoded)?)?;
+            }
             "ListServices" | "ListRoutes" | "ListStackRevisions" | "ListImageUpdates"
             | "ListOperations" => self.check_selection(&target(encoded)?, "")?,
             "ListTasks" => {
