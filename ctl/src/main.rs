@@ -28,6 +28,7 @@ async fn main() -> ExitCode {
             return ExitCode::from(usage_exit_code(error.exit_code()));
         }
     };
+    output::COMMAND_NAME.get_or_init(|| command_name);
     match command::run(cli).await {
         Ok(code) => code,
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
@@ -38,12 +39,17 @@ async fn main() -> ExitCode {
     }
 }
 
+/// Returns the command that the arguments name, such as `stack rm`.
+fn command_name() -> String {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    cli::unsupported::command(&words)
+}
+
 /// Returns the exit code for a usage error. `run` uses Docker's 125, because 2 could be the
 /// container's exit code.
 fn usage_exit_code(code: i32) -> u8 {
-    let words: Vec<OsString> = std::env::args_os().collect();
     match code {
-        2 if cli::unsupported::command(&words) == "run" => 125,
+        2 if command_name() == "run" => 125,
         code => u8::try_from(code).unwrap_or(2),
     }
 }

@@ -8,14 +8,17 @@
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
+use std::sync::OnceLock;
 
 use prost::{Message, Name};
 use serde_json::Value;
 use shoal_docker::text::sanitize_json;
 use shoal_lock::Mutex;
+use shoal_proto::StatusExt as _;
 use shoal_proto::api::json;
 use shoal_proto::api::unknown_fields;
 use shoal_proto::spec::volume;
+use shoal_rpc::auth::METHOD_DETAIL;
 
 /// Prints a sanitized line to stdout.
 pub(crate) fn line(text: impl Display) -> anyhow::Result<()> {
@@ -329,7 +332,7 @@ pub(crate) fn print_error(error: &anyhow::Error) {
                 Unimplemented => {
                     note(format_args!("error: {}", unknown_fields::with_name(status.message())))
                 }
-                _ => note(format_args!("error: {}", status.message())),
+                _ => note(format_args!("error: {}", with_command(status))),
             }
             if matches!(status.code(), InvalidArgument | NotFound | Unimplemented) {
                 PRINTED_ERRORS.lock().push(status.clone());
@@ -339,6 +342,18 @@ pub(crate) fn print_error(error: &anyhow::Error) {
         // Only client-side errors may span several lines.
         None => format!("error: {error:#}").lines().for_each(note),
     }
+}
+
+/// Returns the name of the running command, such as `stack rm`. Only denials need it.
+pub(crate) static COMMAND_NAME: OnceLock<fn() -> String> = OnceLock::new();
+
+/// Returns the message of `status`. If it refuses a method, it names the command instead.
+fn with_command(status: &tonic::Status) -> String {
+    let message = status.message();
+    let Some((method, command)) = status.detail(METHOD_DETAIL).zip(COMMAND_NAME.get()) else {
+        return message.to_owned();
+    };
+    message.replacen(&format!(" {method} "), &format!(" \"ctl {}\" ", command()), 1)
 }
 
 /// Prints the warnings of a response to stderr.

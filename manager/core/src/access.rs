@@ -22,6 +22,7 @@ mod image;
 mod image_reader;
 mod missing;
 pub mod oidc;
+mod one_off;
 mod operations;
 pub mod placement;
 mod quota;
@@ -34,6 +35,7 @@ mod spec;
 pub mod target;
 pub mod token;
 mod ulimit;
+mod unused;
 pub mod user;
 mod volume;
 
@@ -41,7 +43,7 @@ use std::collections::BTreeMap;
 
 use shoal_proto::StackId;
 use shoal_proto::api::git_source;
-use shoal_proto::api::grant::{CONSTRAINT_PREFIX, missing_grant_message};
+use shoal_proto::api::grant::{CONSTRAINT_PREFIX, missing_grant_message, missing_grants_message};
 use shoal_proto::v1::{Access, UserRole};
 
 pub use grant::{Grant, GrantError, GrantKind};
@@ -50,6 +52,7 @@ pub(crate) use missing::missing_grants;
 pub use redact::Redaction;
 pub use request::{RequestError, Visibility};
 pub use scope::StackScope;
+pub use unused::unused_grants;
 
 use crate::store::{Conflict, Key, Object, Payload, Store};
 
@@ -58,6 +61,20 @@ const OWNER_LABEL: &str = "shoal.owner";
 
 fn violation(subject: &str, constraint: &str, remedy: &str) -> String {
     format!("{subject} would violate the imposed constraint {constraint}; {remedy}")
+}
+
+fn describe_needs(needs: &[Need], user: &str) -> String {
+    let pairs = needs.iter().map(|need| (need.subject.as_str(), need.grant.to_string()));
+    missing_grants_message(&Vec::from_iter(pairs), user)
+}
+
+/// A grant that a user lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Need {
+    /// The setting or the action that needs the grant.
+    pub subject: String,
+    /// The grant.
+    pub grant: Grant,
 }
 
 /// A missing permission.
@@ -72,6 +89,9 @@ pub enum Denied {
     Stack { stack: String, own: String },
     #[error("{}", missing_grant_message(.subject, &.grant.to_string(), ""))]
     Grant { subject: String, grant: Grant },
+    /// Two or more missing grants.
+    #[error("{}", describe_needs(.0, ""))]
+    Grants(Vec<Need>),
     #[error(
         "permission denied: {kind} {name} needs the admin role, or a name that starts with the \
          name of your stack and \"_\""
@@ -96,6 +116,25 @@ pub enum Denied {
 }
 
 impl Denied {
+    /// Returns the denial for `needs`, unless there are none.
+    fn of_needs(needs: Vec<Need>) -> Option<Self> {
+        match <[Need; 1]>::try_from(needs) {
+            Ok([Need { subject, grant }]) => Some(Self::Grant { subject, grant }),
+            Err(needs) => (!needs.is_empty()).then_some(Self::Grants(needs)),
+        }
+    }
+
+    /// Returns the grants that would lift the denial. There are none if no grant would.
+    fn needs(&self) -> Vec<Need> {
+        match self {
+            Self::Grant { subject, grant } => {
+                vec![Need { subject: subject.clone(), grant: grant.clone() }]
+            }
+            Self::Grants(needs) => needs.clone(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Describes the refusal for an admin, who can violate a constraint but lacks no permission.
     #[must_use]
     pub fn describe_for_admin(&self) -> String {
@@ -114,16 +153,20 @@ impl Denied {
             Self::Grant { subject, grant } => {
                 missing_grant_message(subject, &grant.to_string(), user)
             }
+            Self::Grants(needs) => describe_needs(needs, user),
             _ => self.to_string(),
         }
     }
 
     /// Names the object whose spec was denied.
     fn within(mut self, kind: &str, name: &str) -> Self {
-        if let Self::Admin { subject } | Self::Grant { subject, .. } | Self::Owned { subject, .. } =
-            &mut self
-        {
-            *subject = format!("{kind} {name}: {subject}");
+        let prefix = |subject: &mut String| *subject = format!("{kind} {name}: {subject}");
+        match &mut self {
+            Self::Admin { subject } | Self::Grant { subject, .. } | Self::Owned { subject, .. } => {
+                prefix(subject);
+            }
+            Self::Grants(needs) => needs.iter_mut().for_each(|need| prefix(&mut need.subject)),
+            _ => {}
         }
         self
     }
@@ -249,14 +292,17 @@ impl<'a> Policy<'a> {
     /// Checks that the user's grants allow everything that `grants` allow.
     pub(crate) fn require_all(&self, grants: &[String], subject: &str) -> Result<(), Denied> {
         let parsed = grants.iter().filter_map(|text| text.parse::<Grant>().ok());
-        let mut needed = parsed.filter(|grant| grant.kind != GrantKind::Constraint);
-        match needed.find(|grant| !self.grants().any(|own| own.includes(grant))) {
+        let lacking = parsed
+            .filter(|grant| grant.kind != GrantKind::Constraint)
+            .filter(|grant| !self.grants().any(|own| own.includes(grant)));
+        let needs = lacking.map(|grant| Need { subject: subject.to_owned(), grant });
+        match Denied::of_needs(needs.collect()) {
             None => Ok(()),
             // No deployer can get this grant, so asking for the others would not help.
             Some(_) if grants.iter().any(|text| Grant::is_for_docker_socket(text)) => {
                 Err(Denied::Admin { subject: subject.to_owned() })
             }
-            Some(grant) => Err(Denied::Grant { subject: subject.to_owned(), grant }),
+            Some(denied) => Err(denied),
         }
     }
 

@@ -72,6 +72,9 @@ pub fn authorize<B>(
     Ok(method)
 }
 
+/// The detail of a denial that names the refused method, for which a client can show its own term.
+pub const METHOD_DETAIL: &str = "method";
+
 /// Checks that the role of `user` is sufficient for `method`.
 ///
 /// # Errors
@@ -86,7 +89,9 @@ pub fn check_role(user: &User, method: &Method) -> Result<(), Status> {
         method.name, user.author.user
     );
     let reason = ErrorReason::PermissionRequired;
-    Err(Status::permission_denied(message).with_object(reason, "role", &needed.to_string()))
+    let denial =
+        Status::permission_denied(message).with_object(reason, "role", &needed.to_string());
+    Err(denial.with_detail(METHOD_DETAIL, method.name))
 }
 
 /// Returns the node that sent an authorized request.

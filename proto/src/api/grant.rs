@@ -15,6 +15,9 @@ pub const DOCKER_SOCKET: &str = "docker-socket";
 /// The start of a grant that lets a Git source use its credentials for a submodule's repository.
 pub const SUBMODULE_PREFIX: &str = "submodule=";
 
+/// Maximum number of subjects in one message, which travels in a header. More are left out.
+const MAX_SUBJECTS: usize = 10;
+
 /// Returns the placement constraints that `grants` impose.
 #[must_use]
 pub fn imposed_constraints(grants: &[String]) -> Vec<String> {
@@ -34,22 +37,42 @@ impl Access {
 /// caller's name, such as `token:ci`. The command has a placeholder if that names no token.
 #[must_use]
 pub fn missing_grant_message(subject: &str, grant: &str, user: &str) -> String {
-    if let Some(stack) = user.strip_prefix(super::git_source::USER_PREFIX) {
-        return format!(
-            "permission denied: {subject} needs the grant {grant}; an admin can add it with \"ctl \
-             stack source update {} --grant {}\"",
-            shell_word(stack),
-            shell_word(grant)
-        );
+    missing_grants_message(&[(subject, grant.to_owned())], user)
+}
+
+/// Works like [`missing_grant_message`] for several pairs of a subject and its grant.
+#[must_use]
+pub fn missing_grants_message(needs: &[(&str, String)], user: &str) -> String {
+    let clause = |subject: &str, needs: &[(&str, String)]| {
+        let grants = Vec::from_iter(needs.iter().map(|(_, grant)| grant.as_str()));
+        let noun = if grants.len() == 1 { "grant" } else { "grants" };
+        format!("{subject} needs the {noun} {}", grants.join(", "))
+    };
+    let groups = needs.chunk_by(|left, right| left.0 == right.0);
+    let mut clauses = Vec::from_iter(groups.map(|group| clause(group[0].0, group)));
+    if clauses.len() > MAX_SUBJECTS {
+        clauses = vec![clause("this", needs)];
     }
-    let named = user.split_once(':').filter(|(kind, _)| matches!(*kind, "token" | "user"));
-    let (kind, name) = named.unwrap_or(("token", "TOKEN"));
-    let name = shell_word(name);
+
+    let pronoun = if needs.len() == 1 { "it" } else { "them" };
+    let command = grant_command(user, needs.iter().map(|(_, grant)| grant.as_str()));
     format!(
-        "permission denied: {subject} needs the grant {grant}; an admin can add it with \"ctl \
-         {kind} update {name} --grant-add {}\"",
-        shell_word(grant)
+        "permission denied: {}; an admin can add {pronoun} with \"{command}\"",
+        clauses.join("; ")
     )
+}
+
+/// Returns the command that gives `grants` to `user`, such as `token:ci`.
+pub fn grant_command<'a>(user: &str, grants: impl Iterator<Item = &'a str>) -> String {
+    let (command, flag) = match user.strip_prefix(super::git_source::USER_PREFIX) {
+        Some(stack) => (format!("ctl stack source update {}", shell_word(stack)), "--grant"),
+        None => {
+            let named = user.split_once(':').filter(|(kind, _)| matches!(*kind, "token" | "user"));
+            let (kind, name) = named.unwrap_or(("token", "TOKEN"));
+            (format!("ctl {kind} update {}", shell_word(name)), "--grant-add")
+        }
+    };
+    grants.fold(command, |command, grant| format!("{command} {flag} {}", shell_word(grant)))
 }
 
 /// Quotes `text` if necessary. A deployer chooses it, and an admin pastes it into a shell.
@@ -63,6 +86,17 @@ pub(super) fn shell_word(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_command_adds_all_grants() {
+        let needs = [("a", "host".to_owned()), ("a", "port=1".into()), ("b", "port=2".into())];
+        assert_eq!(
+            missing_grants_message(&needs, "user:ann"),
+            "permission denied: a needs the grants host, port=1; b needs the grant port=2; an admin \
+             can add them with \"ctl user update ann --grant-add host --grant-add port=1 \
+             --grant-add port=2\""
+        );
+    }
 
     #[test]
     fn command_is_safe_to_paste() {

@@ -25,8 +25,13 @@ impl Policy<'_> {
     /// how far nodes may trust the image names in services, and the user's placement constraints.
     ///
     /// # Errors
-    /// Returns the first missing permission.
-    pub fn authorize_changes(mut self, changes: &mut Changes) -> Result<(), Denied> {
+    /// Returns all missing grants, or else the first missing permission.
+    pub fn authorize_changes(self, changes: &mut Changes) -> Result<(), Denied> {
+        self.list_needs(|policy| policy.check_change_set(changes))
+    }
+
+    /// Works like [`Self::authorize_changes`], but stops at the first denial.
+    pub(super) fn check_change_set(mut self, changes: &mut Changes) -> Result<(), Denied> {
         for object in changes.objects_mut() {
             self.annotate(object);
             self.pending.insert(object.key(), object.clone());
@@ -101,7 +106,7 @@ impl Policy<'_> {
         match object {
             Object::Service(service) => {
                 let old = self.store.service(service.id).map(|old| old.image());
-                if old != Some(service.image()) && self.check_tag(service.image()).is_err() {
+                if old != Some(service.image()) && !self.may_adopt_tag(service.image()) {
                     Arc::make_mut(service).untrusted_tag = true;
                 }
                 self.limit_images(service);
@@ -290,7 +295,7 @@ impl Policy<'_> {
         Err(Denied::Admin { subject })
     }
 
-    fn check_network_write(&self, network: &Network) -> Result<(), Denied> {
+    pub(super) fn check_network_write(&self, network: &Network) -> Result<(), Denied> {
         let spec = &*network.spec;
         if self.store.network(network.id).is_none() {
             self.check_new_name(GrantKind::Network, &spec.name)?;

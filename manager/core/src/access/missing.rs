@@ -1,4 +1,4 @@
-//! Lists all grants that a Git source lacks.
+//! Lists all grants that a deployer or a Git source lacks.
 //!
 //! The checks stop at the first denial. Repeating them with each denied grant added keeps the list
 //! exact, whichever check asks for a grant.
@@ -8,11 +8,13 @@ use std::path::{Component, Path};
 
 use shoal_proto::v1::{BuildSpec, MissingGrant};
 
-use super::{Denied, Grant, GrantKind, Policy};
+use super::{Denied, Grant, GrantKind, Need, Policy};
 use crate::store::{Change, Changes, GitSource, Key, Service, Store};
 
-/// Maximum number of grants in one list. Each costs another run of the checks.
-const MAX_LISTED: usize = 128;
+/// Maximum number of grants that a source lists. Each costs another run of the checks.
+pub(super) const MAX_LISTED: usize = 128;
+/// Maximum number of grants in one error, which travels in a header.
+const MAX_IN_ERROR: usize = 32;
 /// Maximum length in bytes of a listed grant, which a repository chooses.
 const MAX_GRANT_LEN: usize = 512;
 /// The paths of a node's run directory, which has the Docker socket and the agent's own.
@@ -28,37 +30,26 @@ pub(crate) fn missing_grants(
     builds: &[BuildSpec],
     changes: &mut Changes,
 ) -> Result<Vec<MissingGrant>, Denied> {
-    let user = source.user();
-    let mut access = source.access();
-    let mut missing = Vec::new();
+    let (user, access) = (source.user(), source.access());
     let adopted = adopted_services(store, source, changes);
 
-    while missing.len() < MAX_LISTED {
-        let policy = Policy::new(store, &access).for_user(&user);
-        let checked = policy.check_builds(builds).and_then(|()| policy.check_adopted(&adopted));
-        let (subject, grant) = match checked.and_then(|()| policy.authorize_changes(changes)) {
-            Ok(()) => break,
-            Err(Denied::Grant { subject, grant }) => (subject, grant),
-            Err(other) => return Err(other),
-        };
+    let policy = Policy::new(store, &access).for_user(&user);
+    let (needs, obstacle) = policy.collect_needs(MAX_LISTED, |policy| {
+        policy.check_builds(builds)?;
+        policy.check_adopted(&adopted)?;
+        policy.check_change_set(changes)
+    });
+    obstacle.map_or_else(|| Ok(needs.into_iter().map(describe).collect()), Err)
+}
 
-        // A value such as a path with "*" makes no valid grant.
-        let text = grant.to_string();
-        let is_valid = text.len() <= MAX_GRANT_LEN && text.parse::<Grant>().is_ok();
-        if !is_valid || access.grants.contains(&text) {
-            return Err(Denied::Grant { subject, grant });
-        }
-        access.grants.push(text.clone());
-
-        let exposes_socket = grant.kind == GrantKind::Bind && may_expose_socket(&grant.pattern);
-        let warning = if exposes_socket { ", which can expose the Docker socket" } else { "" };
-        missing.push(MissingGrant {
-            grant: text,
-            reason: format!("{}{warning}", subject.trim_end_matches(',')),
-            must_be_named: exposes_socket || grant.kind == GrantKind::DockerSocket,
-        });
+fn describe(Need { subject, grant }: Need) -> MissingGrant {
+    let exposes_socket = grant.kind == GrantKind::Bind && may_expose_socket(&grant.pattern);
+    let warning = if exposes_socket { ", which can expose the Docker socket" } else { "" };
+    MissingGrant {
+        grant: grant.to_string(),
+        reason: format!("{}{warning}", subject.trim_end_matches(',')),
+        must_be_named: exposes_socket || grant.kind == GrantKind::DockerSocket,
     }
-    Ok(missing)
 }
 
 /// Returns the services that a stack's move to Git leaves unchanged. The move asks for their grants,
@@ -91,10 +82,65 @@ fn may_expose_socket(source: &str) -> bool {
 }
 
 impl Policy<'_> {
+    /// Checks that the user may run `builds`, and then make `changes`.
+    ///
+    /// # Errors
+    /// Returns all missing grants, or else the first missing permission.
+    pub fn authorize_deploy(
+        &self,
+        builds: &[BuildSpec],
+        changes: &mut Changes,
+    ) -> Result<(), Denied> {
+        self.list_needs(|policy| {
+            policy.check_builds(builds)?;
+            policy.check_change_set(changes)
+        })
+    }
+
+    /// Runs `check`. If it asks for a grant, the error also has the others that it would ask for.
+    pub(super) fn list_needs(
+        &self,
+        check: impl FnMut(Policy<'_>) -> Result<(), Denied>,
+    ) -> Result<(), Denied> {
+        let (needs, obstacle) = self.collect_needs(MAX_IN_ERROR, check);
+        Denied::of_needs(needs).or(obstacle).map_or(Ok(()), Err)
+    }
+
+    /// Returns about `limit` of the grants that `check` asks for, and the denial that remains with them
+    /// if no grant overrides it. Unless both are empty, the effects of `check` must be discarded.
+    pub(super) fn collect_needs(
+        &self,
+        limit: usize,
+        mut check: impl FnMut(Policy<'_>) -> Result<(), Denied>,
+    ) -> (Vec<Need>, Option<Denied>) {
+        let mut access = self.access.clone();
+        let mut needs = Vec::new();
+        while needs.len() < limit {
+            let Err(denied) = check(Policy::new(self.store, &access).for_user(self.user)) else {
+                break;
+            };
+
+            let found = denied.needs();
+            let texts = Vec::from_iter(found.iter().map(|need| need.grant.to_string()));
+            // A value such as a path with "*" makes no valid grant.
+            let is_valid =
+                |text: &String| text.len() <= MAX_GRANT_LEN && text.parse::<Grant>().is_ok();
+            let would_help = |text: &String| is_valid(text) && !access.grants.contains(text);
+            if texts.is_empty() || !texts.iter().all(would_help) {
+                return (needs, Some(denied));
+            }
+            access.grants.extend(texts);
+            needs.extend(found);
+        }
+        (needs, None)
+    }
+
     /// Checks the grants of `services`. What no grant allows is no obstacle while they stay unchanged.
     fn check_adopted(&self, services: &[&Service]) -> Result<(), Denied> {
         for service in services {
-            if let Err(denied @ Denied::Grant { .. }) = self.check_service(service) {
+            if let Err(denied @ (Denied::Grant { .. } | Denied::Grants(_))) =
+                self.check_service(service)
+            {
                 return Err(denied.within("service", &service.spec.name));
             }
         }

@@ -2,6 +2,7 @@
 
 use prost::Message;
 use shoal_proto::spec::image_name;
+use shoal_proto::spec::settings::SettingError;
 use shoal_proto::v1::{
     self, PayloadKind, build_request, exec_stream_request, import_image_request,
 };
@@ -33,6 +34,18 @@ pub enum RequestError {
     /// The message is malformed.
     #[error("invalid request: {0}")]
     Decode(#[from] prost::DecodeError),
+    /// A setting of the service does not work in a one-off container.
+    #[error(transparent)]
+    Setting(#[from] SettingError),
+    /// No node can run a one-off command.
+    #[error(
+        "no connected node within the constraints of service {service} has its data or one of its \
+         tasks; scale the service up, or check its node with \"ctl service ps {service}\""
+    )]
+    NoNode {
+        /// The service's name.
+        service: String,
+    },
 }
 
 impl Policy<'_> {
@@ -47,8 +60,27 @@ impl Policy<'_> {
         is_open_to_viewers: bool,
         message: &mut Vec<u8>,
     ) -> Result<Visibility, RequestError> {
+        let checked = self.check_request(method, is_open_to_viewers, message);
+        if let Err(RequestError::Denied(_)) = checked {
+            self.list_needs(|policy| {
+                match policy.check_request(method, is_open_to_viewers, &mut message.clone()) {
+                    Err(RequestError::Denied(denied)) => Err(denied),
+                    _ => Ok(()),
+                }
+            })?;
+        }
+        checked
+    }
+
+    /// Works like [`Self::authorize_request`], but stops at the first denial.
+    fn check_request(
+        &self,
+        method: &str,
+        is_open_to_viewers: bool,
+        message: &mut Vec<u8>,
+    ) -> Result<Visibility, RequestError> {
         if let Some(creator) = self.creator() {
-            creator.authorize_request(method, is_open_to_viewers, &mut message.clone())?;
+            creator.check_request(method, is_open_to_viewers, &mut message.clone())?;
         }
 
         self.check_registry_quota(method, message)?;
@@ -69,11 +101,14 @@ impl Policy<'_> {
 
     /// Checks a call that concerns a whole stack. Returns `false` for other methods.
     fn authorize_stack_call(&self, method: &str, message: &[u8]) -> Result<bool, RequestError> {
+        let resolve = |name: String| {
+            lookup::stack(self.store, &name).map_or(name, |stack| stack.spec.name.clone())
+        };
         let name = match method {
-            "RemoveStack" | "RollbackStack" | "GetStackRevision" | "GetDeployState" => {
-                let name = target(message)?;
-                lookup::stack(self.store, &name).map_or(name, |stack| stack.spec.name.clone())
-            }
+            // Outside its stacks, a deployer is a viewer.
+            "GetStackRevision" => return Ok(self.manages(&resolve(target(message)?))),
+            "GetGitSource" | "WatchGitSync" => return Ok(self.manages(&target(message)?)),
+            "RemoveStack" | "RollbackStack" | "GetDeployState" => resolve(target(message)?),
             "SetStackRunState" | "ApproveStack" => {
                 lookup::stack(self.store, &target(message)?)?.spec.name.clone()
             }
@@ -88,10 +123,8 @@ impl Policy<'_> {
                 lookup::stack(self.store, &name)?.spec.name.clone()
             }
             "GetStackRestore" => target(message)?,
-            "SetGitSource" | "GetGitSource" | "RemoveGitSource" | "SyncGitSource"
-            | "SuspendGitSource" | "ReviewGitSync" | "WatchGitSync" | "ScanGitHostKeys" => {
-                target(message)?
-            }
+            "SetGitSource" | "RemoveGitSource" | "SyncGitSource" | "SuspendGitSource"
+            | "ReviewGitSync" | "ScanGitHostKeys" => target(message)?,
             "StartBackupRun" | "ListBackups" | "GetBackupRun" => {
                 self.stack_of_backup_call(method, message)?
             }
@@ -173,7 +206,7 @@ impl Policy<'_> {
         Ok(true)
     }
 
-    fn require_service(&self, service: &Service) -> Result<(), Denied> {
+    pub(super) fn require_service(&self, service: &Service) -> Result<(), Denied> {
         self.require_owner(service.stack, "service", &service.spec.name)
     }
 

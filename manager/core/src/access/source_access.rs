@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::StackId;
-use shoal_proto::api::grant::{CONSTRAINT_PREFIX, SUBMODULE_PREFIX};
+use shoal_proto::api::grant::{CONSTRAINT_PREFIX, SUBMODULE_PREFIX, grant_command};
 use shoal_proto::v1::{Access, UserRole};
 
 use super::{Denied, OWNER_LABEL, Policy, grant};
@@ -20,7 +20,7 @@ const HARMLESS_GRANTS: [&str; 5] =
 /// Number of former stack patterns from which further patterns are recorded as `*`.
 const MAX_FORMER_PATTERNS: usize = 256;
 
-fn without_harmless(grants: &[String]) -> Vec<String> {
+pub(super) fn without_harmless(grants: &[String]) -> Vec<String> {
     let is_harmless = |grant: &str| HARMLESS_GRANTS.iter().any(|kind| grant.starts_with(kind));
     grants.iter().filter(|grant| !is_harmless(grant)).cloned().collect()
 }
@@ -41,6 +41,30 @@ pub(crate) fn weaker_deployers(store: &Store, stack: &str, grants: &[String]) ->
     let former = former.filter(|(pattern, _)| grant::matches(pattern, stack));
     let former = former.map(|(_, user)| format!("former deployer {user}"));
     present.map(|token| token.author_name()).chain(former).collect()
+}
+
+/// Returns a warning that names the deployers whom `added_grants` of the source of `stack` lock out of
+/// that stack, if there are any.
+#[must_use]
+pub fn lockout_warning(store: &Store, stack: &str, added_grants: &[String]) -> Option<String> {
+    let grants = without_harmless(added_grants);
+    let mut denials = Vec::from_iter(store.tokens().filter_map(|token| {
+        let policy = Policy::new(store, &token.access);
+        let denied = policy.require_all(&grants, "").err().filter(|_| policy.manages(stack))?;
+        Some((token.author_name(), denied))
+    }));
+    denials.sort_by(|left, right| left.0.cmp(&right.0));
+
+    let (first, denied) = denials.first()?;
+    let lacking = Vec::from_iter(denied.needs().iter().map(|need| need.grant.to_string()));
+    let remedy = if lacking.is_empty() {
+        "only admins can use a stack whose source has the Docker socket".to_owned()
+    } else {
+        let command = grant_command(first, lacking.iter().map(String::as_str));
+        format!("a deployer needs the source's grants too, as with \"{command}\"")
+    };
+    let names = Vec::from_iter(denials.iter().map(|(name, _)| name.as_str())).join(", ");
+    Some(format!("{names} can no longer change stack {stack} or run commands in it; {remedy}"))
 }
 
 /// Returns the tokens and users whose permissions `changes` alters, with their new permissions.

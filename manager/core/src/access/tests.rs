@@ -3,7 +3,10 @@
 mod backups;
 mod forward_auth;
 mod git_source;
+mod image_tags;
+mod listing;
 mod narrowing;
+mod one_off;
 mod ownership;
 mod quota;
 mod removal;
@@ -54,11 +57,14 @@ fn with_secret(mut spec: StackSpec) -> StackSpec {
     spec
 }
 
-/// Returns the grant that a result asks for, "denied" for other denials, or "ok".
+/// Returns the grants that a result asks for, "denied" for other denials, or "ok".
 fn verdict(result: Result<(), Denied>) -> String {
     match result {
         Ok(()) => "ok".to_owned(),
         Err(Denied::Grant { grant, .. }) => grant.to_string(),
+        Err(Denied::Grants(needs)) => {
+            Vec::from_iter(needs.iter().map(|need| need.grant.to_string())).join(" ")
+        }
         Err(_) => "denied".to_owned(),
     }
 }

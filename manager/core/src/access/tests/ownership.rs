@@ -106,7 +106,7 @@ fn stack_keeps_what_it_has_until_an_admin_releases_it() {
     release(cluster, "a", "X.org").unwrap();
     assert_needs(cluster, &spec, "domain=x.org");
     release(cluster, "a", "22").unwrap();
-    assert_eq!(try_deploy(cluster, &spec, &[]), "port=22");
+    assert_eq!(try_deploy(cluster, &spec, &[]), "port=22 domain=x.org");
     assert!(matches!(release(cluster, "a", "22"), Err(DeployError::NotReserved { .. })));
 }
 
