@@ -7,6 +7,7 @@ mod audit;
 mod body;
 mod build_node;
 mod login;
+mod one_off;
 mod session;
 mod subject;
 mod token;
@@ -20,7 +21,7 @@ use shoal_core::access::{Policy, Redaction, RequestError, StackScope, Visibility
 use shoal_core::store::Store;
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1::{Access, ErrorReason, UserRole};
-use shoal_rpc::auth::{User, check_role};
+use shoal_rpc::auth::{METHOD_DETAIL, User, check_role};
 use shoal_rpc::client::Transport;
 use shoal_rpc::framing;
 use shoal_rpc::method::{Audit, Method};
@@ -78,7 +79,12 @@ impl Gate {
             status = self.token_end(user), if !method.may_end_caller => Err(status),
             response = self.call(user, method, request, next, &mut subject) => response,
         };
-        let response = response.unwrap_or_else(Status::into_http);
+        let response = response.unwrap_or_else(|status| match status.reason() {
+            ErrorReason::PermissionRequired => {
+                status.with_detail(METHOD_DETAIL, method.name).into_http()
+            }
+            _ => status.into_http(),
+        });
 
         if let Some(status) = Status::from_header_map(response.headers())
             && status.reason() == ErrorReason::PermissionRequired
@@ -124,9 +130,13 @@ impl Gate {
             if is_deployer {
                 let store = self.raft.store();
                 let policy = Policy::new(&store, &user.access).for_user(&user.author.user);
-                let checked = policy.authorize_request(method.name, is_read, &mut message);
-                visibility = checked.map_err(|error| request_status(error, user))?;
-                self.confine_builds(&store, user, method, &mut head)?;
+                if method.name == "RunContainer" {
+                    one_off::confine(&policy, user, &mut head, &mut message)?;
+                } else {
+                    let checked = policy.authorize_request(method.name, is_read, &mut message);
+                    visibility = checked.map_err(|error| request_status(error, user))?;
+                    self.confine_builds(&store, user, method, &mut head)?;
+                }
             } else if is_scoped {
                 let store = self.raft.store();
                 let scope = StackScope::new(&store, Some(&user.access));
@@ -239,6 +249,9 @@ fn request_status(error: RequestError, user: &User) -> Status {
     match error {
         RequestError::Denied(denied) => denied_status(denied, user),
         RequestError::Lookup(error) => not_found(error),
-        RequestError::Decode(_) => Status::invalid_argument(error.to_string()),
+        RequestError::Decode(_) | RequestError::Setting(_) => {
+            Status::invalid_argument(error.to_string())
+        }
+        RequestError::NoNode { .. } => Status::failed_precondition(error.to_string()),
     }
 }

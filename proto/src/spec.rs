@@ -13,6 +13,7 @@ pub mod image_name;
 pub mod label;
 pub mod log;
 pub mod namespace;
+pub mod one_off;
 pub mod pinning;
 pub mod platform;
 pub mod pre_start;

@@ -24,6 +24,7 @@ mod static_addresses;
 mod stop;
 mod store;
 mod supervisor;
+mod temporary;
 mod update;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

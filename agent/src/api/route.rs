@@ -55,7 +55,9 @@ impl Router {
         let node = target_node(request.headers(), method).filter(|node| !self.nodes.is_local(node));
         if let Some(node) = node.map(Cow::into_owned) {
             let request = match method.name {
-                "CreateContainer" => self.nodes.add_payloads(&node, request).await?,
+                "CreateContainer" | "RunContainer" => {
+                    self.nodes.add_payloads(&node, method.name, request).await?
+                }
                 _ => request,
             };
             return self.nodes.forward_to_node(&node, request).await;

@@ -18,6 +18,7 @@ mod logs;
 pub(super) mod ls;
 pub(super) mod mount;
 pub(super) mod network;
+mod one_off;
 pub(super) mod options;
 pub(super) mod port;
 mod port_list;

@@ -101,7 +101,8 @@ impl AuditLog {
         method: &str,
         subject: &Subject,
     ) -> Result<(), Status> {
-        let action = if matches!(method, "ExecContainer" | "CreateExec") { "exec" } else { "call" };
+        let runs_command = matches!(method, "ExecContainer" | "CreateExec" | "RunContainer");
+        let action = if runs_command { "exec" } else { "call" };
         let is_within_quota = self.record(&user.author, event(action, method, subject, ""));
         if is_within_quota || user.is_admin() {
             return Ok(());

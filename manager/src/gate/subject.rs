@@ -4,7 +4,9 @@
 use http::HeaderMap;
 use prost::{DecodeError, Message};
 use shoal_core::access::target::{nested_target, target};
-use shoal_proto::v1::{self, build_request, copy_to_container_request, exec_stream_request};
+use shoal_proto::v1::{
+    self, build_request, copy_to_container_request, exec_stream_request, run_container_request,
+};
 use shoal_rpc::client::TARGET_NODE_KEY;
 use shoal_rpc::method::{Method, Route, TargetField};
 
@@ -47,9 +49,9 @@ impl Subject {
             (Route::Container(_), _)
             | (_, "PullImage" | "PushImage" | "RemoveImage" | "CreateImageIndex" | "SaveImages")
             | (_, "ListVolumeDirectory" | "ReadVolumeFile" | "CancelOperation")
-            | (_, "CreateVolume" | "RemoveVolume" | "ExportVolume" | "SyncVolume") => {
-                target(message)?
-            }
+            | (_, "CreateVolume" | "RemoveVolume" | "ExportVolume" | "SyncVolume")
+            | (_, "RemoveStackData") => target(message)?,
+            (_, "RunContainer") => one_off_config(message)?.service_name,
             (_, "TagImage") => v1::TagImageRequest::decode(message)?.name,
             (_, "Build") => match v1::BuildRequest::decode(message)?.request {
                 Some(build_request::Request::Spec(spec)) => spec.tags.join(","),
@@ -66,10 +68,16 @@ impl Subject {
     ) -> Result<Option<(&'static str, String)>, DecodeError> {
         Ok(match method.name {
             "ExecContainer" => match v1::ExecStreamRequest::decode(message)?.part {
-                Some(exec_stream_request::Part::Header(header)) => command(header),
+                Some(exec_stream_request::Part::Header(header)) => command(&header.command),
                 _ => None,
             },
-            "CreateExec" => v1::CreateExecRequest::decode(message)?.exec.and_then(command),
+            "CreateExec" => {
+                v1::CreateExecRequest::decode(message)?.exec.and_then(|exec| command(&exec.command))
+            }
+            "RunContainer" => {
+                let spec = one_off_config(message)?.spec.unwrap_or_default();
+                command(&spec.command).or_else(|| command(&spec.args))
+            }
             "CopyToContainer" => match v1::CopyToContainerRequest::decode(message)?.part {
                 Some(copy_to_container_request::Part::Header(header)) => {
                     Some(("path", header.path))
@@ -98,7 +106,15 @@ fn exec_image(message: &[u8]) -> Result<Option<(&'static str, String)>, DecodeEr
     })
 }
 
-/// Returns the binary of an exec. Its arguments may contain secrets.
-fn command(exec: v1::ExecHeader) -> Option<(&'static str, String)> {
-    Some(("command", exec.command.first()?.split(' ').next()?.to_owned()))
+/// Returns the container that the client of a one-off command asks for.
+fn one_off_config(message: &[u8]) -> Result<v1::ContainerConfig, DecodeError> {
+    Ok(match v1::RunContainerRequest::decode(message)?.part {
+        Some(run_container_request::Part::Header(header)) => header.config.unwrap_or_default(),
+        _ => v1::ContainerConfig::default(),
+    })
+}
+
+/// Returns the binary of a command. Its arguments may contain secrets.
+fn command(words: &[String]) -> Option<(&'static str, String)> {
+    Some(("command", words.first()?.split(' ').next()?.to_owned()))
 }

@@ -4,8 +4,12 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use shoal_proto::v1::exec_stream_request::Part;
+use shoal_proto::v1::run_container_request::Part as RunPart;
 use shoal_proto::v1::stacks_client::StacksClient;
-use shoal_proto::v1::{ExecHeader, ExecStreamRequest, GetStackRevisionRequest};
+use shoal_proto::v1::{
+    ContainerConfig, ContainerSpec, ExecHeader, ExecStreamRequest, GetStackRevisionRequest,
+    RunContainerRequest, RunHeader,
+};
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 use tonic::Code;
 
@@ -99,6 +103,8 @@ fn deployer_runs_its_own_stack_and_reaches_nothing_else() {
     agent.must(&["build", "-t", "shop_bank-tool", "-f", &other_build, &project]);
 
     deploys_and_debugs(&ci, &project);
+    runs_one_off_commands(&ci, &cluster.managers[0]);
+    learns_all_missing_grants_before_a_build(&ci, &project);
     cannot_leave_its_stack(&ci, &project);
     reads_no_foreign_values(&ci, &viewer);
     needs_a_grant_for_host_access(&ci);
@@ -128,6 +134,46 @@ fn deploys_and_debugs(ci: &TokenUser<'_>, project: &str) {
     ci.must(&format!("cp {project}/key shop_web:/data/"));
     until("the task logs", || ci.must("service logs shop_web"), |logs| logs.contains("ready"));
     assert!(ci.must("service inspect shop_web").contains("VERSION=first"));
+}
+
+/// `node` has the service's volume, and is not the manager that `ci` calls.
+fn runs_one_off_commands(ci: &TokenUser<'_>, node: &Agent) {
+    let like = "run --rm --like shop_web";
+    assert_eq!(ci.must(&format!("{like} cat /own /run/secrets/key /data/key")), "own\nkey\nkey\n");
+    let env = ci.must(&format!("{like} -e LEVEL=debug env"));
+    assert!(env.contains("LEVEL=debug") && env.contains("VERSION=first"), "{env}");
+    assert_eq!(ci.run(&format!("{like} false")).code, 1);
+    ci.is_denied(&format!("{like} -v /:/host true"), "setting mounts");
+    ci.is_denied("run --rm --like shop_bank_db true", "stack shop_bank");
+    ci.is_denied("run --rm busybox true", "\"ctl run\" needs the admin role");
+
+    // The container ends with its call.
+    let containers = || node.must(&["ps", "--all", "--no-trunc"]);
+    ci.agent.with_api_client(&ci.token, async |mut client| {
+        let spec = Some(ContainerSpec {
+            args: vec!["sleep".to_owned(), "4321".to_owned()],
+            ..ContainerSpec::default()
+        });
+        let service_name = "shop_web".to_owned();
+        let config =
+            ContainerConfig { service_name, spec, auto_remove: true, ..Default::default() };
+        let header = RunHeader { config: Some(config), ..RunHeader::default() };
+        let first = RunContainerRequest { part: Some(RunPart::Header(header)) };
+        let _output = client.containers.run_container(stream::iter([first])).await.unwrap();
+        assert!(containers().contains("sleep 4321"));
+    });
+    until("the container is removed", containers, |all| !all.contains("sleep 4321"));
+}
+
+fn learns_all_missing_grants_before_a_build(ci: &TokenUser<'_>, project: &str) {
+    let file = format!("{project}/more.yaml");
+    let service = "{build: ., image: tool, ports: ['22:22'], cap_add: [SYS_TIME]}";
+    std::fs::write(&file, format!("services: {{more: {service}}}")).unwrap();
+
+    let refused = ci.run(&format!("stack deploy -c {file} shop"));
+    let flags = "--grant-add image=tool --grant-add port=22 --grant-add capability=SYS_TIME";
+    assert!(refused.code != 0 && refused.stderr.contains(flags), "{refused:#?}");
+    assert!(!refused.stderr.contains("FROM"), "{refused:#?}");
 }
 
 fn cannot_leave_its_stack(ci: &TokenUser<'_>, project: &str) {
@@ -170,11 +216,14 @@ fn reads_no_foreign_values(ci: &TokenUser<'_>, viewer: &TokenUser<'_>) {
                 GetStackRevisionRequest { stack: "shop_bank".to_owned(), ..Default::default() };
             StacksClient::new(client.transport()).get_stack_revision(request).await
         });
-        assert_eq!(source.unwrap_err().code(), Code::PermissionDenied);
+        assert!(source.unwrap().into_inner().project.is_none());
+        let diff = user.must("stack history shop_bank --revision 1 --reveal --format api");
+        assert!(diff.contains("environment.PASSWORD") && !diff.contains("hunter2"), "{diff}");
+        user.is_denied("stack history shop_bank --source", "deployer role");
     }
     assert!(!viewer.must("container inspect shop_bank_db").contains("hunter2"));
     assert!(viewer.must("service logs shop_web").contains("ready"));
-    viewer.is_denied("exec shop_web true", "deployer role");
+    viewer.is_denied("exec shop_web true", "\"ctl exec\" needs the deployer role");
 }
 
 fn needs_a_grant_for_host_access(ci: &TokenUser<'_>) {
@@ -187,6 +236,7 @@ fn needs_a_grant_for_host_access(ci: &TokenUser<'_>) {
     // This read waits until the manager has applied the change.
     assert!(!ci.agent.must(&["token", "ls"]).contains(grant));
     ci.is_denied("exec shop_web true", grant);
+    ci.is_denied("run --rm --like shop_web true", grant);
     ci.is_denied("cp shop_web:/data -", grant);
     ci.must("stack rollback shop --to 1");
     ci.is_denied("service rollback shop_web", grant);

@@ -228,6 +228,16 @@ impl Containers for ContainersApi {
         reply_stream(self.ops.exec_container(Box::pin(parts), caller).await)
     }
 
+    type RunContainerStream = ResponseStream<v1::AttachResponse>;
+
+    async fn run_container(
+        &self,
+        request: Request<Streaming<v1::RunContainerRequest>>,
+    ) -> Reply<Self::RunContainerStream> {
+        let caller = caller_of(&request);
+        reply_stream(self.ops.run_container(input(request), caller).await)
+    }
+
     async fn create_exec(
         &self,
         request: Request<v1::CreateExecRequest>,

@@ -414,6 +414,14 @@ impl ContainerOps {
         streams::exec(self, request, &caller).await
     }
 
+    pub(crate) async fn run_container(
+        &self,
+        request: OpStream<v1::RunContainerRequest>,
+        caller: Caller,
+    ) -> Result<OpStream<v1::AttachResponse>, OpError> {
+        streams::run(self, request, &caller).await
+    }
+
     pub(crate) async fn top_container(
         &self,
         request: ContainerRequest,

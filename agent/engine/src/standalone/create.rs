@@ -25,6 +25,10 @@ pub(super) struct ClusterInputs {
     pub(super) payloads: Vec<Payload>,
     /// See [`ContainerRecord::debug_target`].
     pub(super) debug_target: String,
+    /// See [`ContainerRecord::is_one_off`].
+    pub(super) is_one_off: bool,
+    /// See [`ContainerRecord::image_limits`].
+    pub(super) image_limits: Vec<v1::ImageLimit>,
 }
 
 impl StandaloneContainers {
@@ -75,6 +79,8 @@ impl StandaloneContainers {
 
         let mut record = new_record(&id, config, &image);
         record.debug_target = inputs.debug_target;
+        record.is_one_off = inputs.is_one_off;
+        record.image_limits = inputs.image_limits;
         record.networks = self.reserve_attachments(&record).await?;
         let may_have_volumes = match container::effective_mounts(&spec, &image.config) {
             Ok(mounts) => !mounts.is_empty(),

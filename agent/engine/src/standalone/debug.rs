@@ -1,9 +1,9 @@
 //! Debug containers, which run a command from another image beside a container (`exec --image`).
 //!
 //! The client chooses only the image and what it could choose for an exec. Everything else comes
-//! from the target, so that the permission to exec is enough. A debug container lasts as long as its
-//! [`DebugSession`], and a restarted agent removes those that it finds. It is nested in the target's
-//! cgroup, so whatever limits, freezes or kills the target also reaches it.
+//! from the target, so that the permission to exec is enough. A debug container is a
+//! [`TemporaryContainer`]. It is nested in the target's cgroup, so whatever limits, freezes or kills the
+//! target also reaches it.
 
 mod process;
 
@@ -11,49 +11,15 @@ use std::sync::Arc;
 
 use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{ContainerConfig, ContainerSpec, ExecHeader, HealthCheck, LogDriver};
-use tokio::sync::oneshot;
-use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::create::ClusterInputs;
-use super::start::{Console, StartFailed};
+use super::temporary::TemporaryContainer;
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, Target, lock};
-use crate::container::{self, image_mounts};
-use crate::{Caller, task};
+use crate::{Caller, container, task};
 use process::MainProcess;
 
 /// Environment variable with the path of the target's root directory.
 const ROOT_VARIABLE: &str = "TARGET_ROOT";
-
-/// A client's use of a debug container. Dropping it removes the container.
-pub(crate) struct DebugSession {
-    standalone: StandaloneContainers,
-    container: Arc<StandaloneContainer>,
-    _removal: DropGuard,
-}
-
-impl DebugSession {
-    /// Starts the command and attaches to it.
-    pub(crate) async fn start(&self) -> Result<Console, StartFailed> {
-        let standalone = self.standalone.clone();
-        let container = self.container.clone();
-        let stdin = container.record().config().spec().open_stdin;
-
-        // A disconnect must not interrupt the start halfway.
-        let start = async move { standalone.start(&container, Some(stdin)).await };
-        let console = shoal_spawn::task(start).await.map_err(|error| error.to_string())??;
-        console.ok_or_else(|| "another client has started the debug container".to_owned().into())
-    }
-
-    /// Returns the host PID of the command, or 0 if it is not running.
-    pub(crate) fn pid(&self) -> u32 {
-        self.container.state().pid
-    }
-
-    /// Waits until the container, whose command has exited, is removed.
-    pub(crate) async fn finish(self) {
-        self.standalone.wait_finalized(&self.container).await;
-    }
-}
 
 impl StandaloneContainers {
     /// Creates a debug container beside `target`, pulling its image if necessary.
@@ -67,7 +33,7 @@ impl StandaloneContainers {
         target: &Target,
         header: ExecHeader,
         caller: &Caller,
-    ) -> Result<DebugSession, StandaloneError> {
+    ) -> Result<TemporaryContainer, StandaloneError> {
         if header.privileged || header.detach {
             return Err(StandaloneError::Invalid(
                 "conflicting options: --image cannot be used with --privileged or --detach"
@@ -77,32 +43,10 @@ impl StandaloneContainers {
         let config = self.debug_config(target, &header)?;
 
         let credentials = self.node().registry_auth(None).for_reader(header.reader);
-        let pulled = tokio::select! {
-            pulled = image_mounts::resolve_or_pull(self.node(), &header.image, &credentials) => pulled,
-            () = caller.disconnected() => Err(anyhow::anyhow!("the client disconnected")),
-        };
-        let image = pulled.map_err(|error| StandaloneError::Failed(error.to_string()))?;
+        let image = self.pull_for_call(&header.image, &credentials, caller).await?;
 
-        // A task of its own creates and removes the container, wherever this call is dropped.
-        let session_end = CancellationToken::new();
-        let removal = session_end.clone().drop_guard();
-        let (on_created, created) = oneshot::channel();
         let inputs = ClusterInputs { debug_target: target.id().to_owned(), ..Default::default() };
-        let this = self.clone();
-        shoal_spawn::task(async move {
-            let outcome = this.create_from_image(config, image, inputs).await;
-            let container = outcome.as_ref().ok().cloned();
-            // If the call has been dropped, the session has ended too.
-            let _ = on_created.send(outcome);
-            if let Some(container) = container {
-                session_end.cancelled().await;
-                this.remove_debug_container(&container).await;
-            }
-        });
-
-        let stopping = |_| StandaloneError::Failed("the agent is stopping".to_owned());
-        let container = created.await.map_err(stopping)??;
-        Ok(DebugSession { standalone: self.clone(), container, _removal: removal })
+        self.create_temporary(config, image, inputs).await
     }
 
     /// Returns the debug container of the container `target` whose command has the host PID `pid`.
@@ -115,14 +59,6 @@ impl StandaloneContainers {
             let is_of_target = lock(&container.record).debug_target == target;
             is_of_target && container.state().pid == pid
         })
-    }
-
-    async fn remove_debug_container(&self, container: &Arc<StandaloneContainer>) {
-        let force = true;
-        let with_volumes = true;
-        if let Err(error) = self.remove(container, force, with_volumes).await {
-            tracing::warn!(container.id = container.id, %error, "cannot remove the debug container");
-        }
     }
 
     /// Returns the configuration of a debug container for the running `target`.

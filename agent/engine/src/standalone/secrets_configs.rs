@@ -75,6 +75,7 @@ impl StandaloneContainers {
             service_id: config.service_id,
             service_name: config.service_name,
             slot: SLOT,
+            image_limits: record.image_limits.clone(),
             spec: Some(TaskSpec { container: Some(spec.clone()), ..TaskSpec::default() }),
             ..Task::default()
         };

@@ -225,6 +225,7 @@ impl StandaloneContainers {
             attachments.iter().map(|attachment| (&attachment.network, attachment.address));
         let mut sandbox = Sandbox::new(container::uts_name(&container.id, &spec), networks);
         sandbox.namespaces = self.namespaces(&spec)?;
+        sandbox.image_limits.clone_from(&record.image_limits);
         if !record.debug_target.is_empty() {
             sandbox.nested_in = Some(record.debug_target.clone());
             // From another user namespace, the kernel denies access to the target's processes.
@@ -396,7 +397,7 @@ impl StandaloneContainers {
 
 /// Returns whether a restarted agent removes the container.
 fn is_to_be_removed(record: &ContainerRecord) -> bool {
-    !record.debug_target.is_empty() || record.removal() != Removal::None
+    super::temporary::is_temporary(record) || record.removal() != Removal::None
 }
 
 /// Returns whether a starting container was killed. Only kills bypass the start lock.

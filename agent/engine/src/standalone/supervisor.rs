@@ -58,7 +58,7 @@ fn pending_operation(record: &ContainerRecord, is_up: bool) -> Option<PendingOpe
     let config = record.config.clone().unwrap_or_default();
     let state = record.state.clone().unwrap_or_default();
     let policy = config.restart.unwrap_or_default().condition();
-    if !record.debug_target.is_empty() {
+    if super::temporary::is_temporary(record) {
         // Its client was connected to the previous agent.
         return Some(PendingOperation::Removal { volumes: true });
     }

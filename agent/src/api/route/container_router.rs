@@ -14,8 +14,10 @@ use shoal_core::standalone_container::payloads_to_send;
 use shoal_core::store::{Store, Task};
 use shoal_engine::{StandaloneContainers, StandaloneError};
 use shoal_manager::ca::Credentials;
+use shoal_proto::v1::run_container_request::Part as RunPart;
 use shoal_proto::v1::{
-    CreateContainerRequest, ErrorReason, Health, RemoveContainerRequest, TaskState,
+    ContainerConfig, CreateContainerRequest, ErrorReason, Health, RemoveContainerRequest,
+    RunContainerRequest, RunHeader, TaskState,
 };
 use shoal_proto::{NodeId, PROTOCOL_VERSION, StatusExt};
 use shoal_rpc::auth::Principal;
@@ -305,10 +307,12 @@ impl ContainerRouter {
         id.parse::<NodeId>() == Ok(self.standalone.node().id)
     }
 
-    /// Adds the secrets and configs that `node` lacks to a `CreateContainer` request for that node.
+    /// Adds the secrets and configs that `node` lacks to a request for that node. `method` is
+    /// `CreateContainer` or `RunContainer`.
     pub(super) async fn add_payloads(
         &self,
         node: &str,
+        method: &str,
         request: Request<Body>,
     ) -> Result<Request<Body>, Status> {
         let Some(store) = self.role.running().map(|manager| manager.store()) else {
@@ -318,13 +322,26 @@ impl ContainerRouter {
 
         let (mut head, body) = request.into_parts();
         let (message, rest) = split_first_message(body, MAX_FIRST_MESSAGE_LEN).await?;
-        let decoded = CreateContainerRequest::decode(&message[..])
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let ids = payloads_to_send(&store, node, &decoded.config.unwrap_or_default());
-        let payloads = ids.iter().filter_map(|id| self.role.payload(id)).collect();
+        let invalid = |error: prost::DecodeError| Status::invalid_argument(error.to_string());
+        let payloads_for = |config: Option<ContainerConfig>| {
+            let ids = payloads_to_send(&store, node, &config.unwrap_or_default());
+            ids.iter().filter_map(|id| self.role.payload(id)).collect()
+        };
 
         // Appending a message extends its lists.
-        let more = CreateContainerRequest { payloads, ..Default::default() }.encode_to_vec();
+        let more = if method == "CreateContainer" {
+            let config = CreateContainerRequest::decode(&message[..]).map_err(invalid)?.config;
+            let payloads = payloads_for(config);
+            CreateContainerRequest { payloads, ..Default::default() }.encode_to_vec()
+        } else if let Some(RunPart::Header(header)) =
+            RunContainerRequest::decode(&message[..]).map_err(invalid)?.part
+        {
+            let more = RunHeader { payloads: payloads_for(header.config), ..Default::default() };
+            RunContainerRequest { part: Some(RunPart::Header(more)) }.encode_to_vec()
+        } else {
+            // The handler refuses any other first message.
+            Vec::new()
+        };
         head.headers.remove(CONTENT_LENGTH);
         Ok(Request::from_parts(head, prepend_message(&[message, more].concat(), rest)))
     }

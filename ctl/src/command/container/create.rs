@@ -9,7 +9,7 @@ use anyhow::Context;
 use clap::Args;
 use shoal_proto::v1::{ContainerConfig, CreateContainerRequest, CreateContainerResponse};
 
-use super::from_service::ServiceTemplate;
+use super::from_service;
 use super::options::Options;
 use crate::client::Client;
 use crate::host::credentials;
@@ -46,7 +46,7 @@ pub(super) async fn create(
     let like = options.like.clone();
     let mut config = options.config()?;
     if let Some(service) = like {
-        ServiceTemplate::load(client, &service, &config).await?.apply(&mut config)?;
+        from_service::load(client, &service, &config).await?.apply(&mut config)?;
     } else if let Some(spec) = &config.spec {
         super::joined_task::select_node(client, spec).await?;
     }

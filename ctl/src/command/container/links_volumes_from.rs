@@ -23,6 +23,10 @@ pub(super) struct ContainerRefs {
 }
 
 impl ContainerRefs {
+    pub(super) fn is_empty(&self) -> bool {
+        self.volumes_from.is_empty() && self.link.is_empty()
+    }
+
     /// Adds the inherited mounts and the links to `spec`.
     ///
     /// # Errors

@@ -169,7 +169,8 @@ pub(super) struct Options {
     #[arg(long, value_parser = platform)]
     pub(super) platform: Option<Platform>,
     /// Use the image, settings, volumes and networks of a service's first task. Omit IMAGE; all
-    /// arguments form the command
+    /// arguments form the command. A deployer needs --rm, and can add only the options of exec
+    /// and --entrypoint
     #[arg(long, value_name = "SERVICE")]
     pub(super) like: Option<String>,
     /// Ignored; pull progress is never shown

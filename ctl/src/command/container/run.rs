@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::{Args, ValueEnum};
 use shoal_proto::v1::attach_request::Part;
 use shoal_proto::v1::containers_client::ContainersClient;
@@ -19,7 +19,7 @@ use super::attach_stdio::{self, Input, Session, SessionEnd};
 use super::options::Options;
 use super::reattach::OutputTracker;
 use super::terminal;
-use super::{create, inspect_container};
+use super::{create, inspect_container, one_off};
 use crate::client::Client;
 use crate::stream_resume::with_retry;
 use crate::ui::output;
@@ -131,6 +131,13 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
             config.console_rows = size.rows;
         }
     };
+    if one_off::applies(client, &options).await {
+        ensure!(!detach, "permission denied: --detach needs the admin role");
+        // The container ends with its client, so there is nothing to detach from or to signal.
+        let session = Session { signals_to: None, exec: 0, shown, stdin, tty, detach_keys: &[] };
+        return one_off::run(client, options, &session, configure_stdio).await;
+    }
+
     let (created, _) = create::create(client, options, configure_stdio).await?;
     let id = created.id;
     if detach {

@@ -1,13 +1,14 @@
-//! Attach and exec.
+//! Attach, exec and one-off commands.
 
 use std::sync::Arc;
 
 use shoal_proto::v1::attach_request::Part as AttachPart;
 use shoal_proto::v1::attach_response::Part;
 use shoal_proto::v1::exec_stream_request::Part as ExecPart;
+use shoal_proto::v1::run_container_request::Part as RunPart;
 use shoal_proto::v1::{
-    AttachHeader, AttachRequest, AttachResponse, ExecHeader, ExecStreamRequest, StartFailure,
-    TerminalSize,
+    AttachHeader, AttachRequest, AttachResponse, ExecHeader, ExecStreamRequest,
+    RunContainerRequest, StartFailure, TerminalSize,
 };
 use shoal_runtime::{
     ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecProcess, ExecRequest,
@@ -335,6 +336,31 @@ async fn exec_in_image(
         standalone.emit_target_event(&target, "exec_die", &[("exitCode", code.to_string())]);
     };
     Ok(relay(first, reader, writer, input, on_exit))
+}
+
+/// Runs a one-off command in a container that ends with the returned stream.
+pub(super) async fn run(
+    api: &ContainerOps,
+    mut parts: OpStream<RunContainerRequest>,
+    caller: &Caller,
+) -> Result<OpStream<AttachResponse>, OpError> {
+    let first = parts.next().await.transpose()?.and_then(|first| first.part);
+    let Some(RunPart::Header(header)) = first else {
+        return Err(OpError::Invalid("the first run message must be a header".to_owned()));
+    };
+    let container = api.standalone.create_one_off(header, caller).await?;
+    let (reader, writer) = match container.start().await {
+        Ok(console) => console,
+        Err(failure) => return Ok(start_failure(failure.code, failure.message)),
+    };
+
+    let input = parts.filter_map(|part| match part.ok()?.part? {
+        RunPart::Input(bytes) => Some(ConsoleInput::Data(bytes)),
+        RunPart::CloseInput(_) => Some(ConsoleInput::Close),
+        RunPart::Resize(new) => Some(size(new)),
+        RunPart::Header(_) => None,
+    });
+    Ok(relay(ACKNOWLEDGMENT, reader, writer, input, move |_| container.finish()))
 }
 
 fn exec_input(request: ExecStreamRequest) -> Option<ConsoleInput> {

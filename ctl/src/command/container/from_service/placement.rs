@@ -2,8 +2,8 @@
 //! and co-located containers of the service's first task.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
+use shoal_proto::spec::one_off::TargetNode;
 use shoal_proto::v1::{
     GetInfoRequest, ListNodesRequest, ListTasksRequest, MountType, Node, NodeState, ServiceSpec,
     Task, TaskSpec, TaskState,
@@ -14,74 +14,49 @@ use crate::client::Client;
 use crate::command::volume::records;
 use crate::ui::output;
 
-/// The chosen node and the task slots that the container imitates on it.
-#[derive(Debug, Default)]
-pub(super) struct TargetNode {
-    pub(super) node: Node,
-    /// Slot of each service's first task on the node.
-    slots: BTreeMap<String, u64>,
-}
+/// Chooses the node and redirects `client` to it. Set `prefers_task_node` to choose the first
+/// task's node whenever it is ready, and not only if the container needs that node's data.
+///
+/// # Errors
+///
+/// Returns an error if the managers are unavailable or cannot reach that node.
+pub(super) async fn select(
+    client: &mut Client,
+    spec: &ServiceSpec,
+    prefers_task_node: bool,
+) -> anyhow::Result<TargetNode> {
+    let task = spec.task();
+    let local_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
+    let nodes = client.list(ListNodesRequest::default()).await?;
+    let mut tasks = Vec::new();
+    for service in [spec.name.as_str()].into_iter().chain(task.colocated_services()) {
+        tasks.push((service.to_owned(), tasks_of(client, service).await?));
+    }
 
-impl TargetNode {
-    /// Chooses the node and redirects `client` to it. Set `prefers_task_node` to choose the first
-    /// task's node whenever it is ready, and not only if the container needs that node's data.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the managers are unavailable or cannot reach that node.
-    pub(super) async fn select(
-        client: &mut Client,
-        spec: &ServiceSpec,
-        prefers_task_node: bool,
-    ) -> anyhow::Result<Self> {
-        let task = spec.task();
-        let local_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
-        let nodes = client.list(ListNodesRequest::default()).await?;
-        let mut tasks = Vec::new();
-        for service in [spec.name.as_str()].into_iter().chain(task.colocated_services()) {
-            tasks.push((service.to_owned(), tasks_of(client, service).await?));
-        }
+    let required_node = if is_node_bound(task) {
+        find_required_node(client, spec, &tasks).await?
+    } else if prefers_task_node {
+        find_required_node(client, spec, &tasks).await?.filter(|id| is_ready(&nodes, id))
+    } else {
+        None
+    };
+    let slot = |(service, tasks): &(String, Vec<Task>)| {
+        Some((service.clone(), first_task(tasks, required_node.as_deref())?.slot))
+    };
+    let slots = tasks.iter().filter_map(slot).collect();
 
-        let required_node = if is_node_bound(task) {
-            find_required_node(client, spec, &tasks).await?
-        } else if prefers_task_node {
-            find_required_node(client, spec, &tasks).await?.filter(|id| is_ready(&nodes, id))
-        } else {
-            None
-        };
-        let slot = |(service, tasks): &(String, Vec<Task>)| {
-            Some((service.clone(), first_task(tasks, required_node.as_deref())?.slot))
-        };
-        let slots = tasks.iter().filter_map(slot).collect();
-
-        let id = required_node.as_ref().unwrap_or(&local_id);
-        let node = nodes.into_iter().find(|node| node.id == *id).unwrap_or_default();
-        if *id != local_id {
-            let name = node.spec.as_ref().map_or("", |spec| &spec.name);
-            output::note(format!(
-                "creating the container on node {name}, which has the volumes or containers that \
+    let id = required_node.as_ref().unwrap_or(&local_id);
+    let node = nodes.into_iter().find(|node| node.id == *id).unwrap_or_default();
+    if *id != local_id {
+        let name = node.spec.as_ref().map_or("", |spec| &spec.name);
+        output::note(format!(
+            "creating the container on node {name}, which has the volumes or containers that \
                  {} uses",
-                spec.name
-            ));
-            *client = client.for_node(id);
-        }
-        Ok(Self { node, slots })
+            spec.name
+        ));
+        *client = client.for_node(id);
     }
-
-    /// Returns whether `service` has a task on the node.
-    pub(super) fn has(&self, service: &str) -> bool {
-        self.slots.contains_key(service)
-    }
-
-    /// Returns the slot of the service's first task on the node, or 1 if it has none.
-    pub(super) fn slot(&self, service: &str) -> u64 {
-        self.slots.get(service).copied().unwrap_or(1)
-    }
-
-    /// Returns the container name of the service's first task on the node.
-    pub(super) fn container(&self, service: &str) -> String {
-        format!("{service}.{}", self.slot(service))
-    }
+    Ok(TargetNode { node, slots })
 }
 
 /// Returns the ID of the node that has the service's data, or else of the best eligible node.
