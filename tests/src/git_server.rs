@@ -16,6 +16,7 @@ pub struct GitServer {
 }
 
 /// A served repository with a working tree on the branch `main`. Clients see each commit at once.
+#[derive(Clone)]
 pub struct GitRepository {
     pub dir: PathBuf,
     /// An HTTP URL that needs no credentials.
@@ -161,5 +162,24 @@ impl GitRepository {
         self.git(&["add", "--all"]);
         self.git(&["commit", "--quiet", "--allow-empty", "--message", subject]);
         self.git(&["rev-parse", "HEAD"])
+    }
+
+    /// Commits like [`Self::commit`], but to `branch`. A new branch starts from `main`, and clients
+    /// never see it without the commit.
+    pub fn commit_to(&self, branch: &str, subject: &str, files: &[(&str, &str)]) -> String {
+        let is_new = self.git(&["branch", "--list", branch]).is_empty();
+        let dir = tempfile::Builder::new().prefix("shoal-branch-").tempdir().unwrap();
+        let path = dir.path().to_str().unwrap();
+        self.git(&["worktree", "add", "--detach", path, if is_new { "main" } else { branch }]);
+
+        let commit = Self { dir: dir.path().to_owned(), ..self.clone() }.commit(subject, files);
+        self.git(&["branch", "--force", branch, &commit]);
+        self.git(&["worktree", "remove", path]);
+        commit
+    }
+
+    /// Deletes `branch`, even if it is not merged.
+    pub fn delete_branch(&self, branch: &str) {
+        self.git(&["branch", "--delete", "--force", branch]);
     }
 }

@@ -65,7 +65,7 @@ impl Gitea {
     }
 
     /// Calls `path` below `/api/v1` as the user, and asserts that it succeeds. A `body` makes the call
-    /// a POST.
+    /// a POST. An empty response is `null`.
     pub fn api(&self, path: &str, body: Option<&Value>) -> Value {
         let mut curl = self.host.command("curl");
         let login = format!("{}:{}", Self::USER, Self::PASSWORD);
@@ -73,7 +73,8 @@ impl Gitea {
         if let Some(body) = body {
             curl.args(["-H", "Content-Type: application/json", "-d", &body.to_string()]);
         }
-        serde_json::from_str(&must(curl.arg(format!("{}/api/v1{path}", self.url)))).unwrap()
+        let response = must(curl.arg(format!("{}/api/v1{path}", self.url)));
+        if response.is_empty() { Value::Null } else { serde_json::from_str(&response).unwrap() }
     }
 
     /// Creates an access token with one scope, such as `read:repository`. Works once per scope.
@@ -122,6 +123,51 @@ impl GiteaRepository<'_> {
 
     /// Writes `files` as pairs of path and text, commits and pushes them. Returns the commit ID.
     pub fn push(&self, subject: &str, files: &[(&str, &str)]) -> String {
+        let commit = self.commit(subject, files);
+        self.push_refs(&["main"]);
+        commit
+    }
+
+    /// Creates `branch` from `main` with one commit, without pushing it. Returns the commit ID.
+    pub fn branch(&self, branch: &str, subject: &str, files: &[(&str, &str)]) -> String {
+        self.git(&["switch", "--quiet", "--create", branch]);
+        let commit = self.commit(subject, files);
+        self.git(&["switch", "--quiet", "main"]);
+        commit
+    }
+
+    /// Pushes `refspecs` at once. `:BRANCH` deletes a branch.
+    pub fn push_refs(&self, refspecs: &[&str]) {
+        self.git(&[&["push", "--quiet", &self.url_with_login()], refspecs].concat());
+    }
+
+    /// Merges `branch` through a pull request, which deletes it. Returns the ID of the merge commit.
+    pub fn merge(&self, branch: &str) -> String {
+        let pulls = format!("/repos/{}/pulls", self.path);
+        let request = json!({"head": branch, "base": "main", "title": branch});
+        let pull = format!("{pulls}/{}", self.server.api(&pulls, Some(&request))["number"]);
+        until("Gitea can merge", || self.server.api(&pull, None), |pull| pull["mergeable"] == true);
+
+        let merge = json!({"Do": "merge", "delete_branch_after_merge": true});
+        self.server.api(&format!("{pull}/merge"), Some(&merge));
+        self.git(&["pull", "--quiet", "--ff-only", &self.url_with_login(), "main"]);
+        self.git(&["rev-parse", "HEAD"])
+    }
+
+    /// Sends a webhook to `url` for each push and each deleted branch.
+    pub fn add_webhook(&self, url: &str, secret: &str) {
+        let config = json!({"url": url, "secret": secret, "content_type": "json"});
+        let hook = json!({
+            "type": "gitea", "active": true, "events": ["push", "delete"], "config": config,
+        });
+        self.server.api(&format!("/repos/{}/hooks", self.path), Some(&hook));
+    }
+
+    fn url_with_login(&self) -> String {
+        self.url.replace("://", &format!("://{}:{}@", Gitea::USER, Gitea::PASSWORD))
+    }
+
+    fn commit(&self, subject: &str, files: &[(&str, &str)]) -> String {
         for (path, text) in files {
             let path = self.dir.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -129,9 +175,6 @@ impl GiteaRepository<'_> {
         }
         self.git(&["add", "--all"]);
         self.git(&["commit", "--quiet", "--allow-empty", "--message", subject]);
-
-        let login = format!("://{}:{}@", Gitea::USER, Gitea::PASSWORD);
-        self.git(&["push", "--quiet", &self.url.replace("://", &login), "main"]);
         self.git(&["rev-parse", "HEAD"])
     }
 
@@ -142,6 +185,17 @@ impl GiteaRepository<'_> {
         let mut statuses = listed.as_array().cloned().unwrap_or_default();
         statuses.sort_by_key(|status| status["id"].as_u64());
         statuses.iter().map(describe).collect()
+    }
+
+    /// Returns the link of the status `context` of `commit`, if that status is a success.
+    #[must_use]
+    pub fn success_link(&self, commit: &str, context: &str) -> Option<String> {
+        let path = format!("/repos/{}/commits/{commit}/status", self.path);
+        let combined = self.server.api(&path, None);
+        let is_success =
+            |status: &&Value| status["context"] == context && status["status"] == "success";
+        let status = combined["statuses"].as_array()?.iter().find(is_success)?;
+        status["target_url"].as_str().map(str::to_owned)
     }
 }
 

@@ -20,6 +20,7 @@ mod disk;
 mod docker_cli;
 mod dockerd;
 mod git_server;
+mod git_sources;
 mod gitea;
 mod host;
 mod host_mount;

@@ -2,6 +2,7 @@
 
 mod commands;
 mod disk_use;
+mod environments;
 mod fetch;
 mod files;
 mod limits;
