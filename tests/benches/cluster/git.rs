@@ -1,5 +1,8 @@
 //! The time from a webhook to running tasks, compared with `ctl stack deploy` of the same change,
-//! the cost of a change in a large mounted directory, and the Raft writes of polling unchanged stacks.
+//! previews and promotions, the cost of a change in a large mounted directory, and the Raft writes of
+//! polling unchanged stacks.
+
+mod environments;
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -22,6 +25,7 @@ pub(crate) fn measure(runs: usize) {
     let cluster = TestCluster::start_with(3, 0, &[API_FLAGS, &[&metrics]].concat());
     let server = GitServer::start(&cluster.switch);
     compare_deploys(&cluster, &server, runs);
+    environments::measure(&cluster, &server, runs);
     compare_directories(&cluster, &server, runs);
     count_idle_writes(&cluster.managers[0], &server);
 }
