@@ -33,7 +33,7 @@ pub(super) fn rename_builds(tree: &Tree, stack: &mut Stack) {
 }
 
 /// Makes the builds that refer to another service's image by name refer to that service. After the
-/// renaming, the name would stand for production's image, or for a stranger's in a registry.
+/// renaming, the name would stand for production's image, or for another one in a registry.
 fn keep_base_images(tree: &Tree, stack: &mut Stack) {
     let mut producers = BTreeMap::new();
     for build in &stack.builds {

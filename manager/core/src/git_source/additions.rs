@@ -4,6 +4,7 @@
 use shoal_proto::spec::route::check_host;
 use shoal_proto::v1::{GitDomain, GitSecrets, SetGitSourceRequest};
 
+use super::findings::is_generated;
 use super::validate::{self, MAX_SECRETS_BYTES, require};
 use super::{Caller, SourceError};
 use crate::access::Policy;
@@ -29,7 +30,7 @@ pub(super) fn with_domain_grants(
     Ok(request)
 }
 
-/// Returns whether the caller may give `grant` to a source, or take it away. A deployer may do so with
+/// Returns whether the caller may give `grant` to a source, or remove it. A deployer may do so with
 /// the host names that it holds, which give a commit no access to anything.
 pub(super) fn may_give(store: &Store, caller: Caller<'_>, grant: &str) -> bool {
     caller.access.is_none_or(|access| {
@@ -59,6 +60,27 @@ pub(super) fn set(
     set_templates(&mut source.secrets, request);
     follow_references(&mut source.secrets)?;
     validate::secrets(&source.secrets, &source.spec.directory)
+}
+
+/// Refuses to leave a repository that has only a Dockerfile without a domain or an override file. Its
+/// next sync would fail, and the domain would still be served.
+pub(super) fn check_deployable(
+    store: &Store,
+    old: &GitSource,
+    new: &GitSource,
+) -> Result<(), SourceError> {
+    let has_additions = |source: &GitSource| {
+        !source.status.domains.is_empty() || !source.secrets.override_file.is_empty()
+    };
+    let revision = store.latest_revision(&old.status.stack);
+    let deployed = revision.and_then(|revision| revision.source.as_ref()?.project.as_ref());
+    let loses_project = has_additions(old) && !has_additions(new) && old.spec == new.spec;
+    require(
+        !(loses_project && deployed.is_some_and(is_generated)),
+        "source",
+        "a domain or an override file, because the repository has only a Dockerfile; add another \
+         one first, or stop or remove the stack to take the site offline",
+    )
 }
 
 fn set_domains(

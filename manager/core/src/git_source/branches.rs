@@ -1,4 +1,4 @@
-//! Gives branches previews, and takes them away (docs/internals/git-sources.md#previews).
+//! Creates and removes the previews of branches (docs/internals/git-sources.md#previews).
 //!
 //! A preview is an ordinary source that only the leader writes. Every decision compares a listing of
 //! the repository with the stored sources, so a lost webhook or a leader change only delays it.

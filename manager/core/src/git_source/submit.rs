@@ -119,7 +119,7 @@ pub fn await_approval(
     deploy: &Changes,
 ) -> Result<Option<GitSource>, SourceError> {
     let mut source = syncing(store, request)?;
-    // A preview has only what its branch may destroy, and nobody watches it.
+    // A preview has only what its branch may destroy, and no user watches it.
     if source.is_preview() {
         return Ok(None);
     }

@@ -22,7 +22,7 @@ pub(super) fn host(parent: &str, branch: &str, domain: &str) -> String {
 
 /// Returns the name of a preview's stack.
 ///
-/// It is `random`, so that nobody can prepare objects under it, and data that a node still has under it
+/// It is `random`, so that no user can prepare objects under it, and data that a node still has under it
 /// belongs to no later preview. It does not start with `parent`, whose deployers' patterns would match.
 pub(super) fn stack(parent: &str, branch: &str, random: u32) -> String {
     let last_part = branch.rsplit('/').next().unwrap_or(branch);

@@ -1,6 +1,6 @@
 //! Checks and stores the settings of a source's previews.
 //!
-//! Whoever can push a branch reads all that its preview has. Only admins therefore choose that, and
+//! A branch's author reads all that its preview has. Only admins therefore choose that, and
 //! nothing of it may be production's.
 
 use std::sync::Arc;
@@ -103,7 +103,7 @@ fn select_data<'a>(
     let origin = |stack: &'a Arc<Stack>| stack.spec.clone_origin.as_ref();
     let reason = match store.stack_by_name(name).filter(|stack| !stack.removing) {
         _ if is_production(name) => {
-            "whoever can push a branch could read it; name a stack with test data, such as one that \
+            "every user who can push a branch could read it; name a stack with test data, such as one that \
              this stack follows"
         }
         None => "there is no such stack",
@@ -210,7 +210,8 @@ pub fn warnings(store: &Store, source: &GitSource) -> Vec<String> {
 
     let mut warnings = Vec::new();
     if !data.is_empty() {
-        warnings.push(format!("whoever can push a branch can read the data of stack {data}"));
+        warnings
+            .push(format!("every user who can push a branch can read the data of stack {data}"));
     }
     if wildcard::find(store, &names::host("", "", domain)).is_none() {
         warnings.push(format!(

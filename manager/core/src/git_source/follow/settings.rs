@@ -1,6 +1,6 @@
 //! Chooses the stack that a source follows.
 //!
-//! Whoever controls that stack decides what the follower deploys, so only admins choose it.
+//! That stack's deployers decide what the follower deploys, so only admins choose it.
 
 use shoal_proto::v1::{GitFollow, GitFollowSettings};
 

@@ -282,8 +282,8 @@ fn second_environment_gets_the_credentials_and_no_value_or_grant() {
         ..SetGitSourceRequest::default()
     };
 
-    let stranger = Access { stacks: vec!["staging".to_owned()], ..access(&["port=80"]) };
-    assert!(site.clone().set(deployer(&stranger), &copy).is_err());
+    let unrelated = Access { stacks: vec!["staging".to_owned()], ..access(&["port=80"]) };
+    assert!(site.clone().set(deployer(&unrelated), &copy).is_err());
     assert!(site.clone().set(deployer(&access(&[])), &copy).is_err());
     let elsewhere = SetGitSourceRequest { spec: with_url("https://x.test/a").spec, ..copy.clone() };
     assert!(matches!(site.clone().set(ADMIN, &elsewhere), Err(SourceError::TokenRedirected)));
