@@ -93,6 +93,7 @@ pub fn edited(
     set_grants(store, &mut new, request, caller)?;
     set_secrets(&mut new, request, key)?;
     additions::set(&mut new, request)?;
+    additions::check_deployable(store, &old, &new)?;
     follow::configure(store, &old, &mut new, request.follow.as_ref(), caller)?;
     branches::configure(store, &old, &mut new, request, caller)?;
 

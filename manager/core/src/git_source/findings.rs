@@ -90,7 +90,7 @@ fn environment(spec: &ServiceSpec) -> BTreeMap<&str, &str> {
     spec.task().container().env.iter().filter_map(|entry| entry.split_once('=')).collect()
 }
 
-fn is_generated(project: &ComposeProject) -> bool {
+pub(super) fn is_generated(project: &ComposeProject) -> bool {
     project.compose_files.first().is_some_and(|name| name == GENERATED_FILE)
 }
 

@@ -63,6 +63,26 @@ fn switching_between_a_dockerfile_and_a_compose_file_needs_approval() {
 }
 
 #[test]
+fn a_lone_dockerfile_keeps_its_last_domain() {
+    let domain = |host: &str| GitDomain { host: host.to_owned(), port: 80, service: String::new() };
+    let removal = SetGitSourceRequest { remove_domains: vec!["a.test".to_owned()], ..change() };
+    let replacement =
+        SetGitSourceRequest { set_domains: vec![domain("b.test")], ..removal.clone() };
+    for (file, request, is_accepted) in [
+        (GENERATED_FILE, &removal, false),
+        (GENERATED_FILE, &replacement, true),
+        ("compose.yaml", &removal, true),
+    ] {
+        let mut site = Site::new();
+        let project = ComposeProject { compose_files: vec![file.to_owned()], ..Default::default() };
+        assert_eq!(sync_with(&mut site, "first", &app("1"), with_project(project)), Synced);
+        let addition = SetGitSourceRequest { set_domains: vec![domain("a.test")], ..change() };
+        site.set(ADMIN, &addition).unwrap();
+        assert_eq!(site.set(ADMIN, request).is_ok(), is_accepted, "{file}");
+    }
+}
+
+#[test]
 fn domain_brings_its_grant_only_if_the_user_may_give_it() {
     let adding = |host: &str| {
         let domain = GitDomain { host: host.to_owned(), port: 80, service: String::new() };
