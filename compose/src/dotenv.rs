@@ -3,13 +3,17 @@
 //!
 //! Any line may be part of a password or a key, so errors and warnings quote only valid names.
 
+mod change;
 mod edit;
+mod stored;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+pub use self::change::{Format, RawLineBreak, change, remove};
 pub(crate) use self::edit::without_bare_names;
 pub use self::edit::{Entry, assign, entries};
+pub use self::stored::{StoredVariableError, StoredVariables};
 use crate::diagnostic::{Diagnostic, MissingInput, group};
 pub use crate::interpolate::InterpolationError;
 use crate::interpolate::substitute;

@@ -14,7 +14,7 @@
 //! 5. [`stack`] builds the spec to deploy. Only this step rejects input that the Compose
 //!    Specification allows.
 //!
-//! [`catalog`] creates such files from a template.
+//! [`catalog`] creates such files from a template. [`template`] and [`dotenv`] edit their values.
 //!
 //! Unrecognized input is always reported as an error with its location, never ignored.
 
@@ -41,6 +41,7 @@ mod short_syntax;
 mod spec;
 mod stack;
 mod syntax_tree;
+pub mod template;
 pub mod text;
 mod validate;
 mod value_error;

@@ -26,7 +26,7 @@ pub(crate) fn collect(node: &Node, found: &mut BTreeMap<String, Variable>) {
     }
 }
 
-fn collect_from_text(text: &str, found: &mut BTreeMap<String, Variable>, depth: usize) {
+pub(crate) fn collect_from_text(text: &str, found: &mut BTreeMap<String, Variable>, depth: usize) {
     // Interpolation rejects deeper nesting.
     if depth > MAX_DEPTH {
         return;

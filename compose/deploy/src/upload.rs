@@ -6,19 +6,22 @@
 mod environment;
 pub(crate) mod limits;
 mod load;
+mod proposal;
 mod source;
 pub mod trial;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use shoal_compose::dotenv::StoredVariables;
 use shoal_compose::{Diagnostic, Stack};
 use shoal_lock::Mutex;
 use shoal_proto::api::operation::WAIT_KEY;
 use shoal_proto::v1::projects_server::Projects;
 use shoal_proto::v1::{
-    DeployProjectRequest, DeployProjectResponse, DiagnosticSeverity, PlanProjectRequest,
-    PlanProjectResponse, ProjectDiagnostic, ProjectOptions, ValidateProjectRequest,
+    DeployProjectRequest, DeployProjectResponse, DiagnosticSeverity, ParseVariablesRequest,
+    ParseVariablesResponse, PlanProjectRequest, PlanProjectResponse, ProjectDiagnostic,
+    ProjectOptions, ProposeEditRequest, ProposeEditResponse, ValidateProjectRequest,
     ValidateProjectResponse, VolumeReplicas,
 };
 use shoal_rpc::client::{Client, Presence, Wait};
@@ -48,6 +51,20 @@ impl ProjectService {
     #[must_use]
     pub fn new(parser_limit: trial::ParserLimit) -> Self {
         Self { admission: Admission::default(), parser_limit }
+    }
+
+    /// Runs `work` in its turn among the uploads, on a thread where it cannot delay other calls.
+    async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+    ) -> Reply<T> {
+        let admission = self.admission.enter().await?;
+        let parser = PARSER.acquire().await;
+        let task = tokio::task::spawn_blocking(move || {
+            let _permits = (admission, parser);
+            work()
+        });
+        task.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
 }
 
@@ -146,6 +163,28 @@ impl Projects for ProjectService {
         let warnings = KnownNotices::new(&state.stack).new_warnings(&stack.warnings);
         let diagnostics = convert_diagnostics(&loader, DiagnosticSeverity::Warning, &warnings);
         Ok(Response::new(DeployProjectResponse { deployed: Some(deployed), diagnostics }))
+    }
+
+    async fn parse_variables(
+        &self,
+        request: Request<ParseVariablesRequest>,
+    ) -> Reply<ParseVariablesResponse> {
+        let text = request.into_inner().text;
+        let parse = move || match StoredVariables::parse("variables", &text) {
+            Ok(StoredVariables { values, templates }) => {
+                Ok(ParseVariablesResponse { values, templates })
+            }
+            Err(error) => Err(Status::invalid_argument(error.to_string())),
+        };
+        self.compute(parse).await
+    }
+
+    async fn propose_edit(
+        &self,
+        request: Request<ProposeEditRequest>,
+    ) -> Reply<ProposeEditResponse> {
+        let request = request.into_inner();
+        self.compute(move || proposal::propose(request)).await
     }
 }
 

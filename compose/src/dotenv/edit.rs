@@ -12,7 +12,7 @@ pub struct Entry<'a> {
     pub name: &'a str,
     /// The entry's bytes in the file, without the final line break.
     pub span: Range<usize>,
-    is_bare: bool,
+    pub(super) is_bare: bool,
 }
 
 /// Returns the entries of an env file in order, without interpolating them.
@@ -80,7 +80,7 @@ pub(crate) fn without_bare_names(text: &str) -> String {
 }
 
 /// Writes a value in the simplest form, because applications have their own parsers for env files.
-fn quote(value: &str) -> String {
+pub(super) fn quote(value: &str) -> String {
     if value.chars().all(|c| c.is_ascii_alphanumeric() || "_-.,:/@+=%".contains(c)) {
         return value.to_owned();
     }

@@ -25,14 +25,8 @@ impl Environment {
         project: &ComposeProject,
         read: ReadFile<'_>,
     ) -> Result<Self, DeployError> {
-        let disable_setting = project.variables.get(DISABLE_ENV_FILE).map(String::as_str);
-        let is_default_file_disabled = matches!(disable_setting, Some("1" | "true"));
-        let uses_default_file = project.env_files.is_empty() && !is_default_file_disabled;
-        let names: Vec<&str> = if uses_default_file {
-            vec![ENV_FILE]
-        } else {
-            project.env_files.iter().map(String::as_str).collect()
-        };
+        let names = env_file_names(project);
+        let uses_default_file = project.env_files.is_empty();
         let is_absent = |error: &std::io::Error| {
             matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory)
         };
@@ -75,6 +69,16 @@ impl Environment {
             profiles: &self.profiles,
         }
     }
+}
+
+/// Returns the paths of the files that supply the variables of `project`, in order.
+pub(super) fn env_file_names(project: &ComposeProject) -> Vec<&str> {
+    let disable_setting = project.variables.get(DISABLE_ENV_FILE).map(String::as_str);
+    let is_default_file_disabled = matches!(disable_setting, Some("1" | "true"));
+    if project.env_files.is_empty() && !is_default_file_disabled {
+        return vec![ENV_FILE];
+    }
+    project.env_files.iter().map(String::as_str).collect()
 }
 
 /// Returns an error about a line of the file `path`.

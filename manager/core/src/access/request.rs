@@ -140,6 +140,8 @@ impl Policy<'_> {
             // These handlers reach the cluster only through further calls as the same user.
             "ValidateProject" | "PlanProject" | "DeployProject" => return Ok(true),
             "ListTemplates" | "RenderTemplate" => return Ok(true),
+            // These handlers read only the request.
+            "ParseVariables" | "ProposeEdit" => return Ok(true),
             _ => return Ok(false),
         };
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use shoal_compose::dotenv::StoredVariables;
 use shoal_proto::ByteSize;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::git_url::GitUrl;
@@ -17,7 +18,7 @@ use shoal_proto::v1::{GitDomain, GitSource, GitSourceSpec, SetGitSourceRequest};
 use super::follow::FollowArgs;
 use super::forge::ForgeArgs;
 use super::preview_settings::PreviewArgs;
-use super::variables::Variables;
+use super::variables;
 use crate::command::login;
 use crate::host::untrusted_path::{UntrustedDirs, read_text};
 
@@ -174,12 +175,12 @@ impl SourceSettings {
         })
     }
 
-    fn variables(&self) -> anyhow::Result<Variables> {
+    fn variables(&self) -> anyhow::Result<StoredVariables> {
         let mut files = Vec::new();
         for file in &self.var_file {
             files.push((file.as_str(), read_string(file)?));
         }
-        Variables::read(&self.var, &files, &|name| std::env::var(name).ok())
+        variables::read(&self.var, &files, &|name| std::env::var(name).ok())
     }
 }
 
