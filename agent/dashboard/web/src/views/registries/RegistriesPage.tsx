@@ -5,6 +5,7 @@ import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import { PayloadKind, type PayloadSummary, RegistryAuthSchema } from "@/generated";
 import { nameOf } from "@/model/objects";
+import { registryHost } from "@/model/registry";
 import { Card } from "@/ui/Card";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField } from "@/ui/fields";
@@ -13,18 +14,7 @@ import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 
-const POLL_INTERVAL_MS = 30_000;
-const DOCKER_HUB_ALIASES = ["", "index.docker.io", "registry-1.docker.io"];
 const kind = PayloadKind.LOGIN;
-
-/** Returns the host of a registry's address or URL, as image names have it. */
-function registryHost(address: string): string {
-  const [host = ""] = address
-    .trim()
-    .replace(/^\w+:\/\//, "")
-    .split("/");
-  return DOCKER_HUB_ALIASES.includes(host) ? "docker.io" : host;
-}
 
 const COLUMNS: Column<PayloadSummary>[] = [
   { title: "Registry", kind: "text", cell: ({ payload }) => nameOf(payload) },
@@ -47,7 +37,7 @@ const COLUMNS: Column<PayloadSummary>[] = [
 
 export function RegistriesPage() {
   const query = useQuery((options) => api.control.listPayloads({ kind }, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
+    live: true,
   });
   const empty = (
     <Empty icon={WarehouseIcon} title="No registry logins">
