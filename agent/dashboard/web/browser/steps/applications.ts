@@ -27,6 +27,22 @@ volumes:
   data:
 `;
 
+const NOTES = `services:
+  app:
+    image: busybox
+    command: sleep 3600
+    init: true
+    env_file: app.env
+    environment: {MODE: own}
+    configs: [motd]
+    deploy:
+      update_config: {monitor: 100ms}
+configs:
+  motd: {file: motd.txt}
+`;
+
+const inNotes = (script: string) => ctl("exec", "notes_app.1", "sh", "-c", script);
+
 const ledger = () => `services:
   db: {image: busybox, command: sleep 3600, init: true, volumes: ["data:/data"], secrets: [login]}
 volumes:
@@ -49,6 +65,13 @@ export async function deployPlan(ui: Dashboard) {
 async function openForm(ui: Dashboard, service: string, button: string) {
   await ui.visit(`/services/${service}/settings`);
   await ui.button(button).click();
+}
+
+async function reviewNewVariable(ui: Dashboard, name: string) {
+  await openForm(ui, "notes_app", "Add variable");
+  await ui.field("Name").fill(name);
+  await ui.field("Value").fill("1");
+  await ui.confirm("Review");
 }
 
 export const steps: Steps = {
@@ -116,12 +139,88 @@ export const steps: Steps = {
     await ui.link("site/page.txt").click();
     await ui.edit("second", "site/page.txt");
     await ui.button("Review plan").click();
+    await ui.sees("~ volumes[/page.txt].data: changed", ui.dialog);
     await deployPlan(ui);
     assert.equal(await ctl("exec", "wiki_web.1", "cat", "/page.txt"), "second");
+    await ui.link("Revisions").click();
+    await ui.page.getByText("Show the change to the source").click();
+    await ui.sees("+second");
     await ui.button("Roll back").click();
     await ui.confirm("Roll back");
     await ui.sees(/^Complete$/, ui.card("Rollout of revision 5"));
     assert.equal(await ctl("exec", "wiki_web.1", "cat", "/page.txt"), "first");
+  },
+
+  "keep an edited config, and remove a variable from both of its places": async (ui) => {
+    writeFile("notes/app.env", "MODE=file\n");
+    writeFile("notes/motd.txt", "a\r\n");
+    await deploy("notes", NOTES);
+    await ui.visit("/configs");
+    await ui.row("notes_motd").getByRole("button", { name: "Edit" }).click();
+    await ui.field("Value").fill("b\nc");
+    await ui.confirm("Review");
+    await deployPlan(ui);
+    await openForm(ui, "notes_app", "Change MODE");
+    await ui.field("Remove the variable").check();
+    await ui.confirm("Review");
+    await deployPlan(ui);
+    assert.equal(await inNotes("cat /motd; printenv MODE || true"), "b\r\nc");
+  },
+
+  "bring a draft up to date": async (ui) => {
+    await ui.visit("/deploy/notes?file=motd.txt");
+    await ui.edit("draft", "motd.txt");
+    await reviewNewVariable(ui, "KEPT");
+    await deployPlan(ui);
+    await ui.visit("/deploy/notes");
+    await ui.sees("KEPT");
+    await ui.button("Review plan").click();
+    await deployPlan(ui);
+    assert.equal(await inNotes("echo $KEPT $(cat /motd)"), "1 draft");
+
+    await ui.visit("/deploy/notes?file=motd.txt");
+    await ui.edit("mine", "motd.txt");
+    await deploy("notes", NOTES, "--accept", "dashboard-edit");
+    await ui.sees("Both have changed motd.txt");
+    await ui.capture("draft-conflict");
+    await ui.button("Use the stack's version").click();
+    await ui.sees(/^a$/, ui.page.getByRole("textbox", { name: "motd.txt" }));
+    await ui.button("Discard changes").click();
+  },
+
+  "keep a rollback and a change by hand in the next form": async (ui) => {
+    await deploy("notes", NOTES.replace("MODE: own", "MODE: broken"));
+    await ctl("service", "rollback", "notes_app");
+    await reviewNewVariable(ui, "ADDED");
+    await ui.sees("so this change starts from its source", ui.dialog);
+    await deployPlan(ui);
+    assert.equal(await inNotes("echo $MODE $ADDED"), "own 1");
+
+    await ctl("service", "update", "--env-add", "HAND=1", "notes_app");
+    await reviewNewVariable(ui, "OTHER");
+    await ui.sees("changed environment.HAND of service notes_app by hand", ui.dialog);
+    await ui.capture("form-conflict");
+    await ui.field("Replace these changes").check();
+    await deployPlan(ui);
+  },
+
+  "give a new stack no draft of a removed one, and clear a fixed error": async (ui) => {
+    await ui.visit("/deploy/notes");
+    await ui.edit(`${NOTES}# Abandoned\n`);
+    await ctl("stack", "rm", "--accept", "lost-source", "notes");
+    await deploy("notes", `${NOTES}# New\n`);
+    await ui.visit("/stacks/notes");
+    await ui.link("Edit").click();
+    await ui.sees("# New");
+    assert.equal(await ui.page.getByText("# Abandoned").count(), 0);
+
+    await ui.edit(NOTES.replace("busybox", "127.0.0.1:9/missing"));
+    await ui.button("Review plan").click();
+    const error = ui.page.getByText("Cannot plan the deploy");
+    await error.waitFor();
+    await ui.edit(NOTES);
+    await error.waitFor({ state: "detached" });
+    await ui.button("Discard changes").click();
   },
 
   "run and suspend a job": async (ui) => {

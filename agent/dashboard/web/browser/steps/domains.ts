@@ -26,13 +26,13 @@ async function visitSite(): Promise<string> {
 
 export const steps: Steps = {
   "add a domain and check it": async (ui) => {
-    await deploy("blog", `${SITE}    ports: [80]\n`);
+    await deploy("blog", `${SITE}    ports: ["8080:80"]\n`);
     await ui.visit("/ingress");
     await ui.button("Add domain").click();
     await ui.field("Domain").fill(`https://${HOST}/`);
     await ui.field("Service").selectOption("blog_web");
     await ui.field("Container port").fill("80");
-    await ui.dialog.getByLabel("Stop publishing port 80").check();
+    await ui.dialog.getByLabel("Stop publishing port 8080,").check();
     await ui.capture("add-domain");
     await ui.confirm("Review");
     await deployPlan(ui);

@@ -42,14 +42,3 @@ export function splitList(text: string): string[] {
     .map((entry) => entry.trim())
     .filter(Boolean);
 }
-
-/** Parses `NAME=VALUE` lines. Apart from quotes and comments, values are taken literally. */
-export function parseVariables(text: string): Record<string, string> {
-  const entries = text.split(/\r?\n/).flatMap((line, index) => {
-    if (/^\s*(#|$)/.test(line)) return [];
-    const match = line.trim().match(/^(?:export +)?([\w.-]+) *= *(["']?)(.*?)\2(?: +#.*)?$/);
-    if (!match) throw new Error(`Line ${index + 1} of the variables is not NAME=VALUE.`);
-    return [[match[1], match[3]]];
-  });
-  return Object.fromEntries(entries);
-}

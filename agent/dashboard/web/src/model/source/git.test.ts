@@ -3,16 +3,24 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import { ComposeProjectSchema, GitSourceSchema } from "@/generated";
+import { ComposeProjectSchema, GitSourceSchema, ProposeEditResponseSchema } from "@/generated";
 import { readFile, withFile } from "./files";
 import { gitChange } from "./git";
 import { removeGitEnvironment, setGitEnvironment } from "./gitEnvironment";
-import { addRoutes, copyRoutes, removeRoute } from "./routes";
+import { addRoutes, copyRoutes, removeRoute, setRoutePort } from "./routes";
 import { DOMAINS_FILE, editableProject } from "./storedFiles";
 import { getIn, readYaml } from "./yamlValue";
 
 const SECRET = "sk_live";
 const web = (settings: string) => `services: {web: {${settings}}}`;
+
+/** What the server proposes. The tests of the compose crate cover its answers. */
+type Answer = MessageInitShape<typeof ProposeEditResponseSchema>;
+const answering = (answer: Answer) => async () => create(ProposeEditResponseSchema, answer);
+const editOf = (path: string): Answer => ({
+  envFiles: [{ path, content: new TextEncoder().encode(`KEY=${SECRET}\n`) }],
+  assignedVariables: ["KEY"],
+});
 
 /** Returns a source and the project to edit. Files named *.yaml are its compose files. */
 function stackOf(
@@ -32,41 +40,38 @@ function stackOf(
   return { git, project: editableProject(deployed, git, overrideFile) };
 }
 
-function setKey({ git, project }: ReturnType<typeof stackOf>, current = "old", value = SECRET) {
-  const alternatives = setGitEnvironment(git, project, {
-    service: "web",
-    name: "KEY",
-    current,
-    value,
-  });
+async function setKey({ git, project }: ReturnType<typeof stackOf>, answer: Answer = {}) {
+  const change = { service: "web", name: "KEY", current: "old", value: SECRET };
+  const alternatives = await setGitEnvironment(answering(answer), git, project, change);
   return alternatives.map((alternative) => gitChange(git, project, alternative.project));
 }
 
 const inOverride = (text: string | undefined, key: string) =>
   getIn(readYaml(text ?? ""), ["services", "web", key]);
 
-test("a value is stored without a commit, and is in no patch", () => {
-  const cases: [settings: string, files: Record<string, string>, stored: string[]][] = [
+test("a value is stored without a commit, and is in no patch", async () => {
+  const own = ["WEB_KEY", "shoal.override.yaml"];
+  const cases: [settings: string, answer: Answer, stored: string[]][] = [
     ["image: app", {}, ["KEY", "shoal.override.yaml"]],
-    ["env_file: .env", { ".env": "A=1\n" }, ["KEY"]],
-    ["env_file: .env", { ".env": "KEY=old\n" }, ["KEY"]],
+    ["env_file: .env", {}, ["KEY"]],
+    ["env_file: .env", editOf(".env"), ["KEY"]],
     ["env_file: [{path: ./.env, required: false}]", {}, ["KEY"]],
-    ['environment: {KEY: "${API:-old}"}', { ".env": "API=old\n" }, ["API"]],
-    ["environment: [KEY]", {}, ["KEY"]],
-    ["environment: [KEY=old]", {}, ["WEB_KEY", "shoal.override.yaml"]],
-    ["env_file: [.env, db.env]", { "db.env": "KEY=old\n" }, ["WEB_KEY", "shoal.override.yaml"]],
-    ['command: "$KEY"', {}, ["WEB_KEY", "shoal.override.yaml"]],
+    ['environment: {KEY: "${API:-old}"}', { assignments: { API: SECRET } }, ["API"]],
+    ["environment: [KEY]", { assignments: { KEY: SECRET } }, ["KEY"]],
+    ["environment: [KEY=old]", { template: SECRET }, own],
+    ["env_file: [.env, db.env]", editOf("db.env"), own],
+    ['command: "$KEY"', { referencedVariables: ["KEY"] }, own],
   ];
-  for (const [settings, files, stored] of cases) {
-    const changes = setKey(stackOf({ "compose.yaml": web(settings), ...files }));
+  for (const [settings, answer, stored] of cases) {
+    const changes = await setKey(stackOf({ "compose.yaml": web(settings) }), answer);
     assert.deepEqual([changes[0]?.patch, changes[0]?.storedNames], ["", stored], settings);
     for (const { patch, overridePatch } of changes)
       assert.ok(!(patch + overridePatch).includes(SECRET), settings);
   }
 });
 
-test("a new variable is referred to in the override file, or in a patch", () => {
-  const [stored, committed] = setKey(stackOf({ "compose.yaml": web("image: app") }));
+test("a new variable is referred to in the override file, or in a patch", async () => {
+  const [stored, committed] = await setKey(stackOf({ "compose.yaml": web("image: app") }));
   assert.equal(
     stored?.request.overrideFile,
     "services:\n  web:\n    environment:\n      KEY: ${KEY:?}\n",
@@ -75,17 +80,22 @@ test("a new variable is referred to in the override file, or in a patch", () => 
   assert.deepEqual(committed?.request.setVariables, { KEY: SECRET });
 });
 
-test("an edit keeps the references in a value, and the stored override file", () => {
+test("an edit keeps the references in a value, and the stored override file", async () => {
   const files = { "compose.yaml": web('environment: {KEY: "u:${PW}@db"}') };
   const override = "# Mine\nservices:\n  web:\n    init: true\n";
-  const [change] = setKey(stackOf(files, {}, override), "u:s@db", "u:s@db2");
+  const [change] = await setKey(stackOf(files, {}, override), {
+    template: "u:${PW}@db2",
+    keepsReferences: true,
+  });
   assert.ok(change?.request.overrideFile?.startsWith(override));
   assert.deepEqual(inOverride(change?.request.overrideFile, "environment"), { KEY: "u:${PW}@db2" });
 });
 
-test("a stored env file changes without the names that a sync has appended", () => {
+test("a stored env file changes without the names that a sync has appended", async () => {
   const files = { "compose.yaml": web("env_file: .env"), ".env": "KEY=old\nOTHER\n" };
-  const [change] = setKey(stackOf(files, { secretFiles: [".env"], variables: ["OTHER"] }));
+  const stack = stackOf(files, { secretFiles: [".env"], variables: ["OTHER"] });
+  assert.equal(readFile(stack.project, ".env"), "KEY=old\n");
+  const [change] = await setKey(stack, editOf(".env"));
   const content = change?.request.setSecretFiles[".env"];
   assert.equal(new TextDecoder().decode(content), `KEY=${SECRET}\n`);
 });
@@ -96,10 +106,11 @@ test("a mounted .env with stored values cannot get into a patch", () => {
   assert.equal(readFile(editableProject(project, git, "", [".env"]), ".env"), "");
 });
 
-test("a variable that arrives through .env is removed from the source", () => {
+test("a variable that arrives through .env is removed from the source", async () => {
   const files = { "compose.yaml": web("env_file: .env"), ".env": "KEY\n" };
   const { git, project } = stackOf(files, { variables: ["KEY"] });
-  const change = gitChange(git, project, removeGitEnvironment(git, project, "web", "KEY"));
+  const edited = await removeGitEnvironment(answering({}), git, project, "web", "KEY");
+  const change = gitChange(git, project, edited);
   assert.deepEqual([change.patch, change.request.removeVariables], ["", ["KEY"]]);
 });
 
@@ -110,7 +121,7 @@ test("an env file that the repository lacks is stored", () => {
   assert.deepEqual([patch, storedNames], ["", [".env", "../db.env"]]);
 });
 
-test("domains are added and removed without a commit", () => {
+test("domains are added, changed and removed without a commit", () => {
   const files = {
     "shoal.generated.yaml": web("build: ."),
     [DOMAINS_FILE]: 'services:\n  "web":\n    x-shoal-ingress: ["a.org:80"]\n',
@@ -125,6 +136,14 @@ test("domains are added and removed without a commit", () => {
     "b.org:80",
     "c.org:81",
   ]);
+
+  const moved = gitChange(
+    git,
+    project,
+    setRoutePort(project, "web", { host: "a.org", path: "/" }, 81),
+  );
+  assert.deepEqual([moved.patch, moved.lostFiles, moved.request.removeDomains], ["", [], []]);
+  assert.deepEqual(moved.request.setDomains, [{ host: "a.org", service: "", port: 81 }]);
 
   const edited = withFile(project, DOMAINS_FILE, `${readFile(project, DOMAINS_FILE)}# More\n`);
   assert.deepEqual(gitChange(git, project, edited).lostFiles, [DOMAINS_FILE]);

@@ -4,6 +4,7 @@ import type { ComposeProject, GitSource } from "@/generated";
 import { changedFiles, joinPath, readFile } from "./files";
 import { formatPatch } from "./patch";
 import { DOMAINS_FILE, GENERATED_FILES, OVERRIDE_FILE } from "./storedFiles";
+import { asList, getIn, readYaml } from "./yamlValue";
 
 /** Returns the path in the repository of a file in the project. */
 function repositoryPath({ spec }: GitSource, path: string): string {
@@ -29,10 +30,28 @@ function newEnvFileName(git: GitSource, from: ComposeProject, path: string): str
   return "../".repeat(directory.length - shared) + parts.slice(shared).join("/");
 }
 
-function removedDomains(git: GitSource, from: ComposeProject, to: ComposeProject): string[] {
-  const has = (project: ComposeProject, host: string) =>
-    readFile(project, DOMAINS_FILE).includes(`"${host}:`);
-  return git.domains.map(({ host }) => host).filter((host) => has(from, host) && !has(to, host));
+/** Returns the container port of each host in the file that a sync generates for the domains. */
+function domainPorts(project: ComposeProject): Map<string, number> {
+  const services = getIn(readYaml(readFile(project, DOMAINS_FILE)), ["services"]);
+  const routes = Object.values(services ?? {}).flatMap((service) =>
+    asList(getIn(service, ["x-shoal-ingress"])).map((route) => String(route).split(":")),
+  );
+  return new Map(routes.map(([host = "", port]) => [host, Number(port)]));
+}
+
+/** Turns an edit of that file into changes of the stored domains. */
+function domainChanges(git: GitSource, from: ComposeProject, to: ComposeProject) {
+  const [before, after] = [domainPorts(from), domainPorts(to)];
+  const changed = git.domains.filter(
+    ({ host }) => before.has(host) && before.get(host) !== after.get(host),
+  );
+  return {
+    removeDomains: changed.map(({ host }) => host).filter((host) => !after.has(host)),
+    setDomains: changed.flatMap(({ host, service }) => {
+      const port = after.get(host);
+      return port ? [{ host, service, port }] : [];
+    }),
+  };
 }
 
 export function gitChange(git: GitSource, from: ComposeProject, to: ComposeProject) {
@@ -55,10 +74,11 @@ export function gitChange(git: GitSource, from: ComposeProject, to: ComposeProje
   const removeVariables = git.variables.filter(
     (name) => name in from.variables && !(name in to.variables),
   );
-  const removeDomains = removedDomains(git, from, to);
+  const { removeDomains, setDomains } = domainChanges(git, from, to);
+  const domains = [...removeDomains, ...setDomains.map(({ host }) => host)];
   const changesOverride = readFile(from, OVERRIDE_FILE) !== readFile(to, OVERRIDE_FILE);
   const isLost = (path: string) =>
-    GENERATED_FILES.includes(path) && (path !== DOMAINS_FILE || removeDomains.length === 0);
+    GENERATED_FILES.includes(path) && (path !== DOMAINS_FILE || domains.length === 0);
   const onlyOverride = (project: ComposeProject) => ({
     ...project,
     files: project.files.filter(({ path }) => path === OVERRIDE_FILE),
@@ -73,7 +93,7 @@ export function gitChange(git: GitSource, from: ComposeProject, to: ComposeProje
       ...variables.map(([name]) => name),
       ...removeVariables,
       ...files.map(({ path }) => path),
-      ...removeDomains,
+      ...domains,
       ...(changesOverride ? [OVERRIDE_FILE] : []),
     ],
     request: {
@@ -87,6 +107,7 @@ export function gitChange(git: GitSource, from: ComposeProject, to: ComposeProje
         .filter(({ path, after }) => !after && git.secretFiles.includes(path))
         .map(({ path }) => path),
       removeDomains,
+      setDomains,
       overrideFile: changesOverride ? readFile(to, OVERRIDE_FILE) : undefined,
     },
   };

@@ -3,49 +3,48 @@
 
 import type { ComposeProject, GitSource } from "@/generated";
 import { child, definitionsOf, overridePlace, write } from "./definitions";
-import { readFile, withFile } from "./files";
 import { secretFileName } from "./git";
+import { type Proposal, type Propose, withEnvFiles } from "./proposal";
 import {
   type Alternative,
-  definitionsOfVariable,
   envFilesOf,
+  environmentsWith,
   removeEnvironment,
   templateOf,
+  type VariableChange,
   withEntry,
+  withoutVariable,
 } from "./service";
 import { GENERATED_FILES, isProjectEnvFile, OVERRIDE_FILE } from "./storedFiles";
-import { escapeDollars, rewriteTemplate, solveTemplate } from "./template";
-import { assigns, editEnvFile, isInterpolated } from "./variables";
 import { getIn } from "./yamlValue";
 
 /** The names that a compose file can interpolate. */
 const VARIABLE_NAME = /^[A-Za-z_]\w*$/;
-
-interface Change {
-  service: string;
-  name: string;
-  /** The deployed value. */
-  current: string;
-  value: string;
-}
 
 function withVariables(project: ComposeProject, assignments: [string, string][]): ComposeProject {
   return { ...project, variables: { ...project.variables, ...Object.fromEntries(assignments) } };
 }
 
 /** Returns the ways to set a variable, with the default first. */
-export function setGitEnvironment(git: GitSource, project: ComposeProject, change: Change) {
-  const { environments } = definitionsOfVariable(project, change.service, change.name);
-  const template = templateOf(environments.at(-1)?.value, change.name);
+export async function setGitEnvironment(
+  propose: Propose,
+  git: GitSource,
+  project: ComposeProject,
+  change: VariableChange,
+) {
+  const { service, name, current, value } = change;
+  const template = templateOf(environmentsWith(project, service, name).at(-1)?.value, name);
+  const envFiles = template === undefined ? envFilesOf(project, service) : [];
+  const proposal = await propose({ project, template, current, value, name, envFiles });
   const shared =
     template === undefined
-      ? inEnvFile(git, project, change)
-      : inReferences(project, template, change);
-  return [...shared, ...inService(project, template ?? "", change)];
+      ? inEnvFile(git, project, change, proposal)
+      : inReferences(project, proposal);
+  return [...shared, ...inService(project, change, proposal)];
 }
 
-function inReferences(project: ComposeProject, template: string, change: Change): Alternative[] {
-  const assignments = solveTemplate(template, change.current, change.value);
+function inReferences(project: ComposeProject, proposal: Proposal): Alternative[] {
+  const assignments = Object.entries(proposal.assignments);
   if (assignments.length === 0) return [];
   const names = assignments.map(([name]) => name).join(", ");
   const label = `The stored variable ${names}, wherever it is used`;
@@ -53,22 +52,24 @@ function inReferences(project: ComposeProject, template: string, change: Change)
 }
 
 /** Changes the env file that decides the value, unless that takes a commit. */
-function inEnvFile(git: GitSource, project: ComposeProject, change: Change): Alternative[] {
-  const { service, name, current, value } = change;
-  const file = envFilesOf(project, service).findLast(
-    ({ path, raw }) =>
-      isProjectEnvFile(project, path) || assigns(readFile(project, path), name, raw),
-  );
-  if (!file) return [];
+function inEnvFile(
+  git: GitSource,
+  project: ComposeProject,
+  { service, name, value }: VariableChange,
+  proposal: Proposal,
+): Alternative[] {
+  const editedFile = (path: string) => proposal.envFiles.find((file) => file.path === path);
+  const path = envFilesOf(project, service)
+    .map((file) => file.path)
+    .findLast((path) => isProjectEnvFile(project, path) || editedFile(path));
+  if (!path) return [];
 
-  const { path, raw } = file;
-  const text = readFile(project, path);
+  const edited = editedFile(path);
   const takesVariables = isProjectEnvFile(project, path);
   const isOverridden = takesVariables && git.variables.includes(name);
-  if (secretFileName(git, path) && assigns(text, name, raw) && !isOverridden) {
+  if (secretFileName(git, path) && edited && !isOverridden) {
     const label = `The stored file ${path}, for every service that reads it`;
-    const edited = editEnvFile(text, name, value, { raw, current });
-    return [{ label, project: withFile(project, path, edited) }];
+    return [{ label, project: withEnvFiles(project, [edited]) }];
   }
 
   if (!takesVariables || !VARIABLE_NAME.test(name)) return [];
@@ -77,19 +78,21 @@ function inEnvFile(git: GitSource, project: ComposeProject, change: Change): Alt
 }
 
 /** Gives the service its own entry, which refers to a new stored variable. */
-function inService(project: ComposeProject, template: string, change: Change): Alternative[] {
-  const { service, name, current, value } = change;
+function inService(
+  project: ComposeProject,
+  { service, name, value }: VariableChange,
+  proposal: Proposal,
+): Alternative[] {
   const override = overridePlace(project, service, "environment");
   const label = "Only this service";
 
   // The override file is not committed, so it can have the text around references that stay.
-  const rewritten = rewriteTemplate(template, current, value);
-  if (rewritten !== escapeDollars(value)) {
-    const entries = withEntry(override.place.value, name, rewritten);
+  if (proposal.keepsReferences) {
+    const entries = withEntry(override.place.value, name, proposal.template);
     return [{ label, project: write(override.project, override.place, entries) }];
   }
 
-  const variable = unusedName(project, service, name);
+  const variable = unusedName(project, service, name, proposal);
   const reference = value ? `\${${variable}:?}` : `\${${variable}?}`;
   const stored = withVariables(project, [[variable, value]]);
   const own = overridePlace(stored, service, "environment");
@@ -116,9 +119,7 @@ function committedEnvironment(project: ComposeProject, service: string) {
 }
 
 /** Returns a name for a stored variable that replaces no other value: `name` itself, if possible. */
-function unusedName(project: ComposeProject, service: string, name: string): string {
-  const isAssigned = (candidate: string) =>
-    project.files.some(({ path }) => assigns(readFile(project, path), candidate));
+function unusedName(project: ComposeProject, service: string, name: string, proposal: Proposal) {
   const isPassedOn = (candidate: string) =>
     definitionsOf(project, "services").some(({ value }) =>
       Object.values(value ?? {}).some(
@@ -129,8 +130,8 @@ function unusedName(project: ComposeProject, service: string, name: string): str
     VARIABLE_NAME.test(candidate) &&
     !/^(COMPOSE_|SHOAL_GIT_|HOME$|PWD$)/.test(candidate) &&
     !Object.hasOwn(project.variables, candidate) &&
-    !isInterpolated(project, candidate) &&
-    !isAssigned(candidate) &&
+    !proposal.referencedVariables.includes(candidate) &&
+    !proposal.assignedVariables.includes(candidate) &&
     !isPassedOn(candidate);
   if (isFree(name)) return name;
 
@@ -142,22 +143,21 @@ function unusedName(project: ComposeProject, service: string, name: string): str
 }
 
 /** Removes a variable from a service, and from the source if the service gets it through `.env`. */
-export function removeGitEnvironment(
+export async function removeGitEnvironment(
+  propose: Propose,
   git: GitSource,
   project: ComposeProject,
   service: string,
   name: string,
-): ComposeProject {
+): Promise<ComposeProject> {
   const readsStored = envFilesOf(project, service).some(({ path }) =>
     isProjectEnvFile(project, path),
   );
   if (!readsStored || !git.variables.includes(name))
-    return removeEnvironment(project, service, name);
+    return removeEnvironment(propose, project, service, name);
 
-  const { environments, envFiles } = definitionsOfVariable(project, service, name);
-  const isInFiles = environments.length > 0 || envFiles.length > 0;
-  const result = isInFiles ? removeEnvironment(project, service, name) : project;
-  if (isInterpolated(result, name))
+  const { project: result, isReferenced } = await withoutVariable(propose, project, service, name);
+  if (isReferenced)
     throw new Error(
       `${name} is a stored variable, and other settings refer to it. Remove those references in the editor first.`,
     );

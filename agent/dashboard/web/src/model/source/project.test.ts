@@ -2,21 +2,39 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { create } from "@bufbuild/protobuf";
-import { type ComposeProject, ComposeProjectSchema, GitSourceSchema } from "@/generated";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import {
+  type ComposeProject,
+  ComposeProjectSchema,
+  GitSourceSchema,
+  ProposeEditResponseSchema,
+} from "@/generated";
 import { readBackup, setBackup } from "./backup";
 import { suggest } from "./completion";
 import { changedFiles, fileText, withFile } from "./files";
 import { gitChange } from "./git";
 import { formatPatch } from "./patch";
-import { addRoutes, copyRoutes, removeRoute, setRoutePort, unpublishPort } from "./routes";
+import type { Propose } from "./proposal";
+import {
+  addRoutes,
+  copyRoutes,
+  removeRoute,
+  setRoutePort,
+  sourceHost,
+  unpublishPort,
+} from "./routes";
 import { removeEnvironment, setEnvironment, setImage } from "./service";
-import { rewriteTemplate, solveTemplate } from "./template";
 import { withUploads } from "./upload";
-import { editEnvFile } from "./variables";
 import { asList, getIn, readYaml } from "./yamlValue";
 
 const web = (settings: string) => `services: {web: {${settings}}}`;
+
+/** Stands in for the server, whose answers the tests of the compose crate cover. */
+const answering =
+  (response: MessageInitShape<typeof ProposeEditResponseSchema> = {}): Propose =>
+  async () =>
+    create(ProposeEditResponseSchema, response);
+const fileOf = (path: string, text: string) => ({ path, content: new TextEncoder().encode(text) });
 
 function projectOf(files: Record<string, string>, composeFiles: string[] = []) {
   const empty = create(ComposeProjectSchema, { composeFiles });
@@ -29,13 +47,14 @@ function changes(from: ComposeProject, to = from) {
   );
 }
 
-test("an interpolated tag changes where its variable is set", () => {
-  const project = projectOf({ main: web('image: "app:${TAG:-1}"'), ".env": "TAG=2 # pinned\n" });
-  const [variable, literal] = setImage(project, "web", "app:2", "app:3");
-  assert.deepEqual(changes(project, variable?.project), { ".env": "TAG=3 # pinned\n" });
+test("an interpolated tag changes in its variable by default", async () => {
+  const project = projectOf({ main: web('image: "app:${TAG:-1}"'), ".env": "TAG=2" });
+  const assignedProject = withFile(project, ".env", "TAG=3");
+  const propose = answering({ template: "app:3", assignments: { TAG: "3" }, assignedProject });
+  const change = { service: "web", current: "app:2", value: "app:3" };
+  const [variable, literal] = await setImage(propose, project, change);
+  assert.deepEqual(changes(project, variable?.project), { ".env": "TAG=3" });
   assert.deepEqual(changes(project, literal?.project), { main: web('image: "app:3"') });
-  const [saved] = setImage({ ...project, variables: { TAG: "5" } }, "web", "app:5", "app:3");
-  assert.deepEqual(saved?.project.variables, { TAG: "3" });
 });
 
 test("unpublishing a port removes it from every file, and keeps the other ports", () => {
@@ -50,59 +69,66 @@ test("unpublishing a port removes it from every file, and keeps the other ports"
   assert.throws(() => unpublishPort(project, "web", 443), /does not name port 443/);
 });
 
-test("only an unambiguous change is assigned to a variable", () => {
-  assert.deepEqual(solveTemplate("$HOST/$NAME:$TAG", "a/b/c:1", "a/b/c:2"), [["TAG", "2"]]);
-  assert.deepEqual(solveTemplate("$A$B", "12", "13"), []);
-  assert.deepEqual(solveTemplate("${A:-x}", "1", ""), []);
-  assert.deepEqual(solveTemplate("$$A", "$A", "$B"), []);
-});
-
-test("a variable changes in the file that decides its value", () => {
+test("a variable changes in the file that decides its value", async () => {
   const [main, override] = [web("environment: [A=1, B=1]"), web("environment: {B: 2}")];
   const project = projectOf({ main, override }, ["main", "override"]);
-  const set = (name: string) =>
-    changes(project, setEnvironment(project, "web", name, "", "p$w")[0]?.project);
-  assert.deepEqual(set("A"), { main: web("environment: [A=p$$w, B=1]") });
-  assert.deepEqual(set("B"), { override: web("environment: {B: p$$w}") });
-  assert.deepEqual(changes(project, removeEnvironment(project, "web", "B")), {
+  const set = async (name: string) => {
+    const change = { service: "web", name, current: "", value: "p$w" };
+    const [edit] = await setEnvironment(answering({ template: "p$$w" }), project, change);
+    return changes(project, edit?.project);
+  };
+  assert.deepEqual(await set("A"), { main: web("environment: [A=p$$w, B=1]") });
+  assert.deepEqual(await set("B"), { override: web("environment: {B: p$$w}") });
+  assert.deepEqual(changes(project, await removeEnvironment(answering(), project, "web", "B")), {
     main: web("environment: [A=1]"),
     override: web("environment: {}"),
   });
 });
 
-test("a variable of an included service changes in its env file", () => {
+test("a variable of an included service changes in its last env file", async () => {
   const project = projectOf({
     main: "include: [./a/b]",
-    "a/b": web("env_file: env"),
-    "a/env": "A=1",
+    "a/b": web("env_file: [first, last]"),
+    "a/last": "A=1",
+    "a/first": "A=0",
   });
-  const [edit] = setEnvironment(project, "web", "A", "1", "p$w");
-  assert.deepEqual(changes(project, edit?.project), { "a/env": "A='p$w'" });
+  const propose = answering({ envFiles: [fileOf("a/last", "A=2"), fileOf("a/first", "A=2")] });
+  const change = { service: "web", name: "A", current: "1", value: "2" };
+  const [edit] = await setEnvironment(propose, project, change);
+  assert.deepEqual(changes(project, edit?.project), { "a/last": "A=2" });
 });
 
-test("an env file keeps its other assignments", () => {
-  const other = '# A=0\r\nB="x\nA=1\n"\r\n';
-  assert.equal(editEnvFile(`${other}export A=2\r\n`, "A", "'$\n"), `${other}export A="'$$\\n"\r\n`);
-  assert.equal(editEnvFile(`A='2\n3'\n${other}`, "A"), other);
+test("a removed variable does not fall back to an env file", async () => {
+  const project = projectOf({ main: web("env_file: env, environment: [A=1, B=1]"), env: "A=0" });
+  const propose: Propose = (request) => {
+    assert.deepEqual(request.envFiles, [{ path: "env", raw: false }]);
+    return answering({ envFiles: [fileOf("env", "")] })(request);
+  };
+  assert.deepEqual(changes(project, await removeEnvironment(propose, project, "web", "A")), {
+    main: web("env_file: env, environment: [B=1]"),
+    env: "",
+  });
 });
 
-test("a second domain gets every path with its own rules", () => {
+test("a second domain gets every path with its own rules", async () => {
   const [root, admin] = [
     '"${HOST:-a}:80"',
     '{host: "${HOST:-a}", path: /admin, port: 80, basic_auth: users}',
   ];
   const project = projectOf({ main: web(`x-shoal-ingress: [${root}, ${admin}]`) });
-  const added = copyRoutes(project, "web", "a.org", 2, { host: "b.org" });
-  assert.deepEqual(changes(project, removeRoute(added, "web", "a.org", "/")), {
+  const host = await sourceHost(answering({ templateMatches: true }), project, "web", "a.org");
+  await assert.rejects(sourceHost(answering(), project, "web", "a.org"), /does not name a.org/);
+  const added = copyRoutes(project, "web", host, 2, { host: "b.org" });
+  assert.deepEqual(changes(project, removeRoute(added, "web", host, "/")), {
     main: web(
       `x-shoal-ingress: [${admin}, "b.org:80", {host: b.org, path: /admin, port: 80, basic_auth: users}]`,
     ),
   });
-  assert.throws(() => copyRoutes(project, "web", "a.org", 3, { host: "b.org" }), /a route of/);
+  assert.throws(() => copyRoutes(project, "web", host, 3, { host: "b.org" }), /a route of/);
   assert.throws(() => addRoutes(added, "web", [{ host: "b.org", port: 81 }]), /already/);
 });
 
-test("a route's port changes in place, and its rules stay", () => {
+test("a route's port changes in place, and its rules stay", async () => {
   const cases = [
     ["a.org:80", "/", "a.org:81"],
     ['"${HOST}/api:${PORT:-80}"', "/api", '"${HOST}/api:81"'],
@@ -111,35 +137,19 @@ test("a route's port changes in place, and its rules stay", () => {
   ] as const;
   for (const [before, path, after] of cases) {
     const project = projectOf({ main: web(`x-shoal-ingress: ${before}`) });
-    const { main = "" } = changes(
-      project,
-      setRoutePort(project, "web", { host: "a.org", path }, 81),
-    );
+    const host = await sourceHost(answering({ templateMatches: true }), project, "web", "a.org");
+    const { main = "" } = changes(project, setRoutePort(project, "web", { host, path }, 81));
     assert.deepEqual(readYaml(main), readYaml(web(`x-shoal-ingress: ${after}`)));
   }
 });
 
-test("an edit keeps the references that it does not change", () => {
-  assert.equal(
-    rewriteTemplate("pg://u:$PW@db", "pg://u:s@db", "my://v:s@db?ssl"),
-    "my://v:${PW}@db?ssl",
-  );
-  assert.equal(rewriteTemplate("$U:$PW@db", "u:s:t@db", "u:s:t@db2"), "${U}:${PW}@db2");
-  assert.equal(rewriteTemplate("a:$TAG", "a:1", "b:1"), "b:${TAG}");
-  assert.equal(rewriteTemplate("a:$TAG", "a:1", "b:10"), "b:10");
-  for (const main of [web("env_file: .env"), web("environment: [URL]")]) {
-    const project = projectOf({ main, ".env": "PW=s\nURL=u:$PW@db" });
-    const [edit] = setEnvironment(project, "web", "URL", "u:s@db", "u:s@db/x");
-    assert.deepEqual(changes(project, edit?.project), { ".env": 'PW=s\nURL="u:${PW}@db/x"' });
-  }
-});
-
-test("a variable that other settings refer to stays in its env file", () => {
+test("a variable that other settings refer to stays in its env file", async () => {
   const project = projectOf({
     main: web('env_file: .env, volumes: ["${DATA:-./data}:/d"]'),
     ".env": "DATA=/srv",
   });
-  assert.throws(() => removeEnvironment(project, "web", "DATA"), /refer to it/);
+  const propose = answering({ envFiles: [fileOf(".env", "")], referencedVariables: ["DATA"] });
+  await assert.rejects(removeEnvironment(propose, project, "web", "DATA"), /refer to it/);
 });
 
 test("a backup policy converts a bind mount to the long syntax", () => {

@@ -2,7 +2,7 @@
 
 import type { ComposeProject } from "@/generated";
 import { definitionsOf, notFound, overridePlace, placeOf, write, writeRest } from "./definitions";
-import { matchTemplate } from "./template";
+import type { Propose } from "./proposal";
 import { asList, isMapping, type Mapping, type Value } from "./yamlValue";
 
 const KEY = "x-shoal-ingress";
@@ -25,12 +25,24 @@ function routesOf(project: ComposeProject, service: string): Mapping[] {
   return [...new Map(routes.map((route) => [keyOf(route), route])).values()];
 }
 
-/** Returns how the source writes a deployed host, which may be with a variable. */
-function sourceHost(routes: Mapping[], host: string): string {
-  const hosts = new Set(routes.map(hostOf));
-  const [match, other] = hosts.has(host)
-    ? [host]
-    : [...hosts].filter((template) => matchTemplate(template, host));
+/**
+ * Returns how the source writes a deployed host, which may be with a variable. The other functions
+ * take hosts in that form.
+ */
+export async function sourceHost(
+  propose: Propose,
+  project: ComposeProject,
+  service: string,
+  host: string,
+): Promise<string> {
+  const templates = new Set(routesOf(project, service).map(hostOf));
+  if (templates.has(host)) return host;
+
+  const matches: string[] = [];
+  for (const template of templates) {
+    if ((await propose({ template, current: host })).templateMatches) matches.push(template);
+  }
+  const [match, other] = matches;
   if (!match || other) throw notFound(host);
   return match;
 }
@@ -68,10 +80,8 @@ export function copyRoutes(
   changes: Mapping,
   inOverride = false,
 ) {
-  const routes = routesOf(project, service);
-  const host = sourceHost(routes, from);
-  const copies = routes
-    .filter((route) => hostOf(route) === host)
+  const copies = routesOf(project, service)
+    .filter((route) => hostOf(route) === from)
     .map((route) => ({ ...route, ...changes }));
   if (copies.length !== count) throw notFound(`a route of ${from}`);
   return addRoutes(project, service, copies, inOverride);
@@ -101,7 +111,7 @@ export function setRoutePort(
   { host, path }: { host: string; path: string },
   port: number,
 ) {
-  const key = keyOf({ host: sourceHost(routesOf(project, service), host), path });
+  const key = keyOf({ host, path });
   const isRoute = (route: Value) => keyOf(longSyntax(route)) === key;
   const place = definitionsOf(project, "services", service, KEY).findLast(({ value }) =>
     asList(value).some(isRoute),
@@ -119,7 +129,7 @@ export function setRoutePort(
 }
 
 export function removeRoute(project: ComposeProject, service: string, host: string, path: string) {
-  const key = keyOf({ host: sourceHost(routesOf(project, service), host), path });
+  const key = keyOf({ host, path });
   let result = project;
   for (const place of definitionsOf(project, "services", service, KEY)) {
     const rest = asList(place.value).filter((route) => keyOf(longSyntax(route)) !== key);

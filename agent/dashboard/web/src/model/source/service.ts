@@ -10,15 +10,23 @@ import {
   write,
   writeRest,
 } from "./definitions";
-import { changedFiles, readFile, storedPath, withFile } from "./files";
-import { matchTemplate, rewriteTemplate, solveTemplate } from "./template";
-import { assigns, editEnvFile, isInterpolated, setVariable } from "./variables";
+import { changedFiles, storedPath } from "./files";
+import { type Proposal, type Propose, withEnvFiles } from "./proposal";
 import { asList, getIn, setIn, type Value } from "./yamlValue";
 
 /** One way to make a change. Functions return the default first. */
 export interface Alternative {
   label: string;
   project: ComposeProject;
+}
+
+/** A new value for an environment variable of a service. */
+export interface VariableChange {
+  service: string;
+  name: string;
+  /** The deployed value. */
+  current: string;
+  value: string;
 }
 
 function inService(project: ComposeProject, place: Definition, value: Value): Alternative[] {
@@ -30,38 +38,21 @@ function inService(project: ComposeProject, place: Definition, value: Value): Al
   ];
 }
 
-function inVariables(
-  project: ComposeProject,
-  template: string,
-  current: string,
-  wanted: string,
-): Alternative[] {
-  const assignments = solveTemplate(template, current, wanted);
-  const references = matchTemplate(template, current);
-  if (assignments.length === 0) return [];
-  const names = assignments.map(([name]) => name).join(", ");
-  const changed = assignments.reduce(
-    (result, [name, value]) =>
-      setVariable(
-        result,
-        name,
-        value,
-        references?.find((reference) => reference.name === name)?.expansion,
-      ),
-    project,
-  );
-  return [{ label: `The variable ${names}, wherever it is used`, project: changed }];
+function inVariables({ assignments, assignedProject: project }: Proposal): Alternative[] {
+  const names = Object.keys(assignments).join(", ");
+  return project ? [{ label: `The variable ${names}, wherever it is used`, project }] : [];
 }
 
-export function setImage(project: ComposeProject, service: string, current: string, image: string) {
+export async function setImage(
+  propose: Propose,
+  project: ComposeProject,
+  { service, current, value }: Omit<VariableChange, "name">,
+) {
   if (placeOf(project, ["services", service], "build").value)
     throw new Error("This service builds its image. Remove its build section in the editor first.");
   const place = placeOf(project, ["services", service], "image");
-  const template = String(place.value ?? "");
-  return [
-    ...inVariables(project, template, current, image),
-    ...inService(project, place, rewriteTemplate(template, current, image)),
-  ];
+  const proposal = await propose({ project, template: String(place.value ?? ""), current, value });
+  return [...inVariables(proposal), ...inService(project, place, proposal.template)];
 }
 
 const isItemOf = (name: string) => (item: Value) => String(item).split("=")[0] === name;
@@ -91,55 +82,68 @@ export function envFilesOf(project: ComposeProject, service: string) {
   );
 }
 
-export function definitionsOfVariable(project: ComposeProject, service: string, name: string) {
-  const environments = definitionsOf(project, "services", service, "environment");
-  const envFiles = envFilesOf(project, service);
-  return {
-    environments: environments.filter(({ value }) => templateOf(value, name) !== undefined),
-    envFiles: envFiles.filter(({ path, raw }) => assigns(readFile(project, path), name, raw)),
-  };
+/** Returns the service's `environment` sections that have the variable `name`, in merge order. */
+export function environmentsWith(project: ComposeProject, service: string, name: string) {
+  return definitionsOf(project, "services", service, "environment").filter(
+    ({ value }) => templateOf(value, name) !== undefined,
+  );
 }
 
-/** Sets an environment variable whose deployed value is `current`. */
-export function setEnvironment(
+export async function setEnvironment(
+  propose: Propose,
   project: ComposeProject,
+  { service, name, current, value }: VariableChange,
+): Promise<Alternative[]> {
+  const place =
+    environmentsWith(project, service, name).at(-1) ??
+    placeOf(project, ["services", service], "environment");
+  const template = templateOf(place.value, name);
+  const envFiles = template === undefined ? envFilesOf(project, service) : [];
+  const proposal = await propose({ project, template, current, value, name, envFiles });
+
+  const direct = inService(project, place, withEntry(place.value, name, proposal.template));
+  const file = envFiles
+    .flatMap(({ path }) => proposal.envFiles.filter((edited) => edited.path === path))
+    .at(-1);
+  if (!file) return [...inVariables(proposal), ...direct];
+  const label = `The file ${file.path}, for every service that reads it`;
+  return [{ label, project: withEnvFiles(project, [file]) }, ...direct];
+}
+
+/** Removes a variable from a service's `environment` and its env files, if they have it. */
+export async function withoutVariable(
+  propose: Propose,
+  original: ComposeProject,
   service: string,
   name: string,
-  current: string,
-  value: string,
-): Alternative[] {
-  const { environments, envFiles } = definitionsOfVariable(project, service, name);
-  const place = environments.at(-1) ?? placeOf(project, ["services", service], "environment");
-  const template = templateOf(place.value, name);
-  const rewritten = rewriteTemplate(template ?? "", current, value);
-  const direct = inService(project, place, withEntry(place.value, name, rewritten));
-
-  const file = envFiles.at(-1);
-  if (template !== undefined) return [...inVariables(project, template, current, value), ...direct];
-  if (!file) return direct;
-  const text = editEnvFile(readFile(project, file.path), name, value, { raw: file.raw, current });
-  const label = `The file ${file.path}, for every service that reads it`;
-  return [{ label, project: withFile(project, file.path, text) }, ...direct];
-}
-
-export function removeEnvironment(project: ComposeProject, service: string, name: string) {
-  const { environments, envFiles } = definitionsOfVariable(project, service, name);
-  let result = project;
-  for (const place of environments) {
+) {
+  let project = original;
+  for (const place of environmentsWith(original, service, name)) {
     const rest = Array.isArray(place.value)
       ? place.value.filter((item) => !isItemOf(name)(item))
       : setIn(place.value, [name], undefined);
-    result = writeRest(result, place, rest);
+    project = writeRest(project, place, rest);
   }
-  if (environments.length === 0 && envFiles.length > 0 && isInterpolated(project, name))
+
+  // An env file's value would take the place of the one in `environment`.
+  const proposal = await propose({ project, name, envFiles: envFilesOf(project, service) });
+  const isReferenced = proposal.referencedVariables.includes(name);
+  if (isReferenced && proposal.envFiles.length > 0)
     throw new Error(
-      `${name} comes from an env file, and other settings refer to it. Remove those references in the editor first.`,
+      `${name} is in an env file, and other settings refer to it. Remove those references in the editor first.`,
     );
-  // Other services may read an env file, so it changes only if it supplies the value.
-  for (const { path, raw } of environments.length > 0 ? [] : envFiles)
-    result = withFile(result, path, editEnvFile(readFile(result, path), name, undefined, { raw }));
-  if (result === project) throw notFound(name);
-  return result;
+  return { project: withEnvFiles(project, proposal.envFiles), isReferenced };
+}
+
+export async function removeEnvironment(
+  propose: Propose,
+  original: ComposeProject,
+  service: string,
+  name: string,
+) {
+  const { project } = await withoutVariable(propose, original, service, name);
+  if (project === original) throw notFound(name);
+  return project;
 }
 
 export function setSuspended(project: ComposeProject, service: string, suspended: boolean) {

@@ -6,7 +6,7 @@ import { api } from "@/api/client";
 import { useAction, useQuery } from "@/api/hooks";
 import type { RenderTemplateResponse, TemplateEntry } from "@/generated";
 import { allowableAddress } from "@/model/catalog";
-import { setVariable } from "@/model/source/variables";
+import type { Proposal } from "@/model/source/proposal";
 import { isAdmin, user } from "@/state/user";
 import { Button } from "@/ui/Button";
 import { Card } from "@/ui/Card";
@@ -44,7 +44,14 @@ async function openInEditor({ stack, response }: Generated, answer: FieldReader)
   if (!project) throw new Error("The template has no files");
 
   for (const { name } of fields) {
-    if (answer(name)) project = setVariable(project, name, answer(name));
+    const value = answer(name);
+    if (!value) continue;
+    const proposal: Proposal = await api.projects.proposeEdit({
+      project,
+      template: `$${name}`,
+      value,
+    });
+    project = proposal.assignedProject ?? project;
   }
   await startNewStack({ stack, project, template: { title: template?.title || stack, notes } });
   navigate("/deploy");

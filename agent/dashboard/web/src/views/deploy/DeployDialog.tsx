@@ -1,13 +1,17 @@
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
+import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useAction } from "@/api/hooks";
 import { DiffAction, SecretChoice } from "@/generated";
+import { driftTouchedBy } from "@/model/drift";
+import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
 import { isStopped } from "@/state/status";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, SelectField } from "@/ui/fields";
 import { Notice, Notices } from "@/ui/states";
+import { SourceChange } from "@/views/source/Patch";
 import type { Draft } from "./draft";
 import { PlanView } from "./PlanView";
 import { type Planned, planDraft } from "./plan";
@@ -15,13 +19,15 @@ import { showRollout } from "./Rollout";
 
 interface Props {
   planned: Planned;
+  /** Whether a form has made the draft, so that the user expects no other change. */
+  isForm?: boolean;
   onDeployed?: () => void;
   /** Renders content above the plan. `replan` replaces the draft. */
   children?: (draft: Draft, replan: (draft: Draft) => void) => ComponentChildren;
 }
 
 /** Shows a plan, asks the questions that it raises, and deploys it. */
-export function DeployDialog({ planned: initial, onDeployed, children }: Props) {
+export function DeployDialog({ planned: initial, isForm, onDeployed, children }: Props) {
   const [draft, setDraft] = useState(initial.draft);
   const [planned, setPlanned] = useState(initial);
   const planning = useAction();
@@ -61,10 +67,9 @@ export function DeployDialog({ planned: initial, onDeployed, children }: Props) 
     })
     .map(({ name }) => name);
   const orphans = initial.plan?.orphanedServices.join(", ");
-  const conflict =
-    draft.baseRevision === 0n
-      ? `A stack named ${stack} already exists. This deploy changes it.`
-      : `The stack has changed since you started editing revision ${draft.baseRevision}. This deploy overwrites those changes.`;
+  const isOutdated = plan !== undefined && plan.revision !== draft.baseRevision;
+  const drift = isForm ? (cluster.stacks.named(stack)?.drift ?? []) : [];
+  const undone = driftTouchedBy(plan?.changes ?? [], drift).map(({ description }) => description);
   return (
     <FormDialog
       title={`Plan for ${stack}`}
@@ -75,7 +80,31 @@ export function DeployDialog({ planned: initial, onDeployed, children }: Props) 
       consequences={plan?.consequences}
       onSubmit={deploy}
     >
-      {plan && plan.revision !== draft.baseRevision && <Notice tone="warning">{conflict}</Notice>}
+      {isOutdated && draft.baseRevision === 0n && (
+        <Notice tone="warning">{`A stack named ${stack} already exists. This deploy changes it.`}</Notice>
+      )}
+      {isOutdated && draft.baseRevision > 0n && (
+        <Notice
+          tone="bad"
+          title={`The stack has changed since you started from revision ${draft.baseRevision}`}
+        >
+          <p>
+            The plan compares with revision {plan.revision}, and shows what you would overwrite.
+          </p>
+          <Checkbox key={plan.revision} label="Deploy it nevertheless" required />
+        </Notice>
+      )}
+      {undone.length > 0 && (
+        <Notice tone="bad" title="This deploy also replaces changes that the source lacks">
+          {undone.map((description) => (
+            <p key={description}>{description}</p>
+          ))}
+          <p>
+            To keep them, first make them in <Link href={paths.editor(stack)}>the editor</Link>.
+          </p>
+          <Checkbox key={undone.join()} label="Replace these changes" required />
+        </Notice>
+      )}
       {cluster.gitSources.named(stack)?.suspension && (
         <Notice tone="warning">
           Syncing from Git is suspended. Resuming it undoes this change, unless you also commit it.
@@ -85,6 +114,7 @@ export function DeployDialog({ planned: initial, onDeployed, children }: Props) 
         <Notice tone="warning">A deploy also starts stopped services: {stopped.join(", ")}</Notice>
       )}
       {children?.(draft, replan)}
+      {draft.baseRevision > 0n && <SourceChange from={draft.baseProject} to={draft.project} />}
       {conflictingSecrets && (
         <SelectField
           label={`Secret ${conflictingSecrets}`}

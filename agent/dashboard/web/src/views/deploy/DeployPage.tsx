@@ -2,9 +2,10 @@ import { ListChecksIcon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useAction, useDebounced, useQuery } from "@/api/hooks";
-import type { ComposeProject, ProjectDiagnostic } from "@/generated";
+import type { ProjectDiagnostic } from "@/generated";
 import { paths } from "@/model/paths";
 import { GENERATED_FILES, OVERRIDE_FILE } from "@/model/source/storedFiles";
+import { cluster } from "@/state/cluster";
 import { canDeploy, canEdit } from "@/state/user";
 import { Button } from "@/ui/Button";
 import { openDialog } from "@/ui/Dialog";
@@ -14,6 +15,7 @@ import { Loaded, Notice } from "@/ui/states";
 import { showToast } from "@/ui/Toasts";
 import { Drift } from "@/views/stacks/Drift";
 import { DeployDialog } from "./DeployDialog";
+import { DraftConflict } from "./DraftConflict";
 import { activeGitSource, type Draft, loadDraft, useDraft } from "./draft";
 import { FileConflicts } from "./FileConflicts";
 import { ProjectEditor } from "./ProjectEditor";
@@ -36,12 +38,15 @@ export function DeployPage({ stack = "" }: { stack?: string }) {
 }
 
 function DraftLoader({ stack }: { stack: string }) {
-  const original = useQuery((options) => loadDraft(stack, options), [stack]);
+  const { id, revision } = cluster.stacks.named(stack) ?? {};
+  const original = useQuery((options) => loadDraft(stack, options), [stack, id], {
+    version: `${revision}/${cluster.gitSources.named(stack)?.generation}`,
+  });
   return <Loaded query={original}>{(draft) => <DeployForm original={draft} />}</Loaded>;
 }
 
 function DeployForm({ original }: { original: Draft }) {
-  const { draft, update, discard } = useDraft(original);
+  const { draft, isEdited, conflict, update, discard } = useDraft(original);
   const { stack, project, options } = draft;
   const isBlank = project.files.every(({ content }) => content.length === 0);
   const settled = useDebounced(draft, VALIDATION_DELAY_MS);
@@ -53,15 +58,16 @@ function DeployForm({ original }: { original: Draft }) {
     [],
     { version: settled },
   );
-  // A plan also finds problems that depend on the cluster, such as a port that is in use.
+  // A plan also finds problems that depend on the cluster, such as a port that is in use. They and the
+  // error of a plan are shown only until the next edit, which may fix them.
+  const [reviewed, setReviewed] = useState<Draft>();
   const [planned, setPlanned] = useState<{
-    project: ComposeProject;
+    draft: Draft;
     diagnostics: ProjectDiagnostic[];
     refused: boolean;
   }>();
   const diagnostics =
-    (planned?.project === project ? planned.diagnostics : validation.data?.result?.diagnostics) ??
-    [];
+    (planned?.draft === draft ? planned.diagnostics : validation.data?.result?.diagnostics) ?? [];
   const isRefused = planned?.refused && validation.data?.result?.valid;
   const planning = useAction();
 
@@ -71,20 +77,21 @@ function DeployForm({ original }: { original: Draft }) {
       return openDialog(
         <CommitDialog git={git} original={draft.baseProject} changed={project} onSaved={discard} />,
       );
+    setReviewed(draft);
     const response = await planDraft(draft);
-    setPlanned({ project, diagnostics: response.diagnostics, refused: !response.plan });
+    setPlanned({ draft, diagnostics: response.diagnostics, refused: !response.plan });
     if (response.plan) openDialog(<DeployDialog planned={response} onDeployed={discard} />);
     else showToast("Fix the errors in the compose file first");
   };
 
   const actions = (
     <>
-      {draft !== original && <Button onClick={discard}>Discard changes</Button>}
+      {isEdited && <Button onClick={discard}>Discard changes</Button>}
       <Button
         variant="primary"
         icon={ListChecksIcon}
         busy={planning.busy}
-        disabled={isBlank}
+        disabled={isBlank || Boolean(conflict)}
         onClick={() => planning.run(review)}
       >
         {git ? "Review change" : "Review plan"}
@@ -96,7 +103,8 @@ function DeployForm({ original }: { original: Draft }) {
     : { title: "Deploy a stack", parent: { label: "Stacks", href: "/stacks" } };
   return (
     <Page {...heading} actions={actions}>
-      {planning.error && (
+      {conflict && <DraftConflict conflict={conflict} />}
+      {planning.error && reviewed === draft && (
         <Notice tone="bad" title="Cannot plan the deploy" remedies={planning.remedies}>
           {planning.error}
         </Notice>

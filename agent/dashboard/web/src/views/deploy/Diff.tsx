@@ -57,6 +57,8 @@ function FieldChange({ field, revealed }: { field: FieldDiff; revealed: boolean 
   const { path } = field;
   const before = revealed ? (field.revealedBefore ?? field.before) : field.before;
   const after = revealed ? (field.revealedAfter ?? field.after) : field.after;
+  // Both sides look the same if the values are hidden.
+  if (before === after) return <pre data-tone="busy">{`~ ${path}: changed`}</pre>;
   return (
     <>
       {before !== undefined && <pre data-tone="bad">{`- ${path}: ${shortenDigests(before)}`}</pre>}

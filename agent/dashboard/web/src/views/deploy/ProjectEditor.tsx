@@ -1,5 +1,5 @@
 import { DownloadIcon, FileCodeIcon, PencilIcon, PlusIcon, Trash2Icon } from "lucide-preact";
-import { useMemo } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { useAction } from "@/api/hooks";
 import type { ComposeProject, ProjectDiagnostic } from "@/generated";
 import { plural } from "@/model/format";
@@ -56,6 +56,12 @@ export function ProjectEditor({
 }: ProjectEditorProps) {
   const [selected, select] = useUrlState("file");
   const action = useAction();
+  // The error of an action is shown until the project changes.
+  const [actedOn, setActedOn] = useState(project);
+  const run = (work: () => Promise<void>) => {
+    setActedOn(project);
+    return action.run(work);
+  };
   const composeFiles = composeFilesOf(project);
   const requested = project.files.find(
     ({ path }) => selected && `${path}/`.startsWith(`${selected}/`),
@@ -71,7 +77,7 @@ export function ProjectEditor({
   const isOnlyComposeFile = composeFiles.join() === path;
   const isCompose = composeFiles.includes(path) || /compose.*\.ya?ml$/.test(path);
   const upload = (files: File[]) =>
-    action.run(async () => {
+    run(async () => {
       const changed = await withUploads(project, files);
       onChange(changed);
       const uploaded = changedFiles(project, changed).filter(({ after }) => after);
@@ -175,7 +181,7 @@ export function ProjectEditor({
           </Button>
         )}
       </div>
-      {action.error && <Notice tone="bad">{action.error}</Notice>}
+      {action.error && actedOn === project && <Notice tone="bad">{action.error}</Notice>}
       {selected && !requested && (
         <Notice tone="neutral">
           The stored project lacks {selected}, for example because it is large. Files that you add
@@ -204,7 +210,7 @@ export function ProjectEditor({
         <span>
           Ctrl+Space completes keys. Tab indents. To leave the editor, press Esc and then Tab.
         </span>
-        <Button variant="quiet" icon={DownloadIcon} onClick={() => action.run(downloadSchema)}>
+        <Button variant="quiet" icon={DownloadIcon} onClick={() => run(downloadSchema)}>
           JSON Schema
         </Button>
       </div>

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { navigate } from "wouter-preact/use-browser-location";
 import { api } from "@/api/client";
 import { GitBuildNodesSchema, type GitSource, GitSourceSpecSchema } from "@/generated";
-import { parseVariables, splitList, sshServer } from "@/model/git";
+import { splitList, sshServer } from "@/model/git";
 import { paths } from "@/model/paths";
 import { isAdmin } from "@/state/user";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
@@ -13,7 +13,7 @@ import { DomainFields, readDomains } from "./Domains";
 import { ForgeFields, readForge } from "./ForgeFields";
 import { HostKeyField } from "./HostKeyField";
 import { NewStackField } from "./NewStackField";
-import { VariablesField } from "./StoredValues";
+import { readVariables, VariablesField } from "./StoredValues";
 import { useTrust } from "./trust";
 import { withInlineWarnings } from "./warnings";
 
@@ -75,7 +75,7 @@ export function SourceDialog({ source }: { source?: GitSource }) {
         field("token").trim() ||
         (source?.hasToken && (server || field("removeToken")) ? "" : undefined),
       rotateDeployKey: Boolean(field("rotateDeployKey")),
-      setVariables: parseVariables(field("variables")),
+      ...(await readVariables(field)),
       addGrants: wanted.filter((grant) => !grants.includes(grant)),
       trustEdits,
       removeGrants: grants.filter((grant) => !wanted.includes(grant)),

@@ -4,7 +4,6 @@ import { PlusIcon, Trash2Icon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { GitSettingKind, type GitSource } from "@/generated";
-import { parseVariables } from "@/model/git";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
@@ -73,6 +72,12 @@ export function StoredValues({ source }: { source: GitSource }) {
   );
 }
 
+/** Reads the value of a `VariablesField`, as part of a request that sets a Git source. */
+export async function readVariables(field: (name: string) => string) {
+  const { values, templates } = await api.projects.parseVariables({ text: field("variables") });
+  return { setVariables: values, variableTemplates: templates };
+}
+
 export function VariablesField({ required }: { required?: boolean }) {
   return (
     <TextField
@@ -80,15 +85,15 @@ export function VariablesField({ required }: { required?: boolean }) {
       name="variables"
       rows={3}
       required={required}
-      hint="One NAME=VALUE per line. They act as the project's .env, are stored encrypted, and are not shown here again."
+      hint="NAME=VALUE lines as in .env, so put a value with $ in single quotes. They are stored encrypted, and are not shown here again."
     />
   );
 }
 
 function VariablesDialog({ stack }: { stack: string }) {
   const save: SubmitHandler = async (field) => {
-    const setVariables = parseVariables(field("variables"));
-    const response = await api.gitSources.setGitSource({ stack, setVariables });
+    const variables = await readVariables(field);
+    const response = await api.gitSources.setGitSource({ stack, ...variables });
     return withWarnings("Saved the variables", response);
   };
   return (

@@ -1,10 +1,8 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { api } from "@/api/client";
-import { useQuery } from "@/api/hooks";
 import { isAdmin } from "@/state/user";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, TextField } from "@/ui/fields";
-import { Loaded, Notice } from "@/ui/states";
+import { Notice } from "@/ui/states";
 
 export type PayloadType = "secret" | "config";
 
@@ -31,54 +29,23 @@ export function CreatePayloadDialog({ kind }: { kind: PayloadType }) {
   );
 }
 
-async function readConfig(name: string): Promise<string> {
-  const { config } = await api.configs.getConfig({ config: name });
-  try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(config?.payload?.data);
-  } catch {
-    throw new ConnectError(
-      "This config is not text. Change it with ctl config update.",
-      Code.FailedPrecondition,
-    );
-  }
-}
-
-export function UpdatePayloadDialog({
-  kind,
-  name,
-  services,
-}: {
-  kind: PayloadType;
-  name: string;
-  services: string[];
-}) {
-  const current = useQuery(async () => (kind === "config" ? readConfig(name) : ""), [kind, name]);
+export function ReplaceSecretDialog({ name, services }: { name: string; services: string[] }) {
   const submit: SubmitHandler = async (field) => {
-    const data = encode(field("value"));
-    await (kind === "secret"
-      ? api.secrets.updateSecret({ secret: name, data })
-      : api.configs.updateConfig({ config: name, data }));
+    await api.secrets.updateSecret({ secret: name, data: encode(field("value")) });
     return `Updated ${name}`;
   };
   return (
-    <FormDialog
-      title={`Update ${name}`}
-      submitLabel="Update"
-      wide={kind === "config"}
-      disabled={current.data === undefined}
-      onSubmit={submit}
-    >
-      <Loaded query={current}>
-        {(text) => (
-          <TextField label="Value" name="value" required rows={text ? 14 : 5} defaultValue={text} />
-        )}
-      </Loaded>
-      {services.length > 0 && (
-        <Notice tone="warning">
-          These services restart with the new value: {services.join(", ")}
-        </Notice>
-      )}
+    <FormDialog title={`Update ${name}`} submitLabel="Update" onSubmit={submit}>
+      <TextField label="Value" name="value" required rows={5} />
+      <RestartNotice services={services} />
     </FormDialog>
+  );
+}
+
+export function RestartNotice({ services }: { services: string[] }) {
+  if (services.length === 0) return null;
+  return (
+    <Notice tone="warning">These services restart with the new value: {services.join(", ")}</Notice>
   );
 }
 

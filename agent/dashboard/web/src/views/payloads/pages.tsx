@@ -7,6 +7,7 @@ import { cluster, stackNameOf } from "@/state/cluster";
 import { canDeploy, canManage } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
+import { lazyDialog } from "@/ui/lazyDialog";
 import { Page } from "@/ui/Page";
 import { Empty } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
@@ -15,8 +16,12 @@ import {
   CreatePayloadDialog,
   type PayloadType,
   RemovePayloadDialog,
-  UpdatePayloadDialog,
+  ReplaceSecretDialog,
 } from "./dialogs";
+
+const EditConfigDialog = lazyDialog(
+  async () => (await import("./EditConfigDialog")).EditConfigDialog,
+);
 
 export function SecretsPage() {
   return (
@@ -102,7 +107,13 @@ function RowActions({
       )}
       <DialogButton
         variant="quiet"
-        dialog={<UpdatePayloadDialog kind={kind} name={name} services={services} />}
+        dialog={
+          kind === "secret" ? (
+            <ReplaceSecretDialog name={name} services={services} />
+          ) : (
+            <EditConfigDialog name={name} stack={stackNameOf(payload)} services={services} />
+          )
+        }
       >
         {kind === "secret" ? "Replace" : "Edit"}
       </DialogButton>

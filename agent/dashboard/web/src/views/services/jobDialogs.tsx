@@ -5,7 +5,7 @@ import { stackNameOf } from "@/state/cluster";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { SelectField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
-import { reviewEdit } from "@/views/source/review";
+import { useReviewEdit } from "@/views/source/review";
 import { forceUpdate, updateService } from "./update";
 
 export function RunJobDialog({ service }: { service: Service }) {
@@ -32,6 +32,7 @@ export function RunJobDialog({ service }: { service: Service }) {
 }
 
 export function SuspendJobDialog({ service }: { service: Service }) {
+  const reviewEdit = useReviewEdit();
   const [name, stack] = [nameOf(service), stackNameOf(service)];
   const suspend = !service.spec?.schedule?.suspended;
   const label = suspend ? "Suspend" : "Resume";

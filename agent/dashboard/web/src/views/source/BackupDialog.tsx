@@ -15,7 +15,7 @@ import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, SelectField } from "@/ui/fields";
 import { Loaded, Notice } from "@/ui/states";
 import { useBackupCoverage } from "@/views/volumes/BackupCoverage";
-import { loadSource, reviewEdit } from "./review";
+import { loadSource, useReviewEdit } from "./review";
 
 /** The keys of `x-shoal-backup` that the form edits. It keeps the others. */
 const FIELDS = [
@@ -63,6 +63,7 @@ function withFields(
 }
 
 export function BackupDialog({ volume, stack }: { volume: ClusterVolume; stack: string }) {
+  const reviewEdit = useReviewEdit();
   const data = referenceTo(volume, stack);
   const coverage = useBackupCoverage();
   const query = useQuery(

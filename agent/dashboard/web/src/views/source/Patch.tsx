@@ -1,5 +1,20 @@
+import type { ComposeProject } from "@/generated";
+import { formatPatch } from "@/model/source/patch";
+
 const MAX_LINES = 1000;
 const TONES: Record<string, string> = { "+": "good", "-": "bad" };
+
+/** Shows the changed files of a project on request, as they may have passwords. */
+export function SourceChange({ from, to }: { from: ComposeProject; to: ComposeProject }) {
+  const patch = formatPatch(from, to);
+  if (!patch) return null;
+  return (
+    <details>
+      <summary>Show the change to the source</summary>
+      <Patch text={patch} />
+    </details>
+  );
+}
 
 /** Shows a unified diff, with each file's name in place of its header. */
 export function Patch({ text }: { text: string }) {

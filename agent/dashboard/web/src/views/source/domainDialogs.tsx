@@ -16,6 +16,7 @@ import {
   copyRoutes,
   removeRoute,
   setRoutePort,
+  sourceHost,
   unpublishPort,
 } from "@/model/source/routes";
 import { cluster, stackNameOf } from "@/state/cluster";
@@ -24,7 +25,7 @@ import { canEdit } from "@/state/user";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, InputField, SelectField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
-import { reviewEdit } from "./review";
+import { propose, useReviewEdit } from "./review";
 
 /** A host name with an optional path. It also matches a pasted URL. */
 const ADDRESS = /^(?:https?:\/\/)?((?:\*\.)?[\w.-]+)(\/[^\s:$?#]*)?$/;
@@ -45,14 +46,16 @@ function routesOfHost(host: string): HttpRoute[] {
     .filter((route) => route.host === host);
 }
 
-/** Returns those of the container ports `targets` that `ports` publishes individually for TCP. */
-function publishedAmong(ports: PortSpec[], targets: number[]): number[] {
-  const single = ports.filter(
-    ({ protocol, extraPorts }) => protocol === PortProtocol.TCP && extraPorts === 0,
+/** Returns the `ports` that individually publish one of the container's TCP ports `targets`. */
+function publishedAmong(ports: PortSpec[], targets: number[]): PortSpec[] {
+  return ports.filter(
+    ({ protocol, extraPorts, targetPort }) =>
+      protocol === PortProtocol.TCP && extraPorts === 0 && targets.includes(targetPort),
   );
-  return [...new Set(targets)].filter((target) =>
-    single.some(({ targetPort }) => targetPort === target),
-  );
+}
+
+function describePublished({ publishedPort, targetPort }: PortSpec): string {
+  return publishedPort ? `port ${publishedPort}` : `the dynamic port for ${targetPort}`;
 }
 
 /** Makes the stack's page check a route. */
@@ -76,6 +79,7 @@ function PortField(props: ComponentProps<"input">) {
 }
 
 export function AddDomainDialog({ service: fixed }: { service?: Service }) {
+  const reviewEdit = useReviewEdit();
   const [service, setService] = useState(fixed);
   const { routes = [], ports = [] } = service?.spec ?? {};
   const hosts = [...new Set(routes.filter(({ redirect }) => !redirect).map(({ host }) => host))];
@@ -91,7 +95,7 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
   const port =
     typedPort ?? String(routes.find(({ port }) => port)?.port ?? ports[0]?.targetPort ?? "");
   const targets = original ? copied.map((route) => route.port) : [Number(port)];
-  const published = publishedAmong(ports, targets);
+  const published = publishedAmong(service?.ports.length ? service.ports : ports, targets);
 
   const submit: SubmitHandler = async (field) => {
     const [, host, path] = field("domain").trim().replace(/\/+$/, "").match(ADDRESS) ?? [];
@@ -101,11 +105,13 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
       service?.shortName ?? "",
       { host: host.toLowerCase(), tls: field("tls") || undefined },
     ];
-    const edit = (project: ComposeProject, git?: GitSource) => {
-      let edited = original
-        ? copyRoutes(project, name, original, copied.length, route, Boolean(git))
+    const edit = async (project: ComposeProject, git?: GitSource) => {
+      const from = original && (await sourceHost(propose, project, name, original));
+      let edited = from
+        ? copyRoutes(project, name, from, copied.length, route, Boolean(git))
         : addRoutes(project, name, [{ ...route, path, port }], Boolean(git));
-      for (const target of field("unpublish") ? published : [])
+      const unpublished = field("unpublish") ? published : [];
+      for (const target of new Set(unpublished.map(({ targetPort }) => targetPort)))
         edited = unpublishPort(edited, name, target);
       return edited;
     };
@@ -173,7 +179,7 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
       )}
       {published.length > 0 && (
         <Checkbox
-          label={`Stop publishing port ${published.join(", ")}, which bypasses HTTPS and access rules`}
+          label={`Stop publishing ${[...new Set(published.map(describePublished))].join(", ")}, which bypasses HTTPS and access rules`}
           name="unpublish"
         />
       )}
@@ -191,11 +197,20 @@ export function AddDomainDialog({ service: fixed }: { service?: Service }) {
 }
 
 export function ChangePortDialog({ service, route }: { service: Service; route: HttpRoute }) {
+  const reviewEdit = useReviewEdit();
   const { host, path, port } = route;
   const submit: SubmitHandler = (field) =>
     reviewEdit(
       stackNameOf(service),
-      (project) => setRoutePort(project, service.shortName, route, Number(field("port"))),
+      async (project) => {
+        const written = await sourceHost(propose, project, service.shortName, host);
+        return setRoutePort(
+          project,
+          service.shortName,
+          { host: written, path },
+          Number(field("port")),
+        );
+      },
       { onDeployed: () => requestCheck(host, path === "/" ? "" : path) },
     );
   return (
@@ -206,14 +221,16 @@ export function ChangePortDialog({ service, route }: { service: Service; route: 
 }
 
 export function RemoveDomainDialog({ service, route }: { service: Service; route: HttpRoute }) {
+  const reviewEdit = useReviewEdit();
   const { host, path } = route;
   const [fallback] = routesOfHost(host)
     .filter((other) => path.startsWith(other.path.replace(/\/?$/, "/")) && other.path !== path)
     .sort((a, b) => b.path.length - a.path.length);
   const submit = () =>
-    reviewEdit(stackNameOf(service), (project) =>
-      removeRoute(project, service.shortName, host, path),
-    );
+    reviewEdit(stackNameOf(service), async (project) => {
+      const written = await sourceHost(propose, project, service.shortName, host);
+      return removeRoute(project, service.shortName, written, path);
+    });
   return (
     <FormDialog title={`Remove ${host}${path}?`} submitLabel="Review" onSubmit={submit}>
       <p>

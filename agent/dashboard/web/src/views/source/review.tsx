@@ -1,17 +1,24 @@
 // The last step of every form: the plan of the edited source, or the change to commit.
 
+import { useState } from "preact/hooks";
+import { api } from "@/api/client";
 import { type ComposeProject, DiagnosticSeverity, type GitSource } from "@/generated";
-import { formatPatch } from "@/model/source/patch";
+import { nameOf } from "@/model/objects";
+import type { Propose } from "@/model/source/proposal";
 import type { Alternative } from "@/model/source/service";
+import { cluster } from "@/state/cluster";
+import { Notice } from "@/ui/states";
 import { DeployDialog } from "@/views/deploy/DeployDialog";
 import { activeGitSource, loadDraft } from "@/views/deploy/draft";
 import { planDraft } from "@/views/deploy/plan";
 import { AlternativeField } from "./AlternativeField";
+import { rolledBackSource } from "./base";
 import { CommitDialog } from "./CommitDialog";
-import { Patch } from "./Patch";
 
 /** Stands in for a Git source's variable whose value the API does not return. */
 const UNKNOWN_VALUE = "\0";
+
+export const propose: Propose = (request) => api.projects.proposeEdit(request);
 
 export async function loadSource(stack: string) {
   const draft = await loadDraft(stack);
@@ -26,17 +33,33 @@ interface ReviewOptions {
   missingGrants?: (git: GitSource) => string[];
 }
 
-/** Applies `edit` to the stack's current source, and returns the dialog that reviews the result. */
-export async function reviewEdit(
+type Edited = ComposeProject | Alternative[];
+type Edit = (project: ComposeProject, git?: GitSource) => Edited | Promise<Edited>;
+
+/**
+ * Returns the function with which a form applies an edit to a stack's source. Its result is the dialog
+ * that reviews the edit, and reports a stack that has changed since the form was opened.
+ */
+export function useReviewEdit() {
+  const [opened] = useState(
+    () => new Map(cluster.stacks.list.map((stack) => [nameOf(stack), stack.revision])),
+  );
+  return (stack: string, edit: Edit, options: ReviewOptions = {}) =>
+    reviewEdit(stack, opened.get(stack), edit, options);
+}
+
+async function reviewEdit(
   stack: string,
-  edit: (project: ComposeProject, git?: GitSource) => ComposeProject | Alternative[],
-  { onDeployed, missingGrants }: ReviewOptions = {},
+  openedRevision: bigint | undefined,
+  edit: Edit,
+  { onDeployed, missingGrants }: ReviewOptions,
 ) {
   const draft = await loadSource(stack);
-  const original = draft.project;
   const git = activeGitSource(stack);
+  const restored = git ? undefined : await rolledBackSource(draft);
+  const original = restored?.project ?? draft.project;
   for (const name of git?.variables ?? []) original.variables[name] ??= UNKNOWN_VALUE;
-  const edited = edit(original, git);
+  const edited = await edit(original, git);
   const alternatives = Array.isArray(edited) ? edited : [{ label: "", project: edited }];
   const project = alternatives[0]?.project ?? original;
   if (git)
@@ -50,31 +73,28 @@ export async function reviewEdit(
       />
     );
 
-  const planned = await planDraft({ ...draft, project });
+  const baseRevision = openedRevision ?? draft.baseRevision;
+  const planned = await planDraft({ ...draft, baseRevision, baseProject: original, project });
   const errors = planned.diagnostics.filter(
     ({ severity }) => severity === DiagnosticSeverity.ERROR,
   );
   if (!planned.plan) throw new Error(errors.map(({ message }) => message).join("; "));
   return (
-    <DeployDialog planned={planned} onDeployed={onDeployed}>
-      {(current, replan) => {
-        const patch = formatPatch(original, current.project);
-        return (
-          <>
-            <AlternativeField
-              alternatives={alternatives}
-              value={current.project}
-              onChange={(project) => replan({ ...current, project })}
-            />
-            {patch && (
-              <details>
-                <summary>Show the change to the source</summary>
-                <Patch text={patch} />
-              </details>
-            )}
-          </>
-        );
-      }}
+    <DeployDialog planned={planned} isForm onDeployed={onDeployed}>
+      {(current, replan) => (
+        <>
+          {restored && (
+            <Notice tone="neutral">
+              {`The stack runs revision ${restored.revision} again, so this change starts from its source, not from that of revision ${draft.baseRevision}.`}
+            </Notice>
+          )}
+          <AlternativeField
+            alternatives={alternatives}
+            value={current.project}
+            onChange={(project) => replan({ ...current, project })}
+          />
+        </>
+      )}
     </DeployDialog>
   );
 }

@@ -6,14 +6,19 @@ import { removeEnvironment, setEnvironment, setImage } from "@/model/source/serv
 import { stackNameOf } from "@/state/cluster";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, InputField, TextField } from "@/ui/fields";
-import { reviewEdit } from "./review";
+import { propose, useReviewEdit } from "./review";
 
 export function ImageDialog({ service }: { service: Service }) {
+  const reviewEdit = useReviewEdit();
   // A deploy appends the digest to a tag.
   const current = service.spec?.task?.container?.image.replace(/@.*/, "") ?? "";
   const submit: SubmitHandler = (field) =>
     reviewEdit(stackNameOf(service), (project) =>
-      setImage(project, service.shortName, current, field("image").trim()),
+      setImage(propose, project, {
+        service: service.shortName,
+        current,
+        value: field("image").trim(),
+      }),
     );
   return (
     <FormDialog
@@ -34,6 +39,7 @@ export function ImageDialog({ service }: { service: Service }) {
 
 /** Changes or removes the environment variable `name`, or adds a variable if there is no name. */
 export function VariableDialog({ service, name }: { service: Service; name?: string }) {
+  const reviewEdit = useReviewEdit();
   const [remove, setRemove] = useState(false);
   const valueOfVariable = (key = "") =>
     service.spec?.task?.container?.env
@@ -43,13 +49,17 @@ export function VariableDialog({ service, name }: { service: Service; name?: str
     const key = name ?? field("name").trim();
     if (!/^[^\s=$]+$/.test(key)) throw new Error("A name cannot contain spaces, = or $");
     const { shortName } = service;
-    const [current, value] = [valueOfVariable(key), field("value")];
+    const change = {
+      service: shortName,
+      name: key,
+      current: valueOfVariable(key),
+      value: field("value"),
+    };
     return reviewEdit(stackNameOf(service), (project, git) => {
-      if (git && remove) return removeGitEnvironment(git, project, shortName, key);
-      if (git)
-        return setGitEnvironment(git, project, { service: shortName, name: key, current, value });
-      if (remove) return removeEnvironment(project, shortName, key);
-      return setEnvironment(project, shortName, key, current, value);
+      if (git && remove) return removeGitEnvironment(propose, git, project, shortName, key);
+      if (git) return setGitEnvironment(propose, git, project, change);
+      if (remove) return removeEnvironment(propose, project, shortName, key);
+      return setEnvironment(propose, project, change);
     });
   };
   return (

@@ -11,12 +11,16 @@ import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
 import { useUrlState } from "@/ui/fields";
+import { lazy } from "@/ui/lazy";
 import { Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 import { Diff } from "@/views/deploy/Diff";
 import { Commit } from "@/views/git/summary";
 import { RollbackStackDialog } from "./dialogs";
+import { ResultBadge } from "./markers";
+
+const SourceChange = lazy(async () => (await import("@/views/source/Patch")).SourceChange);
 
 export function Revisions({ stack }: { stack: Stack }) {
   const name = nameOf(stack);
@@ -29,7 +33,7 @@ export function Revisions({ stack }: { stack: Stack }) {
   const columns: Column<HistoryRow>[] = [
     {
       title: "Revision",
-      cell: ({ number, kind }) =>
+      cell: ({ number, kind, result }) =>
         kind !== "manual" && (
           <span class="row">
             {kind !== "expired" ? (
@@ -38,6 +42,7 @@ export function Revisions({ stack }: { stack: Stack }) {
               `#${number}`
             )}
             {kind === "current" && <Badge tone="busy" label="Current" />}
+            <ResultBadge result={result} />
           </span>
         ),
       sortKey: ({ number }) => Number(number),
@@ -96,6 +101,14 @@ function RevisionChanges({ stack, revision }: { stack: string; revision: string 
       ),
     [stack, revision],
   );
+  const { project, comparedTo } = query.data ?? {};
+  const earlier = useQuery(
+    async (options) =>
+      project && comparedTo
+        ? api.stacks.getStackRevision({ stack, revision: comparedTo }, options)
+        : undefined,
+    [stack, comparedTo],
+  ).data?.project;
   return (
     <Card
       title={`Changes in revision ${revision}`}
@@ -120,6 +133,7 @@ function RevisionChanges({ stack, revision }: { stack: string; revision: string 
               </p>
             ))}
             <Diff changes={changes} />
+            {earlier && project && <SourceChange from={earlier} to={project} />}
           </>
         )}
       </Loaded>

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { navigate } from "wouter-preact/use-browser-location";
 import { api } from "@/api/client";
 import type { GitPreviewSettings, GitSource } from "@/generated";
-import { parseHost, parseVariables, splitList } from "@/model/git";
+import { parseHost, splitList } from "@/model/git";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster, isPreview } from "@/state/cluster";
@@ -24,6 +24,7 @@ export function PreviewSettingsDialog({ source }: { source: GitSource }) {
     const branches = splitList(field("branches"));
     // An empty list would remove all previews.
     if (branches.length === 0) throw new Error("Enter a branch pattern, such as feature/*.");
+    const { values } = await api.projects.parseVariables({ text: field("variables") });
     const request = {
       stack,
       previews: {
@@ -32,8 +33,9 @@ export function PreviewSettingsDialog({ source }: { source: GitSource }) {
         data,
         inherit: inheritable.filter((name) => field(`inherit:${name}`)),
         limit: Number(field("limit")),
+        outbound: Boolean(field("outbound")),
       },
-      setPreviewVariables: parseVariables(field("variables")),
+      setPreviewVariables: values,
       removePreviewVariables: variables.filter((name) => field(`remove:${name}`)),
     };
     const response = await api.gitSources.setGitSource(request, consent);
@@ -68,6 +70,11 @@ export function PreviewSettingsDialog({ source }: { source: GitSource }) {
               defaultChecked={data === settings?.data && settings.inherit.includes(name)}
             />
           ))}
+          <Checkbox
+            label="Allow outbound connections"
+            name="outbound"
+            defaultChecked={settings?.outbound}
+          />
           <VariableFields stack={stack} stored={variables} />
         </>
       )}
@@ -128,9 +135,10 @@ interface DataProps {
 }
 
 function DataField({ stack, value, onChange }: DataProps) {
+  const isFollowed = cluster.gitSources.list.some(({ follow }) => follow?.stack === stack);
   const others = cluster.stacks.list
     .map(nameOf)
-    .filter((name) => name !== stack && !isPreview(name));
+    .filter((name) => (name !== stack || isFollowed) && !isPreview(name));
   return (
     <SelectField
       label="Data"
@@ -156,7 +164,7 @@ function VariableFields({ stack, stored }: { stack: string; stored: string[] }) 
         name="variables"
         rows={3}
         placeholder="SITE_URL=${SHOAL_PREVIEW_URL}"
-        hint={`One NAME=VALUE per line. Stored variables keep their values. Previews get none of the variables of ${stack}.`}
+        hint={`NAME=VALUE lines as in .env. Stored variables keep their values. Previews get none of the variables of ${stack}.`}
       />
       {stored.map((name) => (
         <Checkbox key={name} label={`Remove the stored variable ${name}`} name={`remove:${name}`} />
