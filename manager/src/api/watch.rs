@@ -10,10 +10,12 @@ use std::sync::Arc;
 use std::vec;
 
 use prost::Message as _;
+use sha2::{Digest as _, Sha256};
 use shoal_core::store::Store;
 use shoal_core::watch::{Filter, Subject};
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{WatchRequest, WatchResponse};
+use shoal_rpc::auth::User;
 use tokio::sync::watch::Receiver;
 use tokio_stream::Stream;
 use tonic::{Request, Status};
@@ -27,6 +29,8 @@ use feed::Frame;
 
 /// Size in bytes at which a batch is complete.
 const MAX_BATCH_BYTES: usize = 64 << 10;
+/// Size in bytes of the digest of the permissions in a resume token.
+const ACCESS_DIGEST_BYTES: usize = 8;
 
 pub(super) type Responses = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
 
@@ -41,7 +45,9 @@ impl Api {
         let raft = self.shared.raft.clone();
         let store = raft.store();
         let filter = Filter::parse(&store, &request).map_err(not_found)?;
-        let index = resume_index(&store, &request.resume_token)?;
+        let access_digest = access_digest(self.user.as_ref());
+        let index = resume_index(&token_scope(&store, &access_digest), &request.resume_token)?;
+        let reports_all_commits = is_unfiltered(&request);
 
         let feed = self.shared.watch_feed.get_or_start(&raft);
         let mut frames = feed.frames.clone();
@@ -52,6 +58,7 @@ impl Api {
             frames,
             filter,
             request,
+            access_digest,
             index,
             frame: None,
             must_reset: false,
@@ -77,8 +84,9 @@ impl Api {
                     changed = watcher.frames.changed() => changed.map(|()| false),
                     checked = quorum.changed() => checked.map(|()| true),
                 };
-                is_response_due = is_heartbeat.map_err(|_| shutting_down())?;
-                if is_response_due && !allows_stale {
+                let is_heartbeat = is_heartbeat.map_err(|_| shutting_down())?;
+                is_response_due = is_heartbeat || reports_all_commits;
+                if is_heartbeat && !allows_stale {
                     let checked = quorum.borrow().clone();
                     checked?;
                 }
@@ -93,6 +101,7 @@ struct Watcher {
     frames: Receiver<Arc<Frame>>,
     filter: Filter,
     request: WatchRequest,
+    access_digest: String,
     /// The Raft index that the client reaches once it has received `pending`.
     index: Option<u64>,
     /// The number of the frame with that index.
@@ -160,22 +169,38 @@ impl Watcher {
         {
             response.synced = true;
             response.index = index;
-            response.resume_token = format!("{}.{index}", log_identity(&frame.store));
+            let scope = token_scope(&frame.store, &self.access_digest);
+            response.resume_token = format!("{scope}.{index}");
         }
         response
     }
 }
 
-/// Identifies the Raft log. Another cluster, or a forced recovery, reuses the same indexes.
-fn log_identity(store: &Store) -> String {
-    let state = store.cluster().map(|cluster| &cluster.state);
-    state.map(|state| format!("{}.{}", state.id, state.epoch)).unwrap_or_default()
+/// Returns whether the client follows the whole cluster. It then learns of each commit, also to
+/// objects that no watch delivers, so that it need not poll them.
+fn is_unfiltered(request: &WatchRequest) -> bool {
+    let names = [&request.stack, &request.service, &request.node];
+    request.kinds.is_empty() && names.iter().all(|name| name.is_empty())
 }
 
-/// Returns the Raft index in a resume token, or `None` if the token is empty or from another log.
-fn resume_index(store: &Store, token: &str) -> Result<Option<u64>, Status> {
-    match token.rsplit_once('.').map(|(log, index)| (log, index.parse())) {
-        Some((log, Ok(index))) => Ok((log == log_identity(store)).then_some(index)),
+/// Identifies the permissions by which the gate filters and redacts the responses.
+fn access_digest(user: Option<&User>) -> String {
+    let access = user.map(|user| user.access.encode_to_vec()).unwrap_or_default();
+    hex::encode(&Sha256::digest(access)[..ACCESS_DIGEST_BYTES])
+}
+
+/// Identifies what a client's copy is a copy of. Another cluster, or a forced recovery, reuses the
+/// same Raft indexes. With other permissions, the objects that have not changed differ too.
+fn token_scope(store: &Store, access_digest: &str) -> String {
+    let state = store.cluster().map(|cluster| &cluster.state);
+    let log = state.map(|state| format!("{}.{}", state.id, state.epoch)).unwrap_or_default();
+    format!("{log}.{access_digest}")
+}
+
+/// Returns the Raft index in a resume token, or `None` if the token is empty or has another scope.
+fn resume_index(scope: &str, token: &str) -> Result<Option<u64>, Status> {
+    match token.rsplit_once('.').map(|(own, index)| (own, index.parse())) {
+        Some((own, Ok(index))) => Ok((own == scope).then_some(index)),
         _ if token.is_empty() => Ok(None),
         _ => Err(Status::invalid_argument(
             "invalid resume token: use the token of an earlier watch, or omit it",

@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use shoal_fuzz::{Schema, probe};
-use shoal_proto::v1::{ErrorReason, WatchHistoryRequest};
+use shoal_proto::v1::{ErrorReason, WatchHistoryRequest, WatchRequest};
 use shoal_proto::{FILE_DESCRIPTOR_SET, StatusExt as _};
+use shoal_tests::api_client::Mirror;
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
 use tonic::{Code, Status};
@@ -15,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const ROLES: [&str; 3] = ["viewer", "deployer", "admin"];
 
 const VIEWER: &str = "
-    ListGitSources
+    GetGitSource GetStackRevision ListGitSources WatchGitSync
     CheckRoute GetBackupPolicy GetContainerCounters GetEngineInfo ListAlerts ListJobRuns
     ContainerLogs ContainerStats DiskUsage GetCluster GetClusterStatus GetConfig GetInfo GetIngress
     GetNetwork GetNode GetNodeImpact GetNodeNetwork GetRouteTraffic GetSecret GetService GetStack
@@ -26,15 +27,15 @@ const VIEWER: &str = "
     ListStacks ListTasks ListVolumes Logs WaitContainer Watch WatchHistory WatchNode WatchRollout
     AuthorizeCli CreateLoginLink EndLoginSessions ListLoginSessions WhoAmI";
 const DEPLOYER: &str = "
-    GetGitSource RemoveGitSource ReviewGitSync ScanGitHostKeys SetGitSource SuspendGitSource
-    SyncGitSource WatchGitSync
+    RemoveGitSource ReviewGitSync ScanGitHostKeys SetGitSource SuspendGitSource
+    SyncGitSource RunContainer
     AdmitStack ApproveStack
     AttachContainer BackUpVolume Build CancelVolumeOperation CheckLogin CompareVolumeFiles CopyFromContainer
     CopyToContainer CreateConfig CreateImageIndex CreateSecret DeployProject DeployStack
     DiffContainer ExecContainer ExportContainer ExportVolume ForwardPort GetDeployState
-    ListVolumeDirectory ReadVolumeFile ListTemplates RenderTemplate
+    ListVolumeDirectory ReadVolumeFile ListTemplates RenderTemplate ParseVariables ProposeEdit
     GetBackupRun ListBackups StartBackupRun
-    GetStackRevision ImportImage ImportVolume KillContainer ListVolumeSnapshots PlanProject
+    ImportImage ImportVolume KillContainer ListVolumeSnapshots PlanProject
     PlanStack PullImage PushImage RemoveClusterVolume RemoveConfig RemoveImage RemoveSecret
     RemoveService RemoveStack RemoveVolume ReplicateImage ResetVolume ResolveImage RestartContainer
     RestoreVolume RollbackService RollbackStack ScaleService SetMaintenance SetServiceRunState
@@ -96,6 +97,32 @@ fn stream_error(agent: &Agent, token: &str, opened: impl FnOnce() + Send) -> Sta
     })
 }
 
+/// Checks that each change of permissions ends a watch, which then resumes only with a snapshot.
+fn check_watch_follows_access(agent: &Agent) {
+    let token = agent.create_token("demoted", &["--role", "admin"]);
+    let changes: [&[&str]; 3] = [
+        &["--role", "deployer", "--stack-add", "shop"],
+        &["--role", "viewer"],
+        &["--stack-add", "blog"],
+    ];
+    agent.with_api_client(&token, async move |client| {
+        let follow = async {
+            let mut mirror = Mirror::open(&client, WatchRequest::default()).await;
+            mirror.sync().await.unwrap();
+            for change in changes {
+                mirror.resume(&client).await;
+                assert!(!mirror.sync().await.unwrap()[0].reset, "before {change:?}");
+
+                agent.must(&[&["token", "update", "demoted"][..], change].concat());
+                while mirror.sync().await.is_ok() {}
+                mirror.resume(&client).await;
+                assert!(mirror.sync().await.unwrap()[0].reset, "after {change:?}");
+            }
+        };
+        tokio::time::timeout(TIMEOUT, follow).await.unwrap();
+    });
+}
+
 #[test]
 fn each_role_may_call_only_its_rpcs_until_its_token_ends() {
     let _turn = serial_guard();
@@ -130,6 +157,7 @@ fn each_role_may_call_only_its_rpcs_until_its_token_ends() {
     }
     let listed = agent.must(&["token", "ls", "--format", "{{.Name}} {{.Stacks}} {{.Expires}}"]);
     assert_eq!(listed, "admin  never\nbrief  expired\ndeployer * never\n");
+    check_watch_follows_access(agent);
     let revoked = agent.ctl_with_token(admin, &["token", "revoke", "admin"]);
     assert_eq!(revoked.code, 0, "{}", revoked.stderr);
     until(
