@@ -14,7 +14,7 @@ use shoal_proto::v1;
 use shoal_proto::v1::tokens_client::TokensClient;
 use shoal_rpc::client::Transport;
 
-use super::access_flags::{AccessChange, NewAccess};
+use super::access_flags::{AccessChange, NewAccess, warn_of_unknown_stacks};
 use crate::cli::report_format::ReportFormat;
 use crate::client::Client;
 use crate::command::ListArgs;
@@ -108,13 +108,19 @@ const TABLE: Table<'_> = Table {
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
     let mut tokens = client.tokens.clone();
     match command {
-        Command::Create(args) => create(client.transport(), args).await?,
+        Command::Create(args) => {
+            if !args.quiet {
+                warn_of_unknown_stacks(client, &args.access.stack).await?;
+            }
+            create(client.transport(), args).await?;
+        }
         Command::Ls(args) => {
             let listed = tokens.list_tokens(v1::ListTokensRequest {}).await?.into_inner().tokens;
             args.print(TABLE, &listed.iter().map(row).collect::<Vec<_>>(), &listed)?;
             listed.iter().filter_map(narrowing_advice).flatten().for_each(output::note);
         }
         Command::Update { name, change } => {
+            warn_of_unknown_stacks(client, &change.stack_add).await?;
             update(tokens, &name, change).await?;
             output::line(name)?;
         }

@@ -13,7 +13,7 @@ use shoal_proto::units::duration;
 use shoal_proto::v1::{self, LoginMethod};
 
 use super::ListArgs;
-use super::access_flags::{AccessChange, NewAccess};
+use super::access_flags::{AccessChange, NewAccess, warn_of_unknown_stacks};
 use super::token::{GRANTS_HELP, warn_of_git_sources};
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
@@ -98,6 +98,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     match command {
         Command::Invite { name, access, access_expires, link_expires, expires } => {
             require_public_url(client).await?;
+            warn_of_unknown_stacks(client, &access.stack).await?;
             // For a token, this flag ends the access.
             if expires.is_some() {
                 output::note(
@@ -131,6 +132,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let old = found.and_then(|user| user.access);
             let old = old.with_context(|| format!("no such user: {name}"))?;
 
+            warn_of_unknown_stacks(client, &change.stack_add).await?;
             let access = Some(change.apply(&old)?);
             let request = v1::UpdateUserRequest {
                 name: name.clone(),
