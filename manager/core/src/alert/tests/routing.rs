@@ -32,8 +32,17 @@ fn add(
 }
 
 fn mute(fixture: &mut Fixture, seconds: u64, subject: &str) -> Result<v1::Silence, NotifierError> {
+    let scope = SilenceScope { subject: subject.to_owned(), ..Default::default() };
+    mute_scope(fixture, seconds, scope)
+}
+
+fn mute_scope(
+    fixture: &mut Fixture,
+    seconds: u64,
+    scope: SilenceScope,
+) -> Result<v1::Silence, NotifierError> {
     let request = v1::CreateSilenceRequest {
-        scope: Some(SilenceScope { subject: subject.to_owned(), ..Default::default() }),
+        scope: Some(scope),
         duration: Some(proto_duration(Duration::from_secs(seconds))),
         comment: String::new(),
     };
@@ -118,6 +127,8 @@ fn settings_that_would_be_ignored_are_refused() {
     for (seconds, subject) in [(0, ""), (u64::MAX, ""), (60, "typo")] {
         mute(fixture, seconds, subject).unwrap_err();
     }
+    let mistyped = SilenceScope { stack: "typo".to_owned(), ..Default::default() };
+    mute_scope(fixture, 60, mistyped).unwrap_err();
 }
 
 #[test]
