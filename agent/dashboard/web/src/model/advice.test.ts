@@ -43,9 +43,34 @@ test("advice does not point to where the user already is", () => {
   assert.equal(markdown("It is lost.", [volume], "/volumes/db"), "It is lost.");
 });
 
-test("a message stays as it is without a remedy, or with one of a newer release", () => {
+test("without a remedy, a command or flag becomes the name of its control, and no link", () => {
+  for (const [message, expected] of [
+    [
+      'an admin can release it with "ctl stack release shop shop.lan"',
+      "an admin can release it with Release on the page of shop",
+    ],
+    [
+      'variable X is stored only for staging; to set it, run "ctl stack source update a --var X"',
+      "variable X is stored only for staging; to set it, use Set variables on this page",
+    ],
+    ['run "ctl secret update key FILE"', "use Replace on the Secrets page"],
+    ['run "ctl volume move db --to NODE"', "use Move on the page of db"],
+    ['run "ctl node promote NODE"', "use Promote on the node's page"],
+    ["move it to its standby with --to w2", "move it to its standby on w2"],
+    [
+      "deploy its Dockerfile with --domain HOST:PORT or --override-file FILE",
+      "deploy its Dockerfile with a domain or an override file",
+    ],
+    [
+      "run `ctl volume verify db --repair-filesystem`",
+      "run `ctl volume verify db --repair-filesystem`",
+    ],
+  ] as const)
+    assert.equal(markdown(message, [], "/stacks/a/git"), expected);
+});
+
+test("a message stays as it is with a remedy of a newer release", () => {
   const message = "Read `ctl service logs a_b`.";
-  assert.equal(markdown(message, []), message);
   assert.equal(markdown(message, [{ ...logs, kind: 9999 as RemedyKind }]), message);
 });
 

@@ -1,8 +1,9 @@
 // Turns the remedies that accompany a message from the API into links to views.
 
 import { type Remedy as ApiRemedy, RemedyKind } from "@/generated";
+import { controlOf, withoutFlags } from "./controls";
 import { capitalize } from "./format";
-import { paths } from "./paths";
+import { gitTab, node, page, service, stack, type Target, volume } from "./views";
 
 export type Remedy = Pick<ApiRemedy, "kind" | "name" | "command"> & { commandNote?: string };
 
@@ -12,34 +13,6 @@ export interface AdvicePart {
   code?: string;
   href?: string;
 }
-
-interface View {
-  /** A noun phrase, such as "the logs of shop_web". */
-  label: string;
-  href: string;
-}
-
-const page = (title: string) => {
-  return (): View => ({ label: `the ${title} page`, href: `/${title.toLowerCase()}` });
-};
-
-/** Returns a part of an object's page, or the list of objects if the remedy names none. */
-const detail = (list: string, path: (name: string) => string) => {
-  const noun = list.slice(0, -1).toLowerCase();
-  return (part: string, tab = "") =>
-    (name: string): View =>
-      name
-        ? { label: `the ${part} of ${name}`, href: path(name) + tab }
-        : { ...page(list)(), label: `the ${noun}'s ${part}` };
-};
-
-const service = detail("Services", paths.service);
-const stack = detail("Stacks", paths.stack);
-const node = detail("Nodes", paths.node);
-const volume = detail("Volumes", paths.volume);
-const gitTab = stack("Git tab", "/git");
-
-type Target = [view: (name: string) => View, button?: string];
 
 /** The view of each action, and the button there that performs it. */
 const TARGETS: Record<RemedyKind, Target | undefined> = {
@@ -86,6 +59,7 @@ const TARGETS: Record<RemedyKind, Target | undefined> = {
   [RemedyKind.CREATE_SECRET]: [page("Secrets"), "Create secret"],
   [RemedyKind.SYNC_SOURCE]: [gitTab, "Sync now"],
   [RemedyKind.APPROVE_CANARY]: [stack("page"), "Approve"],
+  [RemedyKind.NOTIFIERS]: [page("Alerts")],
 };
 
 /** The markup for code in a message. */
@@ -93,17 +67,12 @@ const QUOTED = /(`[^`]+`|"ctl [^"]+")/;
 
 interface Destination {
   text: string;
-  /** Unset if the user is already there. */
+  /** Unset if the user is already there, or if no remedy names the place. */
   href?: string;
   isButton: boolean;
 }
 
-/** Returns where to perform a remedy, unless only a newer release knows its kind. */
-function destination({ kind, name }: Remedy, location: string): Destination | undefined {
-  const target = TARGETS[kind];
-  if (!target) return undefined;
-
-  const [view, button] = target;
+function describe([view, button]: Target, name: string, location: string): Destination {
   const { label, href } = view(name);
   const isHere = href === location;
   const place = isHere ? "this page" : label;
@@ -112,6 +81,18 @@ function destination({ kind, name }: Remedy, location: string): Destination | un
     href: isHere ? undefined : href,
     isButton: Boolean(button),
   };
+}
+
+/** Returns where to perform a remedy, unless only a newer release knows its kind. */
+function destination({ kind, name }: Remedy, location: string): Destination | undefined {
+  const target = TARGETS[kind];
+  return target && describe(target, name, location);
+}
+
+/** Names the control of a command that has no remedy. It gets no link: a container may be its author. */
+function namedControl(command: string, location: string): Destination | undefined {
+  const control = controlOf(command);
+  return control && { ...describe(control.target, control.name, location), href: undefined };
 }
 
 /** Adapts the word before a command to the view or button that replaces the command. */
@@ -131,22 +112,22 @@ function withoutNotes(message: string, remedies: readonly Remedy[]): string {
 }
 
 /**
- * Splits a message into parts, in which each remedy replaces its command. Other commands stay as
- * they are. Nothing links to `location`, the current path.
+ * Splits a message into parts, in which each remedy replaces its command. Other commands and
+ * flags become the names of their controls, if they have any. Nothing links to `location`, the current path.
  */
 export function replaceCommands(
   message: string,
   remedies: readonly Remedy[],
   location: string,
 ): AdvicePart[] {
-  const parts: AdvicePart[] = withoutNotes(message, remedies)
+  const parts: AdvicePart[] = withoutFlags(withoutNotes(message, remedies))
     .split(QUOTED)
     .map((text, index) => (index % 2 ? { code: text.slice(1, -1) } : { text }));
   const commands = parts.map(({ code }) => code);
 
   for (const [index, code] of commands.entries()) {
     const remedy = remedies.find(({ command }) => command === code);
-    const place = remedy && destination(remedy, location);
+    const place = remedy ? destination(remedy, location) : code && namedControl(code, location);
     if (!place) continue;
 
     const before = parts[index - 1]?.text ?? "";

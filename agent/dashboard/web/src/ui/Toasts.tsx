@@ -1,4 +1,5 @@
 import { signal } from "@preact/signals";
+import { Message } from "./text";
 
 const MIN_DURATION_MS = 3000;
 const DURATION_PER_CHARACTER_MS = 50;
@@ -22,7 +23,9 @@ export function Toasts() {
   return (
     <div class="toasts" role="status">
       {toasts.value.map(({ id, text }) => (
-        <p key={id}>{text}</p>
+        <p key={id}>
+          <Message text={text} />
+        </p>
       ))}
     </div>
   );

@@ -4,6 +4,7 @@ import { errorInfo } from "@/api/errors";
 import { type Finding, kindName, parseRefusal, questionsOf } from "@/model/consent";
 import { Checkbox } from "./fields";
 import { Notice } from "./states";
+import { Message } from "./text";
 
 const FIELD_NAME = "accept";
 
@@ -39,7 +40,9 @@ export function useConsent(planned: Finding[]) {
     fields: questions.map(({ kind, descriptions, key }) => (
       <Notice key={kind} tone="bad">
         {descriptions.map((description) => (
-          <p key={description}>This {description}</p>
+          <p key={description}>
+            This <Message text={description} />
+          </p>
         ))}
         <Checkbox
           label={`Accept this consequence (${kindName(kind)})`}

@@ -25,8 +25,8 @@ export function FileConflicts({
     <FormDialog title="Keep or overwrite a file" submitLabel="Choose" onSubmit={choose}>
       <InputField label="Path" name="path" required hint="A mounted file or directory." />
       <SelectField label="The cluster's copy" name="choice">
-        <option value="keep">Keep it (--keep-file)</option>
-        <option value="overwrite">Overwrite it, and lose its changes (--overwrite-file)</option>
+        <option value="keep">Keep it</option>
+        <option value="overwrite">Overwrite it, and lose its changes</option>
       </SelectField>
     </FormDialog>
   );
