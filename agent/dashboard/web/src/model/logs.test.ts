@@ -3,7 +3,14 @@ import { test } from "node:test";
 import { create } from "@bufbuild/protobuf";
 import { LogBatchSchema, LogEntrySchema, LogStream } from "@/generated";
 import { parseColors } from "./ansi";
-import { LogBuffer, type LogLimits, toLogLine, unpackBatch, withMarkers } from "./logs";
+import {
+  LogBuffer,
+  type LogLimits,
+  shortenLine,
+  toLogLine,
+  unpackBatch,
+  withMarkers,
+} from "./logs";
 
 function logLine(text: string, taskId = "", slot = 0n) {
   return toLogLine(create(LogEntrySchema, { line: new TextEncoder().encode(text), taskId, slot }));
@@ -63,4 +70,13 @@ test("a replacement is marked once, even while both tasks write", () => {
   const lines = [..."axbabc"].map((task) => logLine(task, task, task === "x" ? 2n : 1n));
   const marked = withMarkers(lines, (previous, next) => `${previous.taskId}>${next.taskId}`);
   assert.equal(marked.map(({ text }) => text).join(" "), "a x a>b b a b b>c c");
+});
+
+test("a shortened line keeps its match, wherever that is", () => {
+  for (const position of [0, 3997, 4000, 10_000, 19_999, 20_000]) {
+    const line = `${"a".repeat(position)}Needle${"b".repeat(20_000 - position)}`;
+    const shown = shortenLine(line, "needle");
+    assert.ok(shown.includes("Needle"), `at ${position}`);
+    assert.equal(shown.length, shortenLine(line).length);
+  }
 });

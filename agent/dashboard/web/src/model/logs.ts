@@ -99,10 +99,19 @@ function sizeOf({ text, colored = "" }: LogLine): number {
   return text.length + colored.length;
 }
 
-export function shortenLine(text: string): string {
-  return text.length > MAX_DISPLAYED_CHARACTERS
-    ? `${text.slice(0, MAX_DISPLAYED_CHARACTERS)}…`
-    : text;
+/** Returns the beginning of a long line, or the part around `search` if the beginning lacks it. */
+export function shortenLine(text: string, search = ""): string {
+  if (text.length <= MAX_DISPLAYED_CHARACTERS) return text;
+
+  const match = search ? text.toLowerCase().indexOf(search.toLowerCase()) : -1;
+  const isCutOff = match >= 0 && match + search.length > MAX_DISPLAYED_CHARACTERS;
+  if (!isCutOff) return `${text.slice(0, MAX_DISPLAYED_CHARACTERS)}…`;
+
+  // Every excerpt has the same length, so that `displayWidth` needs no search.
+  const centered = match - MAX_DISPLAYED_CHARACTERS / 2;
+  const lastStart = text.length - MAX_DISPLAYED_CHARACTERS;
+  if (centered >= lastStart) return `…${text.slice(lastStart)}`;
+  return `…${text.slice(centered, centered + MAX_DISPLAYED_CHARACTERS - 1)}…`;
 }
 
 export interface LogLimits {

@@ -1,8 +1,10 @@
 import { timestampFromMs } from "@bufbuild/protobuf/wkt";
 import { useMemo } from "preact/hooks";
+import { MINUTE_MS, parseRange } from "@/model/timeRange";
 import { Select, useUrlState } from "./fields";
 
-const MINUTE_MS = 60_000;
+export { rangeQuery } from "@/model/timeRange";
+
 const PRESET_MINUTES = { 5: "Last 5 minutes", 60: "Last hour", 1440: "Last 24 hours" };
 
 /** Bounds in milliseconds since the epoch. */
@@ -14,13 +16,6 @@ export interface TimeBounds {
 export function toTimestamps({ since, until }: TimeBounds) {
   const convert = (time?: number) => (time === undefined ? undefined : timestampFromMs(time));
   return { since: convert(since), until: convert(until) };
-}
-
-/** Returns the query string that selects a period, widened to whole minutes. */
-export function rangeQuery(since: number, until: number): string {
-  const from = new Date(Math.floor(since / MINUTE_MS) * MINUTE_MS).toISOString();
-  const to = new Date(Math.ceil(until / MINUTE_MS) * MINUTE_MS).toISOString();
-  return `?range=custom&from=${from}&to=${to}`;
 }
 
 /** Edits a time in the local time zone. The URL has it in UTC, so that links can be shared. */
@@ -46,8 +41,7 @@ export function useTimeRange(initial: "latest" | "all") {
   const [to] = useUrlState("to");
 
   const bounds = useMemo((): TimeBounds => {
-    if (range === "custom")
-      return { since: Date.parse(from) || 0, until: Date.parse(to) || undefined };
+    if (range === "custom") return parseRange(from, to);
     if (range === "all") return { since: 0 };
     return Number(range) > 0 ? { since: Date.now() - Number(range) * MINUTE_MS } : {};
   }, [range, from, to]);

@@ -3,7 +3,7 @@ import { type LogLine, shortenLine } from "@/model/logs";
 
 /** Shows a line in its colors, and highlights the first match, which may span several colors. */
 export function LogText({ line, search }: { line: LogLine; search: string }) {
-  const plain = shortenLine(line.text);
+  const plain = shortenLine(line.text, search);
   const parts = line.colored ? parseColors(line.colored) : [{ text: plain, style: {} }];
   const match = search ? plain.toLowerCase().indexOf(search.toLowerCase()) : -1;
   let offset = 0;

@@ -44,6 +44,11 @@ function countLines({ lines, dropped }: LogResult, isSearch: boolean): string {
   return `Newest ${formatNumber(lines.length)} of ${total}`;
 }
 
+function emptyTitle({ isComplete }: LogResult, isSearch: boolean): string {
+  if (!isComplete) return isSearch ? "Searching…" : "Reading…";
+  return isSearch ? "No matching lines" : "No log lines in this period";
+}
+
 export function LogViewer({ name, source, routed }: LogViewerProps) {
   const [searchInput, setSearchInput] = useUrlState("search");
   const search = useDebounced(searchInput, SEARCH_DELAY_MS);
@@ -121,7 +126,7 @@ export function LogViewer({ name, source, routed }: LogViewerProps) {
             <>
               <LogLines
                 lines={shown.lines}
-                emptyTitle={search ? "No matching lines" : "No log lines in this period"}
+                emptyTitle={emptyTitle(shown, search !== "")}
                 search={isRegex ? "" : search}
                 wrap={wraps}
                 following={!paused}
