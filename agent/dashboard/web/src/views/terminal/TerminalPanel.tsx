@@ -2,6 +2,7 @@ import { PlugIcon, SquareTerminalIcon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import type { Task } from "@/generated";
 import { nameOf, sortedBy, taskName } from "@/model/objects";
+import { currentTask } from "@/model/replicas";
 import { cluster } from "@/state/cluster";
 import { isRunning } from "@/state/status";
 import { Button } from "@/ui/Button";
@@ -26,13 +27,13 @@ export interface ExecTarget {
 /** Runs a command in one of `tasks`. It waits for the user, so that a link cannot start a process. */
 export function TerminalPanel({ tasks }: { tasks: readonly Task[] }) {
   const running = sortedBy(tasks.filter(isRunning), taskName);
-  const [taskId, setTaskId] = useState("");
+  const [chosen, setChosen] = useState<Task>();
   const [command, setCommand] = useState("");
   const [image, setImage] = useState("");
   const [isCommandMissing, setCommandMissing] = useState(false);
   const [target, setTarget] = useState<ExecTarget>();
-  const task = running.find(({ id }) => id === taskId) ?? running[0];
-  if (!task && !target)
+  const task = chosen ? currentTask(running, chosen) : running[0];
+  if (running.length === 0 && !target)
     return (
       <Card>
         <Empty icon={SquareTerminalIcon} title="No running task">
@@ -42,10 +43,12 @@ export function TerminalPanel({ tasks }: { tasks: readonly Task[] }) {
     );
 
   const open = (image: string) => {
+    setChosen(task);
     setImage(image);
     setCommandMissing(false);
     if (task) setTarget({ task, image, command: command.match(/\S+/g) ?? DEFAULT_SHELL });
   };
+  const choose = (id: string) => setChosen(running.find((item) => item.id === id));
   const connect = (event: Event) => {
     event.preventDefault();
     open(image.trim());
@@ -53,7 +56,8 @@ export function TerminalPanel({ tasks }: { tasks: readonly Task[] }) {
   return (
     <Card>
       <form class="toolbar" onSubmit={connect}>
-        <Select label="Task" value={task?.id ?? ""} onChange={setTaskId}>
+        <Select label="Task" value={task?.id ?? ""} onChange={choose}>
+          {chosen && !task && <option value="">{taskName(chosen)} (not running)</option>}
           {running.map((item) => (
             <option key={item.id} value={item.id}>
               {taskName(item)} on {nameOf(cluster.nodes.get(item.nodeId))}

@@ -5,6 +5,7 @@ import { errorMessage } from "@/api/errors";
 import { useAbortableEffect } from "@/api/hooks";
 import { openStream } from "@/api/stream";
 import { type AttachResponse, Containers } from "@/generated";
+import { locateImage } from "./debugImage";
 import type { ExecTarget } from "./TerminalPanel";
 
 /** The server limits the size of a message, so a long paste is sent in parts. */
@@ -78,7 +79,9 @@ export function TerminalScreen(props: Props) {
     fit.fit();
     observer.observe(element);
     terminal.focus();
-    exec(terminal, props, abort);
+    locateImage(props.image, props.task.nodeId).then(
+      (image) => abort.aborted || exec(terminal, { ...props, image }, abort),
+    );
     abort.addEventListener("abort", () => {
       observer.disconnect();
       terminal.dispose();
