@@ -23,10 +23,12 @@ import {
   Users,
   Volumes,
 } from "@/generated";
+import { explainNetworkError } from "./errors";
 import { checkSession, sessionKey } from "./session";
 import { takingTurns } from "./turns";
 
 const CALL_TIMEOUT_MS = 120_000;
+const READ_METHODS = /^(Get|List|Inspect|Plan|Validate|WhoAmI)/;
 
 const authenticate: Interceptor = (next) => async (request) => {
   const key = sessionKey.peek();
@@ -39,10 +41,15 @@ const authenticate: Interceptor = (next) => async (request) => {
   }
 };
 
+const explainFailure: Interceptor = (next) => (request) =>
+  next(request).catch((error) => {
+    throw explainNetworkError(error, !READ_METHODS.test(request.method.name));
+  });
+
 const transport = takingTurns(
   createGrpcWebTransport({
     baseUrl: "/api",
-    interceptors: [authenticate],
+    interceptors: [authenticate, explainFailure],
     defaultTimeoutMs: CALL_TIMEOUT_MS,
   }),
 );

@@ -11,6 +11,15 @@ export function errorMessage(error: unknown): string {
   return rawMessage || Code[code];
 }
 
+/** Explains the TypeError with which `fetch` reports a network failure. Other errors stay. */
+export function explainNetworkError(error: unknown, isChange = false): unknown {
+  if (!(error instanceof TypeError)) return error;
+  const doubt = isChange
+    ? "; the request may have taken effect, so check before you repeat it"
+    : "";
+  return new ConnectError(`no response from the cluster${doubt}`, Code.Unavailable);
+}
+
 /** Returns the values of a length-delimited field of an encoded message. */
 function fieldValues(message: Uint8Array, field: number): Uint8Array[] {
   const [reader, values] = [new BinaryReader(message), [] as Uint8Array[]];

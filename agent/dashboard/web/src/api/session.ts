@@ -4,7 +4,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { signal } from "@preact/signals";
 import { describeDevice } from "@/model/device";
-import { errorMessage } from "./errors";
+import { errorMessage, explainNetworkError } from "./errors";
 
 const STORAGE_KEY = "shoal.session";
 const OIDC_STORAGE_KEY = "shoal.oidc";
@@ -20,7 +20,9 @@ addEventListener("storage", ({ key }) => {
 });
 
 async function request<T>(endpoint: string, init?: RequestInit): Promise<T> {
-  const response = await fetch(`/api/${endpoint}`, init);
+  const response = await fetch(`/api/${endpoint}`, init).catch((error) => {
+    throw explainNetworkError(error);
+  });
   if (response.ok) return response.json();
   const body = await response.json().catch(() => ({}));
   throw new Error(body.error ?? `the server responded with HTTP status ${response.status}`);

@@ -27,7 +27,12 @@ export function AddNodeDialog() {
   const [known] = useState(() => new Set(cluster.nodes.list.map(({ id }) => id)));
   const query = useQuery((options) => api.control.getJoinToken({ role }, options), [role]);
   const rotation = useAction();
-  const rotate = () => rotation.run(() => api.control.getJoinToken({ role, rotate: true }));
+  // The question appears in this dialog, which keeps watching for new nodes meanwhile.
+  const [isConfirming, setConfirming] = useState(false);
+  const rotate = async () => {
+    await rotation.run(() => api.control.getJoinToken({ role, rotate: true }));
+    setConfirming(false);
+  };
   const version = cluster.nodes.list.find(({ leader }) => leader)?.description?.agentVersion;
   const roleOption = role === NodeRole.MANAGER ? " --role manager" : "";
   const joined = cluster.nodes.list
@@ -68,10 +73,7 @@ export function AddNodeDialog() {
                 <Snippet text={`join = ${JSON.stringify(addresses)}\ntoken = "${token}"`} />
               )}
             </Loaded>
-            <small>
-              Any host with this token can join. Replacing the token invalidates all copies of it,
-              and does not affect the nodes that have joined.
-            </small>
+            <small>Any host with this token can join.</small>
           </li>
           <li>
             Start the agent:
@@ -87,13 +89,25 @@ export function AddNodeDialog() {
           </Notice>
         ))}
         <Notices tone="bad" messages={[rotation.error]} />
+        {isConfirming && (
+          <Notice tone="warning" title="Replace the join token?">
+            All copies of it stop working, also in scripts that set up new hosts. The nodes that
+            have joined are not affected.
+          </Notice>
+        )}
         <footer>
-          <Button busy={rotation.busy} onClick={rotate}>
-            Replace token
+          <Button onClick={() => setConfirming(!isConfirming)}>
+            {isConfirming ? "Keep token" : "Replace token"}
           </Button>
-          <Button variant="primary" onClick={closeDialog}>
-            Done
-          </Button>
+          {isConfirming ? (
+            <Button variant="danger" busy={rotation.busy} onClick={rotate}>
+              Replace
+            </Button>
+          ) : (
+            <Button variant="primary" onClick={closeDialog}>
+              Done
+            </Button>
+          )}
         </footer>
       </div>
     </Dialog>
