@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use shoal_core::backup::record::mark_backups;
+use shoal_core::backup::record::{awaits_record, mark_backups};
 use shoal_core::backup::run::{self, RunError, contents};
 use shoal_core::store::Store;
 use shoal_proto::StatusExt as _;
@@ -80,6 +80,7 @@ impl BackupRuns for Api {
         let stack = request.into_inner().stack;
         let store = self.store().await?;
         let (mut backups, _) = self.backups(&store).await?;
+        backups.retain(|backup| !awaits_record(&store, backup.doubt(), &backup.id));
         if !stack.is_empty() {
             backups.retain(|backup| backup.contains(&stack));
             for backup in &mut backups {

@@ -89,6 +89,8 @@ impl Api {
             shared.is_some_and(|repository| request.location.starts_with(&repository.location));
         let mut listed = self.read_snapshots(store, node, request).await?;
         let snapshots = &mut listed.snapshots;
+        snapshots
+            .retain(|snapshot| !record::awaits_record(store, snapshot.doubt(), &snapshot.attempt));
 
         // A deleted volume of the same name may have belonged to another stack.
         if is_shared && self.is_deployer() && !snapshots.is_empty() {

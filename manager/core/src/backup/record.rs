@@ -20,7 +20,7 @@ pub(crate) use audit::is_in_use;
 pub use audit::{Audit, audit, can_audit, is_keyed, pending_audits};
 pub use limits::MAX_RECORD_BYTES;
 pub use save::{Expiry, RecordError, record_state_snapshot, record_volume_snapshot};
-pub use trust::{drop_late_backups_of_replaced_keys, mark_backups, mark_snapshots};
+pub use trust::{awaits_record, drop_late_backups_of_replaced_keys, mark_backups, mark_snapshots};
 
 use crate::clock_random::Context;
 use crate::rules::lookup;

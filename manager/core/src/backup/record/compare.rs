@@ -142,6 +142,7 @@ impl Comparison<'_> {
         }
 
         let mut lost: u32 = 0;
+        let mut has_returned = false;
         let listed = &self.listed;
         self.record.state.snapshots.retain_mut(|entry| {
             let is_present = listed.contains(entry.id.as_str());
@@ -152,7 +153,10 @@ impl Comparison<'_> {
                     entry.set_state(State::Lost);
                     lost += 1;
                 }
-                State::Lost if is_present => entry.set_state(State::Unspecified),
+                State::Lost if is_present => {
+                    entry.set_state(State::Unspecified);
+                    has_returned = true;
+                }
                 _ => {}
             }
             true
@@ -161,6 +165,12 @@ impl Comparison<'_> {
         let state = &mut self.record.state;
         state.lost = state.lost.saturating_add(lost);
         state.replaced |= lost > 0 && finds_none;
+        if has_returned {
+            // A returned snapshot may be one whose loss was acknowledged, so it cannot be subtracted.
+            let missing = state.snapshots.iter().filter(|entry| entry.state() == State::Lost);
+            state.lost = state.lost.min(missing.count().try_into().unwrap_or(u32::MAX));
+            state.replaced = false;
+        }
     }
 
     /// Records the `new` snapshot, and the snapshots from which the cluster was restored.

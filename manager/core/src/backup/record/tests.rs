@@ -384,3 +384,34 @@ fn replaced_key_cannot_add_a_backup_after_the_first_of_its_successor() {
         assert_eq!(ids.join(" "), expected);
     }
 }
+
+#[test]
+fn loss_ends_once_every_snapshot_has_returned() {
+    let mut site = Site::new(BUCKET);
+    site.back_up("ab");
+    let mut away = std::mem::take(&mut site.repository);
+    site.audit();
+    assert!(site.loss().contains("2 snapshots"), "{}", site.loss());
+
+    for expected in [format!("1 snapshot vanished from {BUCKET}"), String::new()] {
+        site.repository.push(away.remove(0));
+        site.audit();
+        assert_eq!(site.loss(), expected);
+    }
+}
+
+#[test]
+fn snapshot_awaits_its_record_only_while_its_backup_runs() {
+    let mut site = Site::new(BUCKET);
+    site.start("a");
+    site.start("b");
+    for (doubt, attempt, expected) in [
+        (SnapshotDoubt::Unrecorded, "b", true),
+        (SnapshotDoubt::Unrecorded, "a", false),
+        (SnapshotDoubt::Future, "b", false),
+        (SnapshotDoubt::Unspecified, "b", false),
+    ] {
+        let awaits = awaits_record(&site.cluster.store, doubt, attempt);
+        assert_eq!(awaits, expected, "{doubt:?} {attempt}");
+    }
+}

@@ -122,6 +122,18 @@ pub fn mark_snapshots(
     record.is_some()
 }
 
+/// Returns whether an untrusted snapshot claims to come from the operation or run `attempt`, and that
+/// is still in progress. The record gets a snapshot only after its upload.
+#[must_use]
+pub fn awaits_record(store: &Store, doubt: SnapshotDoubt, attempt: &str) -> bool {
+    let is_run = || store.backup_run(attempt).is_some_and(|record| !record.has_ended());
+    let is_operation = || {
+        let mut running = store.busy_volumes().filter_map(|volume| volume.running_operation());
+        running.any(|operation| operation.is_backup() && operation.id == attempt)
+    };
+    doubt == SnapshotDoubt::Unrecorded && (is_run() || is_operation())
+}
+
 /// Removes the backups from `listed` that a replaced recovery key has made since the first backup of
 /// the current key, whose backups are `own`. Only someone who has stolen that key creates those.
 pub fn drop_late_backups_of_replaced_keys(listed: &mut Vec<BackupSummary>, own: &[BackupSummary]) {
