@@ -19,6 +19,8 @@ use crate::clock_random::Context;
 const MAX_FORMER_USERS: usize = 32;
 /// Number of earlier operations whose results a record keeps, besides its last outcome.
 const MAX_EARLIER_OPERATIONS: usize = 3;
+/// Number of replaced copies that a record describes.
+const MAX_REPLACEMENTS: usize = 8;
 /// How long the record of a volume that was never filled is kept, so that clients can read the error.
 const RESULT_RETENTION: Duration = Duration::from_secs(30);
 
@@ -68,6 +70,8 @@ pub struct Volume {
     pub anonymous_mounts: Vec<v1::AnonymousMount>,
     /// Whether the node has reported that nothing was written to the current copy.
     pub empty: bool,
+    /// The last few copies that an operation has replaced, oldest first.
+    pub replacements: Vec<v1::CopyReplacement>,
 }
 
 impl Volume {
@@ -104,6 +108,7 @@ impl Volume {
             mirror: None,
             anonymous_mounts: Vec::new(),
             empty: false,
+            replacements: Vec::new(),
         }
     }
 
@@ -199,6 +204,27 @@ impl Volume {
         self.stale_copies.retain(|stale| stale.node_id != node.id.to_string());
         (self.node, self.copy_id, self.state) = (Some(node.id), copy_id, state);
         self.node_name.clone_from(&node.spec.name);
+    }
+
+    /// Records that `operation` is about to replace the current copy, if any, with a copy on `node`.
+    pub(crate) fn record_replacement(
+        &mut self,
+        operation: VolumeOperationKind,
+        node: &Node,
+        context: &Context<'_>,
+    ) {
+        if self.node.is_none() {
+            return;
+        }
+        if self.replacements.len() >= MAX_REPLACEMENTS {
+            self.replacements.remove(0);
+        }
+        self.replacements.push(v1::CopyReplacement {
+            copy_id: self.copy_id.clone(),
+            replaced_at: Some(context.stamp()),
+            operation: operation.into(),
+            node_name: node.spec.name.clone(),
+        });
     }
 
     /// Leaves the volume without a node. The previous copy becomes stale.
@@ -419,6 +445,7 @@ impl From<&Volume> for v1::ClusterVolume {
             mirror_status: None,
             anonymous_mounts: volume.anonymous_mounts.clone(),
             empty: volume.empty,
+            replacements: volume.replacements.clone(),
         }
     }
 }
@@ -449,6 +476,7 @@ impl TryFrom<v1::ClusterVolume> for Volume {
             mirror: volume.mirror,
             anonymous_mounts: volume.anonymous_mounts,
             empty: volume.empty,
+            replacements: volume.replacements,
         })
     }
 }

@@ -1,12 +1,12 @@
 //! Updates the backup status in a volume's record when an operation commits or ends.
 
 use shoal_proto::v1::{
-    BackupJob, BackupRepository, BackupSkip, BackupStatus, VolumeOperation,
+    BackupJob, BackupRepository, BackupSkip, BackupStatus, RecordedSnapshotState, VolumeOperation,
     VolumeOperationKind as Kind, VolumeState,
 };
 
 use crate::clock_random::Context;
-use crate::store::{Node, Volume};
+use crate::store::{Node, Store, Volume};
 
 /// Number of repositories of manual backups that a volume's record remembers.
 const MAX_MANUAL_REPOSITORIES: usize = 3;
@@ -27,9 +27,30 @@ pub(crate) fn commit_copy(
         Kind::Move | Kind::Convert => (volume.history().to_owned(), volume.backup.restored),
         _ => (String::new(), kind == Kind::Restore),
     };
+    volume.record_replacement(kind, target, context);
     volume.relocate(target, volume.next_copy_id(target, context), VolumeState::Ready);
     volume.backup.history = history;
     volume.backup.restored = restored;
+}
+
+/// Gives a record without a backup the last snapshot of the repository that `operation` restores it
+/// from. A volume that was deleted has lost its record, but not its snapshots.
+pub(crate) fn recall_last_backup(store: &Store, volume: &mut Volume, operation: &VolumeOperation) {
+    if volume.backup.succeeded_at.is_some() {
+        return;
+    }
+    let source = operation.job(&volume.name).and_then(repository);
+    let record = source.and_then(|source| store.snapshot_record(&source.location));
+    let Some(record) = record.filter(|record| record.state.name == volume.unique_name()) else {
+        return;
+    };
+
+    let mut snapshots = record.state.snapshots.iter();
+    if let Some(last) = snapshots.rfind(|entry| entry.state() == RecordedSnapshotState::Unspecified)
+    {
+        volume.backup.succeeded_at = last.created_at;
+        volume.backup.snapshot_id.clone_from(&last.id);
+    }
 }
 
 /// Updates a volume's backup status if `operation` is a backup that has just ended.
@@ -87,6 +108,21 @@ mod tests {
 
     use super::*;
     use crate::testing::{Cluster, node};
+
+    #[test]
+    fn record_tells_what_has_replaced_each_copy() {
+        Cluster::default().commit(|_, context, _| {
+            let mut volume = Volume::new("data", context);
+            commit_copy(&mut volume, &node(1), Kind::Import, context);
+            let first = volume.copy_id.clone();
+            commit_copy(&mut volume, &node(2), Kind::Move, context);
+
+            let [replacement] = &volume.replacements[..] else { panic!("{volume:?}") };
+            assert_eq!((&replacement.copy_id, replacement.operation()), (&first, Kind::Move));
+            assert_eq!(replacement.node_name, "node-2");
+            assert_eq!(replacement.replaced_at, Some(context.stamp()));
+        });
+    }
 
     #[test]
     fn only_a_move_continues_a_history() {

@@ -218,6 +218,7 @@ pub(super) fn advance(
             if !reads_volume(operation.kind()) {
                 let time = data_time::of_operation(&volume, operation);
                 data_time::record(&mut volume, time);
+                backup_status::recall_last_backup(store, &mut volume, operation);
             }
         } else if (phase, operation.kind()) == (Offline, Kind::Switch) {
             mirror::begin_switch(&mut volume);

@@ -279,3 +279,18 @@ fn deleted_volume_is_missed_only_if_it_had_data() {
         }
     }
 }
+
+#[test]
+fn move_takes_the_anonymous_volume_along_without_force() {
+    let mut spec = unnamed("db", 1);
+    let mounts = &mut task_of(&mut spec, "db").container.get_or_insert_default().mounts;
+    mounts.push(Mount { source: "data".into(), target: "/data".into(), ..mounts[0].clone() });
+    spec.volumes.push(StackVolume { name: "data".into(), ..Default::default() });
+    let mut leader = Leader::with_written(&spec, true);
+
+    let request = shoal_proto::v1::MoveVolumeRequest { name: "data".into(), ..Default::default() };
+    let started = leader.cluster.commit(|store, context, changes| {
+        crate::volume_operation::start_move(store, &request, context, changes)
+    });
+    assert_eq!(leader.anonymous_record().operation.unwrap().id, started.unwrap());
+}
