@@ -7,8 +7,9 @@ use shoal_core::image::missing;
 use shoal_core::restore::restore_point::{Purpose, RestorePoint};
 use shoal_core::restore::stack_restore::{self, Requester, RestoreError};
 use shoal_core::store::{Changes, Store};
+use shoal_proto::StatusExt as _;
 use shoal_proto::v1::{
-    ErrorReason, RestoreStackRequest, SavedState, StackRestore, StackRestoreState,
+    ErrorReason, RemedyKind, RestoreStackRequest, SavedState, StackRestore, StackRestoreState,
 };
 use tonic::Status;
 
@@ -143,6 +144,11 @@ impl Api {
             }
             (RestoreError::Lookup(error), _) => not_found(error),
             (RestoreError::Operation(error), _) => operation_status(error),
+            (error @ RestoreError::Unplaced(_), _) => {
+                let remedy = RemedyKind::RestoreStack.with_command(&request.stack, "");
+                Status::failed_precondition(error.to_string())
+                    .with_remedy(&remedy.with_note(stack_restore::NODE_FLAG_NOTE))
+            }
             (error, _) => Status::failed_precondition(error.to_string()),
         })
     }

@@ -57,7 +57,7 @@ pub enum RestoreError {
     )]
     Taken { volume: String, service: String },
     #[error(
-        "{0}; name the node that replaces a lost node with --node, or change the service's constraints"
+        "{0}; name the node that replaces a lost node{NODE_FLAG_NOTE}, or change the service's constraints"
     )]
     Unplaced(OperationError),
     #[error(
@@ -83,6 +83,9 @@ pub enum RestoreError {
     #[error(transparent)]
     Conflict(#[from] Conflict),
 }
+
+/// The passage of [`RestoreError::Unplaced`] that applies only to `ctl`.
+pub const NODE_FLAG_NOTE: &str = " with --node";
 
 /// Returns the changes that advance at most one restore by one step.
 pub fn reconcile(store: &Store, context: &mut Context<'_>) -> Changes {

@@ -287,6 +287,34 @@ fn removed_stack_returns_without_the_node_of_its_database() {
 }
 
 #[test]
+fn restored_volume_lists_the_last_snapshot_of_its_own_repository() {
+    use shoal_proto::v1::{BackupRepository, RecordedSnapshot};
+
+    for (owner, is_own) in [("app_files", true), ("other", false)] {
+        let (mut site, mut point) = Site::new();
+        let mut record = store::SnapshotRecord::new("/backups/files");
+        let created_at = Some(site.0.now.into());
+        record.state.name = owner.to_owned();
+        record.state.snapshots = vec![RecordedSnapshot { created_at, ..Default::default() }];
+        let repository =
+            BackupRepository { location: record.location.clone(), ..Default::default() };
+        site.0.put(record);
+        point.volumes[1].job.policy.get_or_insert_default().repository = Some(repository);
+
+        site.remove();
+        site.start(&point).unwrap();
+        site.run(MAX_STEPS);
+        assert_eq!(site.volume("app_files").backup.succeeded_at, created_at.filter(|_| is_own));
+    }
+}
+
+#[test]
+fn plan_says_what_the_restore_will_do() {
+    let (mut site, point) = Site::new();
+    assert_eq!(site.start(&point).unwrap().changes, "updates db, web");
+}
+
+#[test]
 fn removed_stack_returns_with_the_imposed_constraints_that_can_be_met() {
     let (mut site, mut point) = Site::new();
     let mut web = store::Service::clone(site.0.store.service_by_name("app_web").unwrap());

@@ -230,18 +230,19 @@ fn spell_restart_policy(object: &mut ObjectDiff, sources: [Option<&StackSource>;
 
 /// Names the changed services in one line, or the other objects if no service has changed.
 pub(super) fn describe(old: &StackSpec, new: &StackSpec) -> String {
+    summarize(old, new, ["created", "updated", "removed"]).unwrap_or_else(|| "source only".into())
+}
+
+/// Lists the differences after the `verbs` for a creation, an update and a removal, if there are any.
+pub(super) fn summarize(old: &StackSpec, new: &StackSpec, verbs: [&str; 3]) -> Option<String> {
     let prefix = format!("{}_", new.name);
     let mut all = differences(old, new);
     if all.iter().any(|change| change.kind == "service") {
         all.retain(|change| change.kind == "service");
     }
 
-    let verbs = [
-        (DiffAction::Create, "created"),
-        (DiffAction::Update, "updated"),
-        (DiffAction::Remove, "removed"),
-    ];
-    let clauses = verbs.into_iter().filter_map(|(action, verb)| {
+    let actions = [DiffAction::Create, DiffAction::Update, DiffAction::Remove];
+    let clauses = actions.into_iter().zip(verbs).filter_map(|(action, verb)| {
         let mut names =
             all.iter().filter(|change| change.action() == action).map(|change| {
                 match (change.kind, change.name.strip_prefix(&prefix).unwrap_or(change.name)) {
@@ -259,8 +260,5 @@ pub(super) fn describe(old: &StackSpec, new: &StackSpec) -> String {
         }
     });
 
-    match all.is_empty() {
-        true => "source only".to_owned(),
-        false => clauses.collect::<Vec<_>>().join("; "),
-    }
+    (!all.is_empty()).then(|| clauses.collect::<Vec<_>>().join("; "))
 }
