@@ -7,7 +7,7 @@ use clap::Args;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{
     Alert, ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount,
-    MirrorStatus, Operation, RestoreWindow, RestoreWindowState, VolumeProtection,
+    MirrorStatus, Operation, ProtectionArea, RestoreWindow, RestoreWindowState, VolumeProtection,
 };
 
 use super::operation;
@@ -134,13 +134,15 @@ async fn print(
         true => output::line("Backups:   paused")?,
         false => status.backup_coverage.iter().try_for_each(super::backup::policy::print_status)?,
     }
+    print_findings(status, ProtectionArea::Backups)?;
     for window in &status.restore_windows {
         describe_window(window, outdated).into_iter().try_for_each(output::line)?;
     }
 
     // A viewer who is limited to stacks is not told about notifiers.
     if let Some(notifiers) = status.notifiers {
-        output::line(format!("Notifiers: {}", describe_notifiers(notifiers)))?;
+        output::line(format!("Notifiers: {}", notifiers.total))?;
+        print_findings(status, ProtectionArea::Notifiers)?;
     }
     for silence in &status.silences {
         output::line(format!("Silenced:  {}", super::notify::silence::describe(silence)))?;
@@ -201,14 +203,11 @@ fn print_versions(versions: &ClusterVersions) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn describe_notifiers(count: HealthCount) -> String {
-    match count {
-        HealthCount { total: 0, .. } => "none; add one with \"ctl notify add\"".to_owned(),
-        HealthCount { healthy, total } if healthy == total => total.to_string(),
-        HealthCount { healthy, total } => {
-            format!("{} of {total} failing; see \"ctl notify ls\"", total.saturating_sub(healthy))
-        }
+fn print_findings(status: &GetClusterStatusResponse, area: ProtectionArea) -> anyhow::Result<()> {
+    for finding in status.findings.iter().filter(|finding| finding.area() == area) {
+        output::line(format!("           {}: {}", finding.summary, finding.detail))?;
     }
+    Ok(())
 }
 
 fn print_alert(alert: &Alert) -> anyhow::Result<()> {

@@ -11,6 +11,7 @@ mod next_step;
 pub mod notifier;
 pub mod outbox;
 mod planned;
+pub mod protection;
 pub mod sender;
 pub mod silence;
 

@@ -37,10 +37,12 @@ use crate::volume_operation::backup_status::make_due_again;
 use crate::volume_operation::request::managed_volume;
 use crate::volume_operation::{OperationError, cancel, find};
 
-/// Returns the cluster's policy, what it does not cover, and when it last saved everything else.
+/// Returns the cluster's policy, what it does not cover, when it last saved everything else, and
+/// which runs are in progress or have failed.
 #[must_use]
 pub fn coverage(store: &Store) -> BackupCoverage {
-    backup_policy::coverage(store, run::last_intact_backup(store))
+    let coverage = backup_policy::coverage(store, run::last_intact_backup(store));
+    BackupCoverage { runs: run::unsettled(store), ..coverage }
 }
 
 /// Starts a backup that a user requested. Returns the operation ID.

@@ -18,6 +18,7 @@ use shoal_proto::volume::{describe, file_name};
 pub(crate) use cluster::inherited_keep;
 pub use cluster::{PolicyUpdate, cluster_policy, config, use_repository};
 pub(crate) use coverage::coverage;
+pub use coverage::volume_coverage;
 pub(crate) use gaps::{omissions, unrecorded_data};
 pub use keys::{current_key, earlier_keys, use_earlier_keys};
 pub use repository::{cluster_repository, keyed_repository, repository_name, secrets};

@@ -72,13 +72,13 @@ impl BackupPolicies for Api {
                     ));
                 }
 
+                let mut cluster = cluster(store)?.clone();
                 let former =
                     backup_policy::config(store).and_then(|config| config.repositories.last());
                 if former.is_some_and(|former| former.location != update.location) {
-                    run::discard_all(store, changes);
+                    run::leave_location(store, &mut cluster.state, changes);
                 }
 
-                let mut cluster = cluster(store)?.clone();
                 update.apply(&mut cluster.state, context);
                 changes.update(context, cluster);
                 Ok(())

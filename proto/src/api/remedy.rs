@@ -189,6 +189,7 @@ impl RemedyKind {
             Self::CreateSecret => "secret create",
             Self::SyncSource => "stack sync",
             Self::ApproveCanary => "stack approve",
+            Self::Notifiers => "notify ls",
         }
     }
 }

@@ -54,7 +54,7 @@ fn new_key_opens_all_backups_and_the_old_key_no_later_one() {
     let (old_repository, old_password) = volume_repository(&agent, "app_data");
     await_first_backup(&old_repository);
     let status = || agent.ctl(&["status"]).stdout;
-    until("the run has ended", status, |status| !status.contains("none yet"));
+    until("the run has ended", status, |status| status.contains("last complete backup"));
     let before_rotation = agent.host.run("date", &["-u", "+%FT%TZ"]);
 
     in_volume(&agent, "echo after >file");

@@ -31,7 +31,7 @@ fn one_policy_covers_a_remote_project_directory_and_keeps_its_key() {
     let _ = agent.file("up/photo", "pixels");
     ci.must(&deploy(""));
     let status = || ctl(agent, 0, "status").stdout;
-    assert!(status().contains("not covered: volume t_project-up"), "{}", status());
+    assert!(status().contains("not covered by backups: volume t_project-up"), "{}", status());
 
     assert_fails(agent, &format!("backup policy set {repository}"), "does not exist");
     fs::create_dir(&repository).unwrap();

@@ -21,8 +21,6 @@ use crate::client::Client;
 use crate::command::cluster;
 use crate::ui::{confirm, output, time};
 
-/// Maximum number of gaps that `ctl status` lists.
-const MAX_STATUS_GAPS: usize = 10;
 const NO_POLICY: &str = "no cluster policy; set one with \"ctl backup policy set\"";
 
 #[derive(Debug, Subcommand)]
@@ -266,28 +264,15 @@ fn describe(coverage: &BackupCoverage) -> Vec<String> {
     rows.into_iter().map(|(label, value)| format!("{label:<13}{value}")).collect()
 }
 
-/// Prints the lines about backups in `ctl status`.
+/// Prints what the backups cover, for `ctl status`.
 pub(crate) fn print_status(coverage: &BackupCoverage) -> anyhow::Result<()> {
-    match &coverage.policy {
-        Some(policy) => {
-            output::line(format!("Backups:   {} to {}", covered(coverage), location(policy)))?;
-            let last = coverage.backed_up_at.map(|at| time::ago(Some(&at)).to_lowercase());
-            output::line(format!(
-                "           last complete backup: {}",
-                last.as_deref().unwrap_or("none yet; see \"ctl backup ls\"")
-            ))?;
-        }
-        None => output::line(format!("Backups:   {NO_POLICY}"))?,
+    let Some(policy) = &coverage.policy else {
+        return output::line(format!("Backups:   {}", covered(coverage)));
+    };
+    output::line(format!("Backups:   {} to {}", covered(coverage), location(policy)))?;
+    if let Some(at) = &coverage.backed_up_at {
+        let age = time::ago(Some(at)).to_lowercase();
+        output::line(format!("           last complete backup: {age}"))?;
     }
-
-    if let Some(text) = pending(coverage) {
-        output::line(format!("           {text}"))?;
-    }
-    for gap in coverage.gaps.iter().take(MAX_STATUS_GAPS) {
-        output::line(format!("           not covered: {}: {}", gap.subject, gap.reason))?;
-    }
-    match coverage.gaps.len().saturating_sub(MAX_STATUS_GAPS) + coverage.omitted_gaps as usize {
-        0 => Ok(()),
-        more => output::line(format!("           and {more} more; see \"ctl backup policy show\"")),
-    }
+    Ok(())
 }

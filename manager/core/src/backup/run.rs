@@ -162,9 +162,59 @@ pub fn status(store: &Store) -> BackupStatus {
 
 /// Returns the start of the last complete backup of the cluster, unless its snapshot has vanished.
 pub(crate) fn last_intact_backup(store: &Store) -> Option<Timestamp> {
-    let status = status(store);
+    let (started_at, snapshot_id) = last_complete(store)?;
     let location = backup_policy::cluster_repository(store)?.location;
-    status.succeeded_at.filter(|_| !super::record::is_lost(store, &location, &status.snapshot_id))
+    (!super::record::is_lost(store, &location, &snapshot_id)).then_some(started_at)
+}
+
+/// Returns the start and the snapshot ID of the last complete backup in the policy's location.
+fn last_complete(store: &Store) -> Option<(Timestamp, String)> {
+    let status = status(store);
+    if let Some(started_at) = status.succeeded_at {
+        return Some((started_at, status.snapshot_id));
+    }
+    // The policy may have returned to a former location.
+    let current = backup_policy::config(store)?.repositories.last()?;
+    Some((current.backed_up_at?, current.snapshot_id.clone()))
+}
+
+/// Returns the runs that have not ended, and the failed runs that no later run has repeated, oldest
+/// first. They lack what a viewer must not read, such as the errors of their volumes.
+pub(crate) fn unsettled(store: &Store) -> Vec<v1::BackupRun> {
+    let mut repeated = BTreeSet::new();
+    let mut runs = Vec::new();
+    for record in store.backup_runs().rev() {
+        let run = &record.run;
+        if run.instance != store.instance() || (record.has_ended() && !run.cancellation.is_empty())
+        {
+            continue;
+        }
+        if record.has_ended() {
+            let is_latest = !repeated.contains(WHOLE_CLUSTER) && repeated.insert(&*run.stack);
+            if !is_latest || run.phase() == Phase::Succeeded {
+                continue;
+            }
+        }
+
+        let failed = run.volumes.iter().filter(|entry| !entry.error.is_empty() && !entry.canceled);
+        let volumes = failed.map(|entry| v1::BackupRunVolume {
+            volume_id: entry.volume_id.clone(),
+            name: entry.name.clone(),
+            ..v1::BackupRunVolume::default()
+        });
+        runs.push(v1::BackupRun {
+            id: run.id.clone(),
+            stack: run.stack.clone(),
+            phase: run.phase,
+            started_at: run.started_at,
+            ended_at: run.ended_at,
+            error: run.error.clone(),
+            volumes: volumes.collect(),
+            ..v1::BackupRun::default()
+        });
+    }
+    runs.reverse();
+    runs
 }
 
 /// Puts a volume's backup in the retention group of its run, if any. Unless the volume has its own
@@ -433,8 +483,14 @@ fn update(
     }
 }
 
-/// Deletes all runs, because their snapshots are in a location that the policy no longer uses.
-pub fn discard_all(store: &Store, changes: &mut Changes) {
+/// Deletes all runs, because the policy in `state` is about to leave the location of their snapshots.
+/// The location keeps the date of its last complete backup, in case the policy returns.
+pub fn leave_location(store: &Store, state: &mut v1::ClusterState, changes: &mut Changes) {
+    let current = state.backup.as_mut().and_then(|config| config.repositories.last_mut());
+    if let Some((current, (started_at, snapshot_id))) = current.zip(last_complete(store)) {
+        current.backed_up_at = Some(started_at);
+        current.snapshot_id = snapshot_id;
+    }
     store.backup_runs().for_each(|record| changes.delete(&Object::BackupRun(Arc::clone(record))));
 }
 

@@ -71,18 +71,17 @@ pub fn use_repository(
 
     let is_same =
         |old: &ClusterRepository| old.location == location && old.recovery_key == recovery_key;
-    let network_directory =
-        config.repositories.iter().any(|old| is_same(old) && old.network_directory);
     let same_key = config.repositories.iter().rfind(|old| old.recovery_key == recovery_key);
     let earlier_keys = same_key.map(|old| old.earlier_keys.clone()).unwrap_or_default();
 
+    let known = config.repositories.iter().find(|old| is_same(old)).cloned().unwrap_or_default();
     config.repositories.retain(|old| !is_same(old));
     config.repositories.push(ClusterRepository {
         location,
         credentials,
         recovery_key,
-        network_directory,
         earlier_keys,
+        ..known
     });
 }
 

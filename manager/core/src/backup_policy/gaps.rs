@@ -24,7 +24,9 @@ pub(super) enum Protection {
     Pending,
     /// There is nothing to protect.
     Ignored,
-    /// The data is not protected, for a reason that leaves a backup complete.
+    /// The user has chosen to leave the data unprotected.
+    Waived(String),
+    /// The data is not protected, for another reason that leaves a backup complete.
     Gap(String),
     /// A service's data is left out, although the user has not asked for that.
     Omitted(String),
@@ -34,7 +36,7 @@ impl Protection {
     /// Returns why the data is not protected.
     pub(super) fn into_reason(self) -> Option<String> {
         match self {
-            Self::Gap(reason) | Self::Omitted(reason) => Some(reason),
+            Self::Waived(reason) | Self::Gap(reason) | Self::Omitted(reason) => Some(reason),
             Self::Covered | Self::Pending | Self::Ignored => None,
         }
     }
@@ -107,16 +109,19 @@ pub(super) fn of_record(store: &Store, volume: &Volume) -> Protection {
     if !is_in_use(store, volume) {
         let is_upload =
             store.stacks().any(|stack| is_project_version(&stack.spec.name, &volume.name));
-        return match volume.is_path() || is_upload {
-            true => Protection::Ignored,
-            false => Protection::Gap(UNUSED.to_owned()),
+        return if volume.is_path() || is_upload {
+            Protection::Ignored
+        } else if volume.backup.restored && volume.users.is_empty() {
+            Protection::Waived("it is a copy of a snapshot, and no service mounts it".to_owned())
+        } else {
+            Protection::Gap(UNUSED.to_owned())
         };
     }
 
     match effective(store, volume, None) {
         Err(PolicyError::Excluded { reason, .. }) => match reason {
             Exclusion::InClone => of_clone_record(store, volume),
-            Exclusion::OptedOut => Protection::Gap(reason.to_string()),
+            Exclusion::OptedOut => Protection::Waived(reason.to_string()),
             _ if !storage::is_writable(store, volume) => Protection::Ignored,
             _ => Protection::Omitted(reason.to_string()),
         },
@@ -178,10 +183,10 @@ pub(super) fn of_mount(store: &Store, service: &Service, mount: &Mount) -> Prote
 
     let own = declared(store, &mount.source).map(|(_, own)| own);
     if mount.disposable {
-        return Protection::Gap("it has x-shoal-disposable".to_owned());
+        return Protection::Waived("it has x-shoal-disposable".to_owned());
     }
     if own.is_some_and(|own| own.disabled) {
-        return Protection::Gap(Exclusion::OptedOut.to_string());
+        return Protection::Waived(Exclusion::OptedOut.to_string());
     }
     if mounts::source(service, mount, mounts::FIRST_SLOT).is_none() {
         let reason = "its name depends on the node or the task; give it a fixed name, or add \

@@ -390,3 +390,45 @@ fn dump_without_load_is_saved_but_reported() {
         assert_eq!((covered(&cluster.store).len(), gaps(&cluster).len()), (1, count));
     }
 }
+
+#[test]
+fn only_the_users_own_choices_are_deliberate_gaps() {
+    let cache = Mount { disposable: true, ..mount("cache") };
+    let nas = Mount { shared_storage: true, ..mount("/mnt/nas") };
+    let mut cluster = cluster(&[mount("data"), mount("copy"), mount("left"), cache, nas]);
+    declare(&mut cluster, 1, "data", BackupPolicy { disabled: true, ..Default::default() });
+    edit_volume(&mut cluster, "left", |volume| volume.users.clear());
+    edit_volume(&mut cluster, "copy", |volume| {
+        volume.users.clear();
+        volume.backup.restored = true;
+    });
+
+    let gaps = coverage(&cluster.store).gaps;
+    let gap = |name: &str| gaps.iter().find(|gap| gap.volume == name).unwrap();
+    for (name, deliberate) in
+        [("data", true), ("cache", true), ("copy", true), ("left", false), ("/mnt/nas", false)]
+    {
+        assert_eq!(gap(name).deliberate, deliberate, "{name}");
+    }
+    assert_eq!((&*gap("/mnt/nas").service, &*gap("/mnt/nas").volume_id), ("s1_db", ""));
+}
+
+#[test]
+fn snapshots_keep_their_location_after_the_policy_is_removed() {
+    let mut cluster = cluster(&[mount("data")]);
+    edit_volume(&mut cluster, "data", |volume| {
+        volume.backup.succeeded_at = Some(Default::default())
+    });
+    let of_data = |cluster: &Cluster| {
+        let volume = cluster.store.volumes_named("data").next().unwrap();
+        let found = volume_coverage(&cluster.store, volume);
+        (found.policy.is_some(), found.location)
+    };
+    assert_eq!(of_data(&cluster), (true, BUCKET.to_owned()));
+
+    let mut object = (**cluster.store.cluster().unwrap()).clone();
+    object.state.backup.as_mut().unwrap().policy = None;
+    cluster.put(object);
+    assert_eq!(of_data(&cluster), (false, BUCKET.to_owned()));
+    assert_eq!(coverage(&cluster.store).location, BUCKET);
+}

@@ -500,3 +500,50 @@ fn move_does_not_stop_its_users_during_a_rollout() {
     cluster.put(stack(1, "app"));
     assert_eq!(advance_move(&mut cluster), (v1::VolumePhase::Stopping, false));
 }
+
+#[test]
+fn failed_run_is_reported_until_a_later_run_covers_its_data() {
+    let reported = |cluster: &Cluster| {
+        let runs = backup::coverage(&cluster.store).runs;
+        Vec::from_iter(runs.iter().map(|run| format!("{}:{:?}", run.stack, run.phase())))
+    };
+    let fail = |cluster: &mut Cluster| {
+        let id = back_up_volumes(cluster).id;
+        let error = Err(RunError::Save("disk full".to_owned()));
+        cluster.commit(|store, context, changes| finish(store, &id, &error, context, changes));
+    };
+
+    let mut cluster = cluster(None);
+    request(&mut cluster, "");
+    assert_eq!(reported(&cluster), [":Queued"]);
+    fail(&mut cluster);
+    let error = &backup::coverage(&cluster.store).runs[0].error;
+    assert_eq!(error, "cannot save the state: disk full");
+
+    request(&mut cluster, "app");
+    fail(&mut cluster);
+    request(&mut cluster, "");
+    assert_eq!(reported(&cluster), [":Failed", "app:Failed", ":Queued"]);
+    complete(&mut cluster);
+    assert_eq!(reported(&cluster), [""; 0]);
+}
+
+#[test]
+fn location_keeps_its_last_complete_backup_while_the_policy_is_elsewhere() {
+    let mut cluster = cluster(None);
+    request(&mut cluster, "");
+    complete(&mut cluster);
+    let backed_up_at = last_intact_backup(&cluster.store);
+    assert!(backed_up_at.is_some());
+
+    for (location, expected) in [("/other", None), ("/backups", backed_up_at)] {
+        cluster.commit(|store, context, changes| {
+            let mut object = (**store.cluster().unwrap()).clone();
+            leave_location(store, &mut object.state, changes);
+            let key = RecoveryKey::from_random([1; 32]);
+            backup_policy::use_repository(&mut object.state, location, Vec::new(), &key);
+            changes.update(context, object);
+        });
+        assert_eq!(backup::coverage(&cluster.store).backed_up_at, expected, "{location}");
+    }
+}
