@@ -1,7 +1,7 @@
 // Backups, restores and the files of volumes.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { readFileSync, renameSync } from "node:fs";
 import { ctl, deploy, setting } from "../cluster.ts";
 import type { Dashboard, Steps } from "../dashboard.ts";
 
@@ -70,6 +70,20 @@ export const steps: Steps = {
     await ui.capture("backups");
   },
 
+  "see a backup fail, and its repository return": async (ui) => {
+    const repository = `${setting("TEST_DIR")}/backups`;
+    renameSync(repository, `${repository}.away`);
+    await assert.rejects(ctl("backup", "run"));
+    await ui.sees("The last backup of the cluster failed");
+    await ui.capture("backup-failed");
+    renameSync(`${repository}.away`, repository);
+
+    await ctl("backup", "run");
+    await ui.page.getByText("The last backup of the cluster").waitFor({ state: "detached" });
+    const status: string = await ctl("status").catch((error) => error.stdout);
+    assert.doesNotMatch(status, /backup_lost|backup_failed/);
+  },
+
   "browse and restore a snapshot": async (ui) => {
     await shell(`printf second > 'pages/${FILE}'`);
     await restoreSnapshot(ui);
@@ -83,10 +97,13 @@ export const steps: Steps = {
     assert.equal(await content(), "second");
 
     await restoreSnapshot(ui);
+    await ui.field("Restore into").selectOption("new");
+    assert.equal(await ui.field("Name").inputValue(), "notes_data-restored-2");
+    await ui.field("Restore into").selectOption("same");
     await ui.confirm("Restore");
     await ui.sees("Restore succeeded");
     assert.equal(await content(), "first");
-    await ui.card("Stale copies").waitFor();
+    await ui.sees("A restore on w1", ui.card("Stale copies"));
     await ui.capture("volume-snapshots");
   },
 
@@ -113,9 +130,14 @@ export const steps: Steps = {
     await assert.rejects(content());
   },
 
-  "restore a stack": async (ui) => {
+  "restore a stack after the policy was removed": async (ui) => {
     await ui.visit("/backups");
+    await ui.button("Remove policy").click();
+    await ui.confirm("Remove");
+    await ui.sees("can still be restored");
     await ui.row("notes").getByRole("button").click();
+    await ui.field("Replacement node").selectOption("w1");
+    await ui.sees("Restoring updates app", ui.dialog);
     await ui.sees("notes_data on w1", ui.dialog);
     await ui.capture("stack-restore");
     await ui.confirm("Restore");

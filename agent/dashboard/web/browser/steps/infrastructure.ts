@@ -8,9 +8,13 @@ export async function seeUnprotected(ui: Dashboard) {
   // The command fails if the test machine's disk raises an alert.
   const status: string = await ctl("status").catch((error) => error.stdout);
   const findings = [
-    ["no cluster policy", "No backup policy", "Backups"],
-    ["not covered: volume shop_data", "Not covered by backups: volume shop_data", "shop_data"],
-    ["Notifiers: none", "No notifiers", "Alerts"],
+    ["no backup policy", "No backup policy", "Backups"],
+    [
+      "not covered by backups: volume shop_data",
+      "Not covered by backups: volume shop_data",
+      "shop_data",
+    ],
+    ["no notifiers", "No notifiers", "Alerts"],
   ] as const;
 
   for (const [line, title, page] of findings) {

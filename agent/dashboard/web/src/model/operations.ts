@@ -11,6 +11,11 @@ export function operationName(
   return `${name.toLowerCase().replaceAll("_", " ")} of ${subject}`;
 }
 
+/** Returns whether an operation is the volume operation or the backup run with the full `id`. */
+export function isOperation(operation: Pick<Operation, "id" | "volumeOperationId">, id: string) {
+  return operation.volumeOperationId === id || operation.id === `backup-${id.slice(0, 12)}`;
+}
+
 /** Returns whether only an admin can start, and therefore cancel, an operation. */
 export function needsAdmin({ kind, stacks }: Pick<Operation, "kind" | "stacks">): boolean {
   const adminKinds = [OperationKind.MOVE, OperationKind.CLONE, OperationKind.DRAIN];

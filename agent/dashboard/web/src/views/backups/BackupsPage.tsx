@@ -1,11 +1,9 @@
 import { ArchiveIcon } from "lucide-preact";
-import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { BackupCoverage, BackupSummary, RestoreWindow } from "@/generated";
 import { formatBytes, plural, shortId } from "@/model/format";
 import { nameOf } from "@/model/objects";
-import { describePending } from "@/model/protection";
 import { cluster } from "@/state/cluster";
 import { canManage, isAdmin } from "@/state/user";
 import { Badge } from "@/ui/Badge";
@@ -13,21 +11,20 @@ import { Card, Properties, Property } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
 import { Select, useUrlState } from "@/ui/fields";
 import { Page } from "@/ui/Page";
-import { Empty, Loaded, Notices } from "@/ui/states";
+import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 import { BackupGaps } from "@/views/volumes/BackupCoverage";
 import { BucketProtectionText } from "./bucket";
 import { DoubtBadge } from "./DoubtBadge";
 import { formatRetention, PolicyDialog, RemovePolicyDialog, ShowKeyDialog } from "./policy";
+import { RunNotices } from "./RunNotices";
 import { BackUpNowDialog, RestoreStackDialog } from "./runs";
 import { useRestoreWindows, WindowCard } from "./windows";
 
-const POLL_INTERVAL_MS = 5000;
-
 export function BackupsPage() {
   const query = useQuery((options) => api.backupPolicies.getBackupPolicy({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
+    live: true,
   });
   const policy = query.data?.coverage?.policy;
   const actions = isAdmin() && query.data && (
@@ -53,21 +50,25 @@ export function BackupsPage() {
 }
 
 function Coverage({ coverage }: { coverage: BackupCoverage }) {
-  const { policy, covered, backedUpAt, accessKeyId } = coverage;
+  const { policy, covered, pending, backedUpAt, accessKeyId, location } = coverage;
   if (!policy) {
     return (
       <>
         <Card>
           <Empty icon={ArchiveIcon} title="No backup policy">
             With a policy, the cluster backs up every stack on a schedule.
+            {location && ` The earlier backups in ${location} can still be restored.`}
           </Empty>
         </Card>
+        <RunNotices runs={coverage.runs} />
         <Windows />
+        {location && <History coverage={coverage} />}
       </>
     );
   }
   return (
     <>
+      <RunNotices runs={coverage.runs} />
       <Properties>
         <Property name="Repository">{policy.repository?.location}</Property>
         {policy.repository?.location.startsWith("s3:") && (
@@ -85,12 +86,12 @@ function Coverage({ coverage }: { coverage: BackupCoverage }) {
         </Property>
         <Property name="Covered">
           Cluster state, local images and {plural(covered, "volume")}
-          {coverage.pending > 0 && `; ${describePending(coverage)}`}
+          {pending > 0 && `; ${plural(pending, "volume")} without a backup yet`}
         </Property>
       </Properties>
       <BackupGaps coverage={coverage} />
       <Windows />
-      <History version={backedUpAt?.seconds} />
+      <History coverage={coverage} />
     </>
   );
 }
@@ -151,19 +152,28 @@ function columnsOf(selected: string): Column<BackupSummary>[] {
   ];
 }
 
-function History({ version }: { version: unknown }) {
+function History({ coverage }: { coverage: BackupCoverage }) {
   const stacks = cluster.stacks.list.map(nameOf).filter(canManage);
   const [stack, setStack] = useUrlState("stack", isAdmin() ? "" : stacks[0]);
   if (!canManage(stack)) return null;
+  // Each listing reads the repository, so it is repeated only when a run begins or ends. A run that
+  // falls between two loads of the coverage still changes a volume or the last backup.
+  const ended = coverage.runs.filter(({ endedAt }) => endedAt).map(({ id }) => id);
+  const running = coverage.runs.length - ended.length;
+  const snapshots = cluster.volumes.list.map(({ backup }) => backup?.snapshotId);
+  const settled = running > 0 ? running : snapshots;
+  const version = [coverage.location, coverage.backedUpAt?.seconds, ended, settled].join();
   const actions = (
     <div class="row">
       <Select label="Backups of" value={stack} onChange={setStack}>
         {isAdmin() && <option value="">All stacks</option>}
         {[...new Set([...stacks, stack])].map((name) => name && <option key={name}>{name}</option>)}
       </Select>
-      <DialogButton icon={ArchiveIcon} dialog={<BackUpNowDialog stack={stack} />}>
-        Back up now
-      </DialogButton>
+      {coverage.policy && (
+        <DialogButton icon={ArchiveIcon} dialog={<BackUpNowDialog stack={stack} />}>
+          Back up now
+        </DialogButton>
+      )}
     </div>
   );
   return (
@@ -174,33 +184,18 @@ function History({ version }: { version: unknown }) {
 }
 
 function BackupTable({ stack, version }: { stack: string; version: unknown }) {
-  // Each listing reads the repository, so it is repeated only while a backup runs.
-  const [polls, setPolls] = useState(0);
-  const query = useQuery(
-    async (options) => {
-      const listed = await api.backupRuns.listBackups({ stack }, options);
-      const repeat = () => options.signal.aborted || setPolls(polls + 1);
-      if (listed.running.length > 0) setTimeout(repeat, POLL_INTERVAL_MS);
-      return listed;
-    },
-    [stack],
-    { version: `${version} ${polls}` },
-  );
+  const query = useQuery((options) => api.backupRuns.listBackups({ stack }, options), [stack], {
+    version,
+  });
   return (
     <Loaded query={query}>
-      {({ backups, running }) => (
-        <>
-          <Notices
-            tone="busy"
-            messages={running.map((run) => `A backup of ${run.stack || "the cluster"} is running.`)}
-          />
-          <Table
-            rows={backups.toReversed()}
-            columns={columnsOf(stack)}
-            rowKey={({ id }) => id}
-            empty={<Empty icon={ArchiveIcon} title="No backups yet" />}
-          />
-        </>
+      {({ backups }) => (
+        <Table
+          rows={backups.toReversed()}
+          columns={columnsOf(stack)}
+          rowKey={({ id }) => id}
+          empty={<Empty icon={ArchiveIcon} title="No backups yet" />}
+        />
       )}
     </Loaded>
   );

@@ -158,7 +158,7 @@ export function RemovePolicyDialog() {
     >
       <p>
         The scheduled backups stop, except for volumes that have their own repository. The existing
-        backups and the recovery key remain.
+        backups can still be restored, and the recovery key remains.
       </p>
     </FormDialog>
   );

@@ -4,11 +4,14 @@ import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { isTransient } from "@/api/errors";
 import { BackupRunPhase, type StackRestore, StackRestoreState } from "@/generated";
+import { nameOf } from "@/model/objects";
 import { formatInstant, pinBackup } from "@/model/restoreWindow";
+import { otherActiveNodes } from "@/state/cluster";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { SelectField } from "@/ui/fields";
 import { Notice, Notices } from "@/ui/states";
 import { Time } from "@/ui/text";
+import { OperationProgress } from "@/views/operations/Operations";
 import {
   hasIntervals,
   Instant,
@@ -33,8 +36,10 @@ async function waitFor<T>(poll: () => Promise<T | false | undefined>): Promise<T
 
 export function BackUpNowDialog({ stack }: { stack: string }) {
   const subject = stack || "the cluster";
+  const [running, setRunning] = useState("");
   const backUp = async () => {
     const { id } = await api.backupRuns.startBackupRun({ stack });
+    setRunning(id);
     const run = await waitFor(async () => {
       const { run } = await api.backupRuns.getBackupRun({ id });
       return run && run.phase >= BackupRunPhase.SUCCEEDED && run;
@@ -48,6 +53,7 @@ export function BackUpNowDialog({ stack }: { stack: string }) {
         Services may pause or stop briefly, as in a scheduled backup. The retention rules then
         delete the backups that they no longer keep.
       </p>
+      {running && <OperationProgress id={running} />}
     </FormDialog>
   );
 }
@@ -62,18 +68,19 @@ export function RestoreStackDialog({ backup, stacks }: { backup?: string; stacks
   const usesTime = !backup || (offersTime && prefersTime);
   const at = usesTime ? picker.at : undefined;
 
+  const [node, setNode] = useState("");
   const isComplete = stack !== "" && (!usesTime || at !== undefined);
   const plan = usePlan(
     async (options) => {
       if (!isComplete) return undefined;
-      const request = { stack, ...(usesTime ? { at } : { backup }), dryRun: true };
+      const request = { stack, node, ...(usesTime ? { at } : { backup }), dryRun: true };
       return (await api.stacks.restoreStack(request, options)).restore;
     },
-    [stack, backup, usesTime, at?.seconds],
+    [stack, node, backup, usesTime, at?.seconds],
   );
   const start: SubmitHandler = async (_, consent) => {
     const target = usesTime && plan.data ? pinBackup(plan.data, at) : { backup };
-    const started = (await api.stacks.restoreStack({ stack, ...target }, consent)).restore;
+    const started = (await api.stacks.restoreStack({ stack, node, ...target }, consent)).restore;
     const { id, state, error, warnings, missingData, exactTime } = await waitFor(async () => {
       const { restore } = await api.stacks.getStackRestore({ stack });
       return restore && restore.state >= StackRestoreState.COMMITTED && restore;
@@ -117,6 +124,17 @@ export function RestoreStackDialog({ backup, stacks }: { backup?: string; stacks
         </SelectField>
       )}
       {usesTime && picker.fields}
+      <SelectField
+        label="Replacement node"
+        value={node}
+        onChange={(event) => setNode(event.currentTarget.value)}
+        hint="Used only if a node of the stack is down or was removed. It takes that node's volumes and placement constraints."
+      >
+        <option value="">Any suitable node</option>
+        {otherActiveNodes("").map((node) => (
+          <option key={node.id}>{nameOf(node)}</option>
+        ))}
+      </SelectField>
       {isComplete && (
         <Planned plan={plan}>{(restore) => <RestorePlan restore={restore} />}</Planned>
       )}
@@ -138,7 +156,7 @@ function RestorePlan({ restore }: { restore: StackRestore }) {
             The backup was taken <Time value={backedUpAt} />
           </>
         )}
-        {revision > 0 && `, at revision ${revision}: ${changes}`}.
+        {revision > 0 && `, at revision ${revision}. Restoring ${changes}`}.
       </p>
       <Notice tone="warning">
         The stack restarts on {exactTime ? "this data" : "the backup"}. The present data is kept as

@@ -1,9 +1,11 @@
 // Shows the restore windows of continuous backups, and lets the user choose a time in them.
 
 import type { Timestamp } from "@bufbuild/protobuf/wkt";
+import { ConnectError } from "@connectrpc/connect";
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
+import { errorInfo, errorMessage } from "@/api/errors";
 import { type Query, useDebounced, useQuery } from "@/api/hooks";
 import { type RestoreWindow, RestoreWindowState } from "@/generated";
 import { capitalize, sentenceCase } from "@/model/format";
@@ -36,7 +38,9 @@ const TONES: Partial<Record<RestoreWindowState, Tone>> = {
 /** Returns the restore windows that the user may see, once they are loaded. */
 export function useRestoreWindows(): RestoreWindow[] {
   const { data } = useQuery((options) => api.alerts.getClusterStatus({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
+    live: true,
+    // A window grows, and falls behind, without a commit.
+    intervalMs: ({ restoreWindows }) => (restoreWindows[0] ? POLL_INTERVAL_MS : undefined),
   });
   return data?.restoreWindows ?? [];
 }
@@ -165,10 +169,17 @@ export function usePlan<T>(
   const key = keys.join("\n");
   const isSettled = useDebounced(key, PLAN_DELAY_MS) === key;
   const { data, error } = useQuery(
-    async (options) => (isSettled ? load(options) : undefined),
+    async (options) => (isSettled ? load(options).catch(withoutNote) : undefined),
     [key, String(isSettled)],
   );
   return error ? { error } : { data };
+}
+
+/** Repeats a refusal without the passage that applies only to `ctl`. */
+function withoutNote(error: unknown): never {
+  const note = errorInfo(error).remedies?.[0]?.commandNote;
+  if (!note) throw error;
+  throw new ConnectError(errorMessage(error).replace(note, ""), ConnectError.from(error).code);
 }
 
 /** Renders a plan, or the leader's refusal. */

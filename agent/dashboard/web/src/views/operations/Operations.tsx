@@ -2,7 +2,7 @@ import { api, onNode } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { Operation } from "@/generated";
 import { capitalize, formatBytes } from "@/model/format";
-import { needsAdmin, operationName } from "@/model/operations";
+import { isOperation, needsAdmin, operationName } from "@/model/operations";
 import { isPreview } from "@/state/cluster";
 import { canManage, isAdmin, shortName } from "@/state/user";
 import { Card } from "@/ui/Card";
@@ -39,13 +39,18 @@ const COLUMNS: Column<Operation>[] = [
   },
 ];
 
-/** Lists the running and waiting operations of a stack or of the cluster, if there are any. */
-export function Operations({ stack = "" }: { stack?: string }) {
-  const { data, error } = useQuery(
+function useOperations(stack: string) {
+  return useQuery(
     (options) => api.stacks.listOperations({ stack }, options),
     [stack],
-    { intervalMs: POLL_INTERVAL_MS },
+    // A request that waits for an operation is only in the leader's memory.
+    { live: true, intervalMs: ({ operations }) => (operations[0] ? POLL_INTERVAL_MS : undefined) },
   );
+}
+
+/** Lists the running and waiting operations of a stack or of the cluster, if there are any. */
+export function Operations({ stack = "" }: { stack?: string }) {
+  const { data, error } = useOperations(stack);
   if (!data?.operations.length) return null;
 
   return (
@@ -57,6 +62,23 @@ export function Operations({ stack = "" }: { stack?: string }) {
       )}
       <Table rows={data.operations} columns={COLUMNS} rowKey={({ id }) => id} />
     </Card>
+  );
+}
+
+/** Shows the progress of a volume operation or a backup run, and offers to cancel it. */
+export function OperationProgress({ id }: { id: string }) {
+  const operation = useOperations("").data?.operations.find((listed) => isOperation(listed, id));
+  if (!operation) return null;
+  return (
+    <div class="row">
+      <Progress operation={operation} />
+      {operation.waitingFor && <span>Waiting for {operation.waitingFor}</span>}
+      {canCancel(operation) && (
+        <DialogButton dialog={<CancelDialog operation={operation} />}>
+          Cancel operation
+        </DialogButton>
+      )}
+    </div>
   );
 }
 

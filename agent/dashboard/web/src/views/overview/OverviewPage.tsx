@@ -4,7 +4,6 @@ import { api } from "@/api/client";
 import { type Query, useQuery } from "@/api/hooks";
 import type { GetClusterStatusResponse } from "@/generated";
 import { formatNumber } from "@/model/format";
-import { protectionGaps } from "@/model/protection";
 import { cluster } from "@/state/cluster";
 import {
   alertStatus,
@@ -31,14 +30,13 @@ import { RecentDeploys } from "./RecentDeploys";
 import { RecoveryNotice } from "./RecoveryNotice";
 
 const MAX_ALERTS = 4;
-const STATUS_INTERVAL_MS = 10_000;
 
 /** Returns the cluster's health, or nothing while it is unknown whether its data is protected. */
 function health(statuses: Status[], { data }: Query<GetClusterStatusResponse>): Status | undefined {
   const [worst] = statuses.filter(isProblem).sort(byUrgency);
   if (worst) return { tone: worst.tone, label: "Needs attention" };
   if (!data) return undefined;
-  return protectionGaps(data, cluster.volumes.list).length > 0
+  return data.findings.length > 0
     ? { tone: "warning", label: "Not fully protected" }
     : { tone: "good", label: "Healthy" };
 }
@@ -49,7 +47,7 @@ export function OverviewPage() {
   const services = cluster.services.list.map(serviceStatus);
   const statuses = [...alerts.map(alertStatus), ...nodes, ...services];
   const report = useQuery((options) => api.alerts.getClusterStatus({}, options), [], {
-    intervalMs: STATUS_INTERVAL_MS,
+    live: true,
   });
 
   return (

@@ -3,8 +3,7 @@ import { Link } from "wouter-preact";
 import type { Query } from "@/api/hooks";
 import type { GetClusterStatusResponse } from "@/generated";
 import { capitalize, plural } from "@/model/format";
-import { protectionGaps } from "@/model/protection";
-import { cluster } from "@/state/cluster";
+import { pageOf } from "@/model/protection";
 import { Card } from "@/ui/Card";
 import { Loaded } from "@/ui/states";
 import { Message, Time } from "@/ui/text";
@@ -19,17 +18,16 @@ export function Protection({ report }: { report: Query<GetClusterStatusResponse>
 }
 
 function Findings({ status }: { status: GetClusterStatusResponse }) {
-  const gaps = protectionGaps(status, cluster.volumes.list);
-  const { backupCoverage, silences, notes, remedies } = status;
+  const { findings, backupCoverage, silences, notes, remedies } = status;
   return (
     <ul class="list">
-      {gaps.map(({ title, detail, href }) => (
-        <li key={title} data-tone="warning">
+      {findings.map((finding) => (
+        <li key={finding.summary + finding.volumeId} data-tone="warning">
           <TriangleAlertIcon role="img" aria-label="Warning" />
           <div>
-            <Link href={href}>{title}</Link>
+            <Link href={pageOf(finding)}>{capitalize(finding.summary)}</Link>
             <p class="muted">
-              <Message text={detail} />
+              <Message text={capitalize(finding.detail)} remedies={remedies} shared />
             </p>
           </div>
         </li>

@@ -1,24 +1,56 @@
+import { create } from "@bufbuild/protobuf";
 import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import type { BackupCoverage, ClusterVolume } from "@/generated";
-import { isGapOf } from "@/model/protection";
+import { type BackupCoverage, type BackupGap, ClusterVolumeSchema } from "@/generated";
+import { capitalize } from "@/model/format";
+import { paths } from "@/model/paths";
+import { Badge } from "@/ui/Badge";
+import { Card } from "@/ui/Card";
 import { Notice } from "@/ui/states";
+import { type Column, Table } from "@/ui/Table";
 import { Message } from "@/ui/text";
+import { VolumeBackupButton } from "@/views/source/forms";
 
-const POLL_INTERVAL_MS = 15_000;
+/** Returns the leader's account of the backups, once it is loaded. */
+export function useBackupStatus() {
+  return useQuery((options) => api.alerts.getClusterStatus({}, options), [], { live: true }).data;
+}
 
 /** Returns the cluster's backup policy and its gaps, once they are loaded. */
 export function useBackupCoverage(): BackupCoverage | undefined {
-  return useQuery((options) => api.alerts.getClusterStatus({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
-  }).data?.backupCoverage;
+  return useBackupStatus()?.backupCoverage;
 }
 
-/** Returns why the scheduled backups do not protect a volume. */
-export function gapOf(volume: ClusterVolume, coverage?: BackupCoverage): string | undefined {
-  return coverage?.gaps.find((gap) => isGapOf(gap, volume))?.reason;
+/** Offers the backup settings of a mount that has no record, and therefore no page. */
+function MountSettings({ gap: { volume: name, service } }: { gap: BackupGap }) {
+  const volume = create(ClusterVolumeSchema, { name, source: name, users: [{ service }] });
+  return <VolumeBackupButton volume={volume} />;
 }
+
+const COLUMNS: Column<BackupGap>[] = [
+  {
+    title: "Data",
+    kind: "text",
+    cell: ({ subject, volumeId }) =>
+      volumeId ? (
+        <Link href={paths.volume(volumeId)}>{capitalize(subject)}</Link>
+      ) : (
+        capitalize(subject)
+      ),
+  },
+  {
+    title: "Status",
+    cell: ({ deliberate }) =>
+      deliberate ? (
+        <Badge tone="neutral" label="Excluded" />
+      ) : (
+        <Badge tone="warning" label="Unprotected" />
+      ),
+  },
+  { title: "Reason", kind: "text", cell: ({ reason }) => <Message text={capitalize(reason)} /> },
+  { title: "Actions", kind: "actions", cell: (gap) => gap.service && <MountSettings gap={gap} /> },
+];
 
 export function BackupGaps({ coverage }: { coverage: BackupCoverage }) {
   const { policy, gaps, omittedGaps } = coverage;
@@ -31,16 +63,9 @@ export function BackupGaps({ coverage }: { coverage: BackupCoverage }) {
   }
   if (gaps.length === 0) return null;
   return (
-    <Notice tone="warning">
-      Not covered by backups:
-      <ul>
-        {gaps.map(({ subject, reason }) => (
-          <li key={subject}>
-            {subject}: <Message text={reason} />
-          </li>
-        ))}
-        {omittedGaps > 0 && <li>{omittedGaps} more</li>}
-      </ul>
-    </Notice>
+    <Card title="Not covered by backups">
+      <Table rows={gaps} columns={COLUMNS} rowKey={({ subject }) => subject} />
+      {omittedGaps > 0 && <p class="footnote">{omittedGaps} more are not listed.</p>}
+    </Card>
   );
 }

@@ -6,7 +6,8 @@ import { shortId } from "@/model/format";
 import { isHostPath, nameOf, volumeReference, volumeUsers } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { pinSnapshot } from "@/model/restoreWindow";
-import { otherActiveNodes } from "@/state/cluster";
+import { restoredName } from "@/model/volumes";
+import { cluster, otherActiveNodes } from "@/state/cluster";
 import { isAdmin } from "@/state/user";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, InputField, SelectField } from "@/ui/fields";
@@ -40,7 +41,12 @@ export function RestoreDialog({
   snapshot?: VolumeSnapshot;
 }) {
   const [replace, setReplace] = useState(true);
-  const [newName, setNewName] = useState(isHostPath(volume) ? "" : `${volume.name}-restored`);
+  // The new volume exists before the dialog closes, and must not count as taken.
+  const [taken] = useState(cluster.volumes.list.map(({ name }) => name));
+  const [newName, setNewName] = useState(
+    isHostPath(volume) ? "" : restoredName(volume.name, taken),
+  );
+  const isTaken = !replace && taken.includes(newName);
   const [node, setNode] = useState("");
   const name = replace ? volumeReference(volume) : newName;
   const users = volumeUsers(volume).join(", ");
@@ -55,7 +61,7 @@ export function RestoreDialog({
     name,
     replace,
   });
-  const isPlanned = at !== undefined && name !== "";
+  const isPlanned = at !== undefined && name !== "" && !isTaken;
   const plan = usePlan(
     async (options) =>
       isPlanned
@@ -77,7 +83,7 @@ export function RestoreDialog({
       title={`Restore ${volume.name}`}
       submitLabel="Restore"
       destructive={replace}
-      disabled={!snapshot}
+      disabled={!snapshot || isTaken}
       onSubmit={restore}
     >
       {listed && (usesTime || windows.some(hasIntervals)) && (
@@ -127,6 +133,7 @@ export function RestoreDialog({
             value={newName}
             onInput={(event) => setNewName(event.currentTarget.value)}
           />
+          {isTaken && <Notice tone="bad">A volume with this name exists. Choose another.</Notice>}
           {snapshot?.dump && (
             <Checkbox
               label="Restore the dump as a file instead of loading it"

@@ -7,15 +7,16 @@ import {
 } from "lucide-preact";
 import { Link } from "wouter-preact";
 import {
-  type BackupPolicy,
+  AlertCondition,
   type ClusterVolume,
   type VolumeOperation,
   VolumeOperationKind,
   VolumePhase,
   VolumeState,
 } from "@/generated";
-import { formatBytes, sentenceCase } from "@/model/format";
+import { capitalize, formatBytes, sentenceCase } from "@/model/format";
 import { isHostPath, nameOf, volumeUsers } from "@/model/objects";
+import { latestOperation } from "@/model/volumes";
 import { cluster } from "@/state/cluster";
 import { protectionStatus, runningOperation, volumeStatus } from "@/state/status";
 import { canManage, isAdmin } from "@/state/user";
@@ -24,12 +25,13 @@ import { LinkButton } from "@/ui/Button";
 import { Card, Properties, Property } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
 import { NotFound, Page } from "@/ui/Page";
-import { Empty, Notice, Notices } from "@/ui/states";
-import { NodeLink, ServiceLinks, Time } from "@/ui/text";
+import { Empty, Loading, Notice, Notices } from "@/ui/states";
+import { Message, NodeLink, ServiceLinks, Time } from "@/ui/text";
 import { AlertNotices } from "@/views/alerts/AlertList";
 import { WindowCard } from "@/views/backups/windows";
+import { OperationProgress } from "@/views/operations/Operations";
 import { VolumeBackupButton } from "@/views/source/forms";
-import { gapOf, useBackupCoverage } from "./BackupCoverage";
+import { useBackupStatus } from "./BackupCoverage";
 import {
   CopyTable,
   canManageCopy,
@@ -52,27 +54,14 @@ const PHASES: Partial<Record<VolumePhase, string>> = {
   [VolumePhase.COMMITTED]: "Switching to the new copy.",
 };
 
-/** Returns the stack that declares a volume, and the volume's backup policy. */
-function declarationOf({ source }: ClusterVolume): { stack: string; policy?: BackupPolicy } {
+/** Returns the stack that declares a volume. One that sets its backups comes first. */
+function declaringStack({ source }: ClusterVolume): string {
   const declarations = cluster.stacks.list.flatMap((stack) =>
     (stack.spec?.volumes ?? [])
       .filter(({ name }) => name === source)
-      .map(({ backup }) => ({ stack: nameOf(stack), policy: backup })),
+      .map(({ backup }) => ({ stack: nameOf(stack), backup })),
   );
-  return declarations.find(({ policy }) => policy) ?? declarations[0] ?? { stack: "" };
-}
-
-/** Fills the keys that a volume's own policy omits, as the managers do. */
-function effectivePolicy(own?: BackupPolicy, base?: BackupPolicy): BackupPolicy | undefined {
-  if (!own) return base;
-  const repository = own.repository ?? base?.repository;
-  if (own.disabled || !repository) return undefined;
-  return {
-    ...own,
-    repository,
-    schedule: own.schedule || (base?.schedule ?? ""),
-    keep: own.repository || Object.keys(own.keep).length > 0 ? own.keep : (base?.keep ?? {}),
-  };
+  return (declarations.find(({ backup }) => backup) ?? declarations[0])?.stack ?? "";
 }
 
 /** Shows the volume with this ID, NAME or NAME@NODE. */
@@ -86,7 +75,7 @@ export function VolumePage({ id }: { id: string }) {
 }
 
 function VolumeDetails({ volume }: { volume: ClusterVolume }) {
-  const coverage = useBackupCoverage();
+  const coverage = useBackupStatus()?.volumeCoverage[volume.id];
   const windows = useWindowsOf(volume);
   const nodes = new Set([volume, ...volume.staleCopies].map(({ nodeId }) => nodeId));
   const { copies, sizeOf } = useCopies([...nodes].filter((id) => cluster.nodes.get(id)));
@@ -98,11 +87,11 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
     volume.state === VolumeState.REMOVED ||
     (volume.nodeId !== "" && !cluster.nodes.get(volume.nodeId));
   const isUsed = volumeUsers(volume).length > 0;
-  const { stack, policy: own } = declarationOf(volume);
-  const gap = gapOf(volume, coverage);
-  const isClone = cluster.stacks.list.some(({ spec }) => spec?.name === stack && spec.cloneOrigin);
-  const policy = isClone || (gap && !own) ? undefined : effectivePolicy(own, coverage?.policy);
-  const repository = policy?.repository ?? volume.backup?.manualRepositories[0];
+  const stack = declaringStack(volume);
+  const { policy, location, gap } = coverage ?? {};
+  const operation = latestOperation(volume);
+  // The compose file has no place for the settings of an anonymous volume.
+  const isAnonymous = !stack && volume.anonymousMounts.length > 0;
 
   const actions = !runningOperation(volume) && (
     <>
@@ -136,8 +125,8 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
           Verify
         </DialogButton>
       )}
-      <VolumeBackupButton volume={volume} />
-      {(policy ? canManage(stack) : isAdmin()) && (
+      {!isAnonymous && <VolumeBackupButton volume={volume} />}
+      {coverage && (policy ? canManage(stack) : isAdmin()) && (
         <DialogButton
           variant="primary"
           icon={ArchiveIcon}
@@ -156,7 +145,8 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
       actions={actions}
     >
       <AlertNotices id={volume.id} />
-      {volume.operation && <OperationNotice operation={volume.operation} />}
+      {operation && <OperationNotice operation={operation} />}
+      <BackupFailure volume={volume} />
       <Notices
         tone="warning"
         messages={[
@@ -196,8 +186,12 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
         <Property name="Backup schedule">
           {policy?.schedule && <code>{policy.schedule}</code>}
         </Property>
-        {gap && <Property name="Not covered">{gap}</Property>}
-        <Property name="Repository">{repository?.location}</Property>
+        {gap && (
+          <Property name="Not covered">
+            <Message text={capitalize(gap)} />
+          </Property>
+        )}
+        <Property name="Repository">{location}</Property>
         <Property name="Retention">
           <Tags
             values={Object.entries(policy?.keep ?? {}).map(([rule, count]) => `${rule}: ${count}`)}
@@ -216,7 +210,9 @@ function VolumeDetails({ volume }: { volume: ClusterVolume }) {
       />
       {canManage(stack) && (
         <Card title="Backups">
-          {repository ? (
+          {!coverage ? (
+            <Loading />
+          ) : location ? (
             <Snapshots volume={volume} />
           ) : (
             <Empty icon={ArchiveIcon} title="No backup policy">
@@ -252,8 +248,21 @@ function MirrorProperties({ volume }: { volume: ClusterVolume }) {
   );
 }
 
+/** Shows why the last backup failed, unless its alert already does. */
+function BackupFailure({ volume: { id, backup } }: { volume: ClusterVolume }) {
+  const hasAlert = cluster.alerts.list.some(
+    ({ condition, subject }) => condition === AlertCondition.BACKUP_FAILED && subject?.id === id,
+  );
+  if (!backup?.error || hasAlert) return null;
+  return (
+    <Notice tone="bad" title="Backup failed">
+      {backup.error}
+    </Notice>
+  );
+}
+
 function OperationNotice({
-  operation: { kind, phase, error, startedAt },
+  operation: { id, kind, phase, error, startedAt },
 }: {
   operation: VolumeOperation;
 }) {
@@ -272,7 +281,8 @@ function OperationNotice({
     );
   return (
     <Notice tone="busy" title={`${name} in progress`}>
-      {error || PHASES[phase]}
+      <p>{error ? <Message text={error} /> : PHASES[phase]}</p>
+      <OperationProgress id={id} />
     </Notice>
   );
 }

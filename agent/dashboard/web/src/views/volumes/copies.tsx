@@ -6,13 +6,14 @@ import { useQuery } from "@/api/hooks";
 import { type ClusterVolume, type Volume, VolumePhase } from "@/generated";
 import { formatBytes, shortId } from "@/model/format";
 import { paths } from "@/model/paths";
+import { replacementOf } from "@/model/volumes";
 import { cluster } from "@/state/cluster";
 import { canManage } from "@/state/user";
 import { Badge } from "@/ui/Badge";
 import { DialogButton } from "@/ui/Dialog";
 import { type Column, Table } from "@/ui/Table";
 import { NodeLink, Time } from "@/ui/text";
-import { DeleteDialog } from "./deletion";
+import { DeleteDialog, recordOf } from "./deletion";
 
 /** Changes with a volume's copies. The nodes switch to a new copy only after its commit. */
 function versionOf({ copyId, state, staleCopies, operation }: ClusterVolume) {
@@ -60,7 +61,9 @@ export function sizeColumn(sizeOf: SizeOf): Column<Located> {
 }
 
 function CopyName({ copy }: { copy: Volume }) {
-  const name = copy.anonymous ? `${shortId(copy.name)} (anonymous)` : copy.name;
+  // Stale copies on different nodes can have the same name.
+  const named = copy.stale ? `${copy.name}@${copy.nodeName}` : copy.name;
+  const name = copy.anonymous ? `${shortId(copy.name)} (anonymous)` : named;
   const canBrowse = canManageCopy(copy) && isStoredByShoal(copy);
   return canBrowse ? <Link href={filesPath(copy)}>{name}</Link> : name;
 }
@@ -71,13 +74,28 @@ function stateOf({ stale, usedBy, services }: Volume) {
   return isUsed ? <Badge tone="good" label="In use" /> : <Badge tone="neutral" label="Unused" />;
 }
 
+/** A stale copy has the creation time of its volume, which says nothing about its data. */
+const CREATED_COLUMN: Column<Volume> = {
+  title: "Created",
+  cell: ({ stale, createdAt }) => !stale && <Time value={createdAt} />,
+};
+
+const REPLACEMENT_COLUMNS: Column<Volume>[] = [
+  {
+    title: "Replaced",
+    cell: (copy) => copy.stale && <Time value={replacementOf(copy, recordOf(copy)).at} />,
+  },
+  { title: "Replaced by", cell: (copy) => copy.stale && replacementOf(copy, recordOf(copy)).cause },
+];
+
 export function CopyTable({ copies, sizeOf }: { copies: Volume[]; sizeOf: SizeOf }) {
   const columns: Column<Volume>[] = [
     { title: "Name", kind: "text", cell: (copy) => <CopyName copy={copy} />, sortKey: keyOf },
     { title: "Status", cell: stateOf },
     { title: "Node", cell: ({ nodeId }) => <NodeLink id={nodeId} /> },
     sizeColumn(sizeOf),
-    { title: "Created", cell: ({ createdAt }) => <Time value={createdAt} /> },
+    ...(copies.some(({ stale }) => !stale) ? [CREATED_COLUMN] : []),
+    ...(copies.some(({ stale }) => stale) ? REPLACEMENT_COLUMNS : []),
     {
       title: "Actions",
       kind: "actions",

@@ -2,6 +2,7 @@ import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import type { BackupPolicy, ClusterVolume } from "@/generated";
 import { nameOf, volumeReference, volumeUsers } from "@/model/objects";
+import { unprotectedByMove } from "@/model/volumes";
 import { cluster, otherActiveNodes } from "@/state/cluster";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, InputField, SelectField } from "@/ui/fields";
@@ -11,10 +12,13 @@ export function MoveVolumeDialog({ volume }: { volume: ClusterVolume }) {
   const targets = otherActiveNodes(volume.nodeId);
   const standby = volume.mirror?.standby?.nodeName;
   const users = volumeUsers(volume).join(", ");
+  const [target, setTarget] = useState("");
+  const unprotected = unprotectedByMove(volume, target, cluster.volumes.list).join(", ");
   const move: SubmitHandler = async (field) => {
     const { volumes, targetNodeName } = await api.control.moveVolume({
       name: volume.name,
-      to: field("node"),
+      to: target,
+      force: field("force") !== "",
     });
     return `Moving ${volumes.join(", ")} to ${targetNodeName}`;
   };
@@ -33,7 +37,11 @@ export function MoveVolumeDialog({ volume }: { volume: ClusterVolume }) {
       {targets.length === 0 ? (
         <Notice tone="bad">No other node is active.</Notice>
       ) : (
-        <SelectField label="Target node" name="node">
+        <SelectField
+          label="Target node"
+          value={target}
+          onChange={(event) => setTarget(event.currentTarget.value)}
+        >
           <option value="">
             {standby ? "The standby" : "The eligible node with the fewest tasks"}
           </option>
@@ -43,6 +51,13 @@ export function MoveVolumeDialog({ volume }: { volume: ClusterVolume }) {
             </option>
           ))}
         </SelectField>
+      )}
+      {unprotected && (
+        <Checkbox
+          label={`Leave ${unprotected} unprotected until the new standby has caught up`}
+          name="force"
+          required={target !== ""}
+        />
       )}
       {users && (
         <Notice tone="warning">
