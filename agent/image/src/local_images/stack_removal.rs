@@ -10,7 +10,7 @@ use crate::store::{ImageStore, Inner};
 /// The reason shown to users when an image is deleted.
 const STACK_REMOVED: &str = "its stack was removed";
 
-/// What the removal of a stack has kept because it is in use.
+/// The data that the removal of a stack has kept because it is in use.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct StackRemains {
     /// The IDs of the kept images, each with the IDs of the snapshots that are based on it.

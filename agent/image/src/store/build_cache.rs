@@ -44,7 +44,7 @@ pub(crate) struct StepResult {
     pub(crate) about: Digest,
 }
 
-/// Who has written a cache entry, and who else may read it.
+/// The scope that has written a cache entry, and whether others may read it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct StepOrigin {
     /// The cache scope of the build.

@@ -25,7 +25,7 @@ pub struct PeerBases {
     obstacles: Vec<String>,
 }
 
-/// What the nodes that have a base image mean for a build.
+/// The decision that follows from the nodes that have a base image.
 #[derive(Debug, PartialEq, Eq)]
 enum Choice<'a> {
     Use(&'a Holder),

@@ -242,7 +242,7 @@ impl Pipeline<'_> {
 /// The result of one build.
 struct Build {
     digest: String,
-    /// What the image serves as `/build`.
+    /// The text that the image serves as `/build`.
     page: String,
 }
 

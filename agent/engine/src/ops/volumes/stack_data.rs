@@ -60,7 +60,7 @@ impl VolumeOps {
         tasks
     }
 
-    /// Removes the containers that run like a service of the stack. They would keep its data for good.
+    /// Removes the containers that run like a service of the stack. They would keep its data in use.
     async fn remove_one_offs_of(&self, stack: &str) -> Result<(), OpError> {
         let prefix = format!("{stack}_");
         for container in self.standalone.all() {
