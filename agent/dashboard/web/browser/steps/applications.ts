@@ -214,7 +214,8 @@ export const steps: Steps = {
     await ui.sees("# New");
     assert.equal(await ui.page.getByText("# Abandoned").count(), 0);
 
-    await ui.edit(NOTES.replace("busybox", "127.0.0.1:9/missing"));
+    const headers = { "grpc-status": "9", "grpc-message": "refused" };
+    await ui.page.route("**/PlanProject", (route) => route.fulfill({ headers }), { times: 1 });
     await ui.button("Review plan").click();
     const error = ui.page.getByText("Cannot plan the deploy");
     await error.waitFor();
