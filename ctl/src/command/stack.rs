@@ -31,7 +31,7 @@ use clap::Subcommand;
 use shoal_docker::object;
 use shoal_proto::v1::{
     GitSource, ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest,
-    ReleaseReservationsRequest, RunState, StackRolloutState, StackSummary,
+    ReleaseReservationsRequest, RunState, StackSummary,
 };
 use tonic::{Code, Status};
 
@@ -329,49 +329,12 @@ fn row(summary: &StackSummary, source: Option<&GitSource>) -> Row {
     Row::new(name, fields)
 }
 
-/// Describes the stack's services, and its latest deploy unless that has succeeded.
 fn state(summary: &StackSummary) -> String {
-    let stack = summary.stack.as_ref().filter(|stack| !stack.removing);
-    if stack.is_some_and(|stack| stack.cutover.is_some()) {
-        return service_state(summary) + " (migrating, ports closed)";
+    match &summary.health {
+        Some(health) if health.remark.is_empty() => health.label.clone(),
+        Some(health) => format!("{} ({})", health.label, health.remark),
+        None => "unknown".to_owned(),
     }
-
-    let rollout =
-        stack.and_then(|stack| stack.rollout.as_ref()).filter(|_| summary.stopped_services == 0);
-    let is_canceled = rollout.is_some_and(|rollout| !rollout.cancellation.is_empty());
-    let remark = match rollout.map(|rollout| rollout.state()) {
-        Some(StackRolloutState::InProgress) => " (deploying)",
-        Some(StackRolloutState::Failed) if is_canceled => " (deploy canceled)",
-        Some(StackRolloutState::Failed) => " (deploy failed)",
-        Some(StackRolloutState::RollingBack) => " (rolling back)",
-        Some(StackRolloutState::RolledBack) => " (rolled back)",
-        Some(StackRolloutState::RollbackFailed) if is_canceled => " (rollback canceled)",
-        Some(StackRolloutState::RollbackFailed) => " (deploy failed, not rolled back)",
-        _ => "",
-    };
-    service_state(summary) + remark
-}
-
-/// Summarizes the state of the stack's services in one or two words.
-fn service_state(summary: &StackSummary) -> String {
-    if summary.stack.as_ref().is_some_and(|stack| stack.removing) {
-        return "removing".to_owned();
-    }
-    if summary.unhealthy_services > 0 {
-        return format!("{} unhealthy", summary.unhealthy_services);
-    }
-    if summary.stopped_services > 0 {
-        let are_all_stopped = summary.stopped_services >= summary.services;
-        let state = if are_all_stopped { "stopped" } else { "partly stopped" };
-        return state.to_owned();
-    }
-
-    let tasks = summary.tasks.unwrap_or_default();
-    if tasks.running < tasks.desired {
-        return "pending".to_owned();
-    }
-    let state = if tasks.running == 0 { "idle" } else { "running" };
-    state.to_owned()
 }
 
 fn is_missing(error: &anyhow::Error) -> bool {

@@ -2,6 +2,9 @@
 //!
 //! A field that is computed from other objects needs a rule in [`crate::watch::Journal`].
 
+mod audit;
+mod health;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::{
@@ -10,8 +13,9 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, ServiceId, StackId};
 
-use crate::orchestrator::counts;
-use crate::orchestrator::manual_stop;
+pub use audit::audit_event;
+pub use health::ServiceHealth;
+
 use crate::rules::deployed_revisions;
 use crate::rules::lookup::{self, LookupError};
 use crate::stack::history::{drift, markers};
@@ -99,48 +103,42 @@ fn with_vip_details(store: &Store, mut service: v1::Service) -> v1::Service {
     service
 }
 
-/// Converts a service, adding its task counts and IPv6 VIPs.
+/// Converts a service, adding its task counts, its health and its IPv6 VIPs.
 #[must_use]
 pub fn service_summary(store: &Store, service: &Service) -> ServiceSummary {
     let shown = with_vip_details(store, service.into());
-    ServiceSummary { service: Some(shown), counts: Some(counts(store, service)) }
-}
-
-/// Returns a test for whether a service has all of its tasks and no alert.
-pub fn service_health(store: &Store) -> impl Fn(&Service) -> bool {
-    let affected: BTreeSet<&str> = store.alerts().map(|alert| alert.subject.id.as_str()).collect();
-    move |service| {
-        let tasks = counts(store, service);
-        !affected.contains(service.id.to_string().as_str())
-            && (service.is_job() || tasks.running >= tasks.desired)
+    let health = ServiceHealth::of(store, service);
+    ServiceSummary {
+        service: Some(shown),
+        counts: Some(health.counts),
+        health: Some(health.verdict),
     }
 }
 
-/// Converts a stack, adding its service and task counts and its drift.
+/// Converts a stack, adding its service and task counts, its health and its drift.
 #[must_use]
 pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
-    let is_healthy = service_health(store);
+    let services: Vec<_> =
+        store.stack_services(stack.id).map(|service| ServiceHealth::of(store, service)).collect();
     let mut tasks = ServiceCounts::default();
-    let mut services = 0;
     let mut stopped_services = 0;
     let mut unhealthy_services = 0;
 
-    for service in store.stack_services(stack.id) {
-        let counts = counts(store, service);
-        unhealthy_services += u64::from(!service.is_stopped() && !is_healthy(service));
-        tasks.running += counts.running;
-        tasks.desired += counts.desired;
-        services += 1;
-        stopped_services += u64::from(manual_stop::is_stopped_by_operator(store, service));
+    for service in &services {
+        tasks.running += service.counts.running;
+        tasks.desired += service.counts.desired;
+        stopped_services += u64::from(service.is_stopped());
+        unhealthy_services += u64::from(!service.is_healthy());
     }
 
     StackSummary {
         stack: Some(stack.wire_without_markers()),
-        services,
+        services: services.len() as u64,
         stopped_services,
         tasks: Some(tasks),
         drift: drift::of(store, stack),
         unhealthy_services,
+        health: Some(health::of_stack(stack, &services)),
     }
 }
 

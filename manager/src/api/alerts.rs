@@ -8,11 +8,12 @@ use std::time::SystemTime;
 use reqwest::Url;
 use shoal_core::access::StackScope;
 use shoal_core::alert::notifier::{self, NotifierError};
-use shoal_core::alert::outbox::Batch;
+use shoal_core::alert::outbox::{self, Batch};
 use shoal_core::alert::{archive, silence};
 use shoal_core::orchestrator::manual_stop::is_stopped_by_operator;
 use shoal_core::rules::lookup::{self, LookupError};
 use shoal_core::store::{Alert, Node, Notifier, Object, Store};
+use shoal_core::view::ServiceHealth;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::alerts_server::Alerts;
 use shoal_proto::v1::{
@@ -123,7 +124,15 @@ impl Alerts for Api {
         let name = request.into_inner().name;
         let notifier = find(&self.store().await?, &name)?;
         let sent = send(&self.shared.raft, &notifier, &Batch::default()).await;
+        let sent = sent.map_err(|error| error.to_string());
+
+        let recorded = self.change(|store, context, changes| {
+            outbox::record_test(store, notifier.id, sent.as_ref().err(), context, changes);
+            Ok(())
+        });
+        let recorded = recorded.await;
         sent.map_err(|error| Status::failed_precondition(format!("notifier {name}: {error}")))?;
+        recorded?;
         Ok(Response::new(TestNotifierResponse {}))
     }
 
@@ -225,12 +234,18 @@ fn status(
     let services = || store.services().filter(|service| visible.has_stack_id(service.stack));
     let started =
         services().map(Arc::as_ref).filter(|service| !is_stopped_by_operator(store, service));
-    let is_healthy = shoal_core::view::service_health(store);
+    let is_healthy = |service| ServiceHealth::of(store, service).is_healthy();
 
     let mut restore_windows = shoal_core::backup::continuous::windows(store, SystemTime::now());
     restore_windows.retain(|window| visible.has_stack(&window.stack));
 
+    let volumes = store.volumes().filter(|volume| visible.has_volume(volume));
+    let volume_coverage = volumes.map(|volume| {
+        (volume.id.to_string(), shoal_core::backup_policy::volume_coverage(store, volume))
+    });
+
     let summary = GetClusterStatusResponse {
+        volume_coverage: volume_coverage.collect(),
         restore_windows,
         versions: Some(shoal_core::rules::version::versions(store)),
         nodes: Some(count(store.nodes().map(is_ready))),
@@ -247,6 +262,8 @@ fn status(
     }
 
     let mut remedies = Vec::new();
+    let coverage = shoal_core::backup::coverage(store);
+    let findings = shoal_core::alert::protection::findings(store, &coverage, &mut remedies);
     let notes = status_notes(store).into_iter().map(|note| note.into_text(&mut remedies)).collect();
     GetClusterStatusResponse {
         floating_addresses: shoal_core::ingress::floating_address::statuses(store),
@@ -254,7 +271,8 @@ fn status(
         edge_nodes: shoal_core::rules::edge::summary(store),
         recovery: store.recovery().cloned(),
         silences: silence::active(store, SystemTime::now()).cloned().collect(),
-        backup_coverage: Some(shoal_core::backup::coverage(store)),
+        backup_coverage: Some(coverage),
+        findings,
         notes,
         remedies,
         notifiers: Some(count(store.notifiers().map(|notifier| notifier.outbox.error.is_empty()))),

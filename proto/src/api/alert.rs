@@ -1,8 +1,8 @@
 //! Lowercase names of enum values, for messages, tables and metric labels.
 
 use crate::v1::{
-    AlertCondition, AlertSeverity, FindingSeverity, HostCheck, ImageUpdateMode, ImageUpdateState,
-    JobRunState, NotifierKind, RouteFailure,
+    AlertCondition, AlertSeverity, FindingSeverity, HealthState, HostCheck, ImageUpdateMode,
+    ImageUpdateState, JobRunState, NotifierKind, RevisionResult, RouteFailure,
 };
 
 macro_rules! names {
@@ -23,8 +23,10 @@ names! {
     ImageUpdateState "IMAGE_UPDATE_STATE_"
     AlertSeverity "ALERT_SEVERITY_"
     FindingSeverity "FINDING_SEVERITY_"
+    HealthState "HEALTH_STATE_"
     HostCheck "HOST_CHECK_"
     JobRunState "JOB_RUN_STATE_"
     NotifierKind "NOTIFIER_KIND_"
+    RevisionResult "REVISION_RESULT_"
     RouteFailure "ROUTE_FAILURE_"
 }

@@ -1,4 +1,4 @@
-//! The wording of holds and traffic verdicts, which `ctl`, alerts and commit statuses share.
+//! The wording of holds and traffic verdicts, which clients, alerts and commit statuses share.
 //!
 //! The texts contain only fixed words, counts and service names, never a command's output.
 
@@ -55,6 +55,15 @@ impl fmt::Display for TrafficVerdict {
             TrafficOutcome::NeverWorked => "the new version has served nobody",
         };
         write!(formatter, "{outcome} ({})", self.counts())
+    }
+}
+
+impl ServiceVerdict {
+    /// Creates the verdict of the service with the full name `service`.
+    #[must_use]
+    pub fn new(service: String, verdict: TrafficVerdict) -> Self {
+        let named = Self { service, verdict: Some(verdict), description: String::new() };
+        Self { description: named.to_string(), ..named }
     }
 }
 

@@ -61,7 +61,8 @@ fn deploys_name_the_changes_that_they_undo() {
         plan.split_inclusive('\n').filter(|line| !line.contains("+ image:")).collect();
     assert!(plan.starts_with(FIRST_PLAN), "{plan}");
     expect("stack deploy -d", &[]);
-    until("db has failed", || expect("stack ls", &[]), |text| text.contains("1 unhealthy"));
+    until("db has failed", || expect("stack ls", &[]), |text| text.contains("unhealthy"));
+    expect("service ls", &["STATE", "unhealthy"]);
     expect("stack ps", &["shop_web.1"]);
     expect("stack logs", &[]);
 

@@ -100,6 +100,7 @@ fn failing_services_are_reported_in_each_format() {
     agent.expect_exit(1, &["notify", "add", "file", "file:///etc/passwd"]);
     agent.must(&["notify", "test", "ops"]);
     assert!(agent.expect_exit(1, &["notify", "test", "broken"]).stderr.contains("503"));
+    assert!(agent.must(&["notify", "ls", "--format", "api"]).contains("responded with 503"));
 
     let file = "services:
   crash:

@@ -6,7 +6,7 @@ use clap::Args;
 use shoal_docker::filter::{Filter, FilterError, has_label, passes_filters};
 use shoal_docker::object;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{ListServicesRequest, ServiceSummary};
+use shoal_proto::v1::{HealthLevel, HealthState, ListServicesRequest, ServiceSummary};
 
 use super::mode;
 use super::options::port::published;
@@ -58,8 +58,20 @@ pub(in crate::command) async fn ls(
     };
     services.sort_by_cached_key(name);
     let rows: Vec<Row> = services.iter().map(row).collect();
-    args.ids.print(TABLE, &rows, &services)?;
+
+    let mut shown = TABLE.shown.to_vec();
+    if services.iter().any(is_troubled) {
+        shown.push("State");
+    }
+    args.ids.print(Table { shown: &shown, ..TABLE }, &rows, &services)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns whether Docker's columns would hide that the service has, or has just had, a problem.
+fn is_troubled(summary: &ServiceSummary) -> bool {
+    summary.health.as_ref().is_some_and(|health| {
+        health.level() >= HealthLevel::Warning || health.state() == HealthState::Recovering
+    })
 }
 
 const TABLE: Table<'_> = Table {
@@ -70,6 +82,7 @@ const TABLE: Table<'_> = Table {
         ("Replicas", "REPLICAS"),
         ("Image", "IMAGE"),
         ("Ports", "PORTS"),
+        ("State", "STATE"),
         ("Labels", "LABELS"),
     ],
     shown: &["ID", "Name", "Mode", "Replicas", "Image", "Ports"],
@@ -90,6 +103,7 @@ fn row(summary: &ServiceSummary) -> Row {
         "Replicas": replicas,
         "Image": image_name::without_digest(&container.image),
         "Ports": ports.join(", "),
+        "State": summary.health.clone().unwrap_or_default().label,
         "Labels": labels(&spec.labels),
         "Label": label(&spec.labels),
     };

@@ -6,6 +6,7 @@
 
 use std::time::SystemTime;
 
+use shoal_proto::NotifierId;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{AlertSeverity, Notification, NotifierKind, NotifierOptions, Outbox};
 
@@ -132,4 +133,23 @@ pub fn acknowledge(outbox: &mut Outbox, batch: &Batch, now: SystemTime) {
     outbox.omitted = outbox.omitted.saturating_sub(batch.omitted);
     outbox.delivered_at = Some(timestamp(now));
     outbox.error.clear();
+}
+
+/// Records the result of a test message like that of any delivery. `error` says why it has failed.
+pub fn record_test(
+    store: &Store,
+    id: NotifierId,
+    error: Option<&String>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    // A paused cluster sends nothing, which says nothing about the notifier.
+    let Some(old) = store.notifier(id).filter(|_| !store.is_paused()) else { return };
+
+    let mut notifier = Notifier::clone(old);
+    match error {
+        Some(error) => notifier.outbox.error.clone_from(error),
+        None => acknowledge(&mut notifier.outbox, &Batch::default(), context.now),
+    }
+    changes.update(context, notifier);
 }

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use shoal_proto::v1::TaskState;
+use shoal_proto::v1::{AlertCondition, TaskState};
 
 use super::Subject;
-use crate::store::{Event, Key, Object, Payload, Store, references};
+use crate::store::{Alert, Event, Key, Object, Payload, Store, references};
 
 /// Maximum number of entries, which take about 5 MB.
 pub(super) const MAX_ENTRIES: usize = 1 << 16;
@@ -60,6 +60,11 @@ impl Journal {
     #[must_use]
     pub fn expand(entries: Vec<Subject>, store: &Store) -> BTreeSet<Subject> {
         let mut subjects = BTreeSet::from_iter(entries);
+        // Whether a route has recovered depends on the nodes' reports and on its auth service.
+        let failing =
+            store.alerts().filter(|alert| alert.condition == AlertCondition::RouteFailing);
+        subjects.extend(failing.filter_map(|alert| affected_service(store, alert)));
+
         let has_changed_nodes = subjects.iter().any(|subject| matches!(subject.key, Key::Node(_)));
         let mut keys = Vec::new();
         for service in store.services() {
@@ -83,6 +88,12 @@ impl Journal {
     }
 }
 
+/// Returns the service whose health depends on `alert`.
+fn affected_service(store: &Store, alert: &Alert) -> Option<Subject> {
+    let service = store.service(alert.subject.id.parse().ok()?)?;
+    Subject::from_key(Key::Service(service.id))
+}
+
 /// Collects the subjects that one commit affects.
 struct Affected<'a> {
     store: &'a Store,
@@ -92,9 +103,11 @@ struct Affected<'a> {
 impl Affected<'_> {
     fn add_event(&mut self, event: &Event) {
         match event {
-            // A task that is still starting up changes no count and no reservation.
+            // A task that is still starting up changes no count, verdict or reservation.
             Event::Put { old: Some(Object::Task(old)), new: Object::Task(new) }
-                if old.meta.version == new.meta.version && new.state() < TaskState::Running =>
+                if old.meta.version == new.meta.version
+                    && new.state() < TaskState::Running
+                    && old.status.error == new.status.error =>
             {
                 self.subjects.extend(Subject::from_key(Key::Task(new.id)));
                 return;
@@ -125,10 +138,7 @@ impl Affected<'_> {
             Object::StackRevision(revision) => {
                 self.subjects.extend(Subject::from_key(Key::Stack(revision.id.stack)));
             }
-            Object::Alert(alert) => {
-                let stack = alert.subject.id.parse().ok().and_then(|id| store.service(id)?.stack);
-                self.subjects.extend(stack.map(Key::Stack).and_then(Subject::from_key));
-            }
+            Object::Alert(alert) => self.subjects.extend(affected_service(store, alert)),
             Object::Task(_) | Object::Revision(_) => self.add_references(object),
             Object::Service(service) => {
                 self.add_references(object);

@@ -1,14 +1,15 @@
 use std::collections::BTreeMap;
 
+use shoal_proto::AlertId;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    GlobalMode, NodeState, PayloadReference, PayloadSpec, Resources, ServiceMode, TaskState,
-    TaskStatus, WatchRequest,
+    AlertCondition, AlertSeverity, AlertSubject, GlobalMode, NodeState, PayloadReference,
+    PayloadSpec, Resources, ServiceMode, TaskState, TaskStatus, WatchRequest,
 };
 
 use super::*;
 use crate::secrets_configs::{self, PayloadUpdate};
-use crate::store::{Change, Changes, Event};
+use crate::store::{Alert, Change, Changes, Event, Meta};
 use crate::testing::{Cluster, GIB, node, placed, service, spec_of, stack, task, task_spec_of};
 
 /// A cluster with all of its past states.
@@ -87,6 +88,21 @@ fn life_cycle() -> Timeline {
     down.status.set_state(NodeState::Down);
     timeline.put(down);
     timeline.put(node(1));
+    let alert = Alert {
+        id: AlertId::from_bits(1),
+        meta: Meta::default(),
+        condition: AlertCondition::RouteBypassed,
+        severity: AlertSeverity::Warning,
+        subject: AlertSubject { id: web.id.to_string(), ..AlertSubject::default() },
+        summary: String::new(),
+        detail: String::new(),
+        next_step: String::new(),
+        remedies: Vec::new(),
+        silenced: false,
+        facts: Vec::new(),
+    };
+    timeline.put(alert.clone());
+    timeline.delete(Key::Alert(alert.id));
     let (_, changes) = timeline.cluster.propose(|store, context, changes| {
         let update = PayloadUpdate { data: Some(b"2".to_vec()), ..PayloadUpdate::default() };
         secrets_configs::update(store, PayloadKind::Secret, "key", &update, context, changes)

@@ -6,6 +6,7 @@ import {
   type Alert,
   type ClusterVolume,
   type GitSource,
+  type HealthVerdict,
   type Network,
   type Node,
   NodeAvailability,
@@ -23,8 +24,8 @@ import {
 import { nameOf } from "@/model/objects";
 import { Collection } from "./collection";
 
-export type LiveService = Service & { counts: ServiceCounts };
-export type LiveStack = Stack & { drift: StackDrift[] };
+export type LiveService = Service & { counts: ServiceCounts; health?: HealthVerdict };
+export type LiveStack = Stack & { drift: StackDrift[]; health?: HealthVerdict };
 
 export const cluster = {
   alerts: new Collection<Alert>((alert) => alert.summary),
@@ -72,12 +73,12 @@ export function applyEvent({ kind, id, removed, object }: WatchEvent) {
     case "volume":
       return cluster.volumes.put(id, object.value);
     case "stack": {
-      const { stack, drift } = object.value;
-      return stack && cluster.stacks.put(id, { ...stack, drift });
+      const { stack, drift, health } = object.value;
+      return stack && cluster.stacks.put(id, { ...stack, drift, health });
     }
     case "service": {
-      const { service, counts = create(ServiceCountsSchema) } = object.value;
-      return service && cluster.services.put(id, { ...service, counts });
+      const { service, counts = create(ServiceCountsSchema), health } = object.value;
+      return service && cluster.services.put(id, { ...service, counts, health });
     }
   }
 }

@@ -1,4 +1,4 @@
-// Derives the status that the dashboard shows for each kind of object.
+// The badge of each kind of object. The managers judge services and stacks; see `HealthVerdict`.
 
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import {
@@ -7,6 +7,9 @@ import {
   AlertSeverity,
   type ClusterVolume,
   Health,
+  HealthLevel,
+  HealthState,
+  type HealthVerdict,
   ManualState,
   type MirrorStatus,
   MirrorVerificationResult,
@@ -16,37 +19,25 @@ import {
   NodeRole,
   NodeState,
   type OomKills,
-  RunState,
   type Service,
-  type Stack,
   type Task,
   TaskActivity,
   TaskState,
-  UpdateState,
   type VolumeOperation,
   VolumeOperationKind,
   VolumePhase,
   VolumeProtection,
   VolumeState,
 } from "@/generated";
-import { isPastCrashLoop } from "@/model/crashLoop";
-import { plural, sentenceCase } from "@/model/format";
+import { capitalize, plural, sentenceCase } from "@/model/format";
 import { describeOomKills } from "@/model/oomKills";
 import { describeKill } from "@/model/progress";
-import {
-  alertsAbout,
-  cluster,
-  type LiveService,
-  servicesOfStack,
-  tasksOfNode,
-  tasksOfService,
-} from "./cluster";
+import { alertsAbout, cluster, type LiveService, type LiveStack, tasksOfNode } from "./cluster";
 import { now } from "./page";
 
 /** How long a task must run after a failure before it is shown as healthy. */
 const RECOVERY_PERIOD_MS = 60_000;
 const OOM_ALERT_PERIOD_MS = 600_000;
-const MIN_CRASH_LOOP_FAILURES = 2;
 const TONES_BY_URGENCY = ["bad", "warning", "busy", "good", "neutral"] as const;
 
 export type Tone = (typeof TONES_BY_URGENCY)[number];
@@ -65,10 +56,6 @@ export function isProblem({ tone }: Status): boolean {
 /** Compares statuses so that the most urgent sorts first. */
 export function byUrgency(a: Status, b: Status): number {
   return TONES_BY_URGENCY.indexOf(a.tone) - TONES_BY_URGENCY.indexOf(b.tone);
-}
-
-export function mostUrgent(first: Status, others: Status[]): Status {
-  return others.reduce((worst, next) => (byUrgency(next, worst) < 0 ? next : worst), first);
 }
 
 /** Returns whether a task occupies its slot, as opposed to being part of the slot's history. */
@@ -124,11 +111,7 @@ export function taskStatus(task: Task): Status {
   if (task.status?.manualState === ManualState.STOPPED) return status("neutral", "Stopped");
   if (task.status?.manualState === ManualState.PAUSED) return status("neutral", "Paused");
   if (task.status?.health === Health.UNHEALTHY) return status("bad", "Unhealthy");
-  if (isRecovering(task)) {
-    return task.failures >= MIN_CRASH_LOOP_FAILURES
-      ? status("bad", "Crash loop")
-      : status("warning", "Restarted");
-  }
+  if (isRecovering(task)) return status("warning", "Restarted");
   if (hasRecentOomKill(task.status?.oomKills)) return status("warning", "OOM kill");
   if (task.status?.activity === TaskActivity.AWAITING_PORTS) return status("busy", "Starting");
   if (state === TaskState.RUNNING) return status("good", "Running");
@@ -168,56 +151,25 @@ export function isJob(service: Service): boolean {
   return mode === "replicatedJob" || mode === "globalJob";
 }
 
-export function isStopped(service: Service): boolean {
-  if (service.run?.state === RunState.STOPPED) return true;
-  const tasks = tasksOfService(service.id).filter(isCurrent);
-  return (
-    tasks.length > 0 && tasks.every((task) => task.status?.manualState === ManualState.STOPPED)
-  );
+export function isStopped({ health }: LiveService): boolean {
+  return health?.state === HealthState.STOPPED || health?.state === HealthState.STOPPING;
 }
 
-function progressStatus(service: LiveService): Status {
-  const { running, desired, completed } = service.counts;
-  switch (service.update?.state) {
-    case UpdateState.UPDATING:
-      return status("busy", service.update.hold ? "Update held" : "Updating");
-    case UpdateState.ROLLING_BACK:
-      return status("busy", "Rolling back");
-    case UpdateState.PAUSED:
-    case UpdateState.ROLLBACK_PAUSED:
-      return status("warning", "Update paused");
-  }
-  if (running < desired) return status("busy", "Starting");
-  if (desired > 0) return status("good", "Running");
-  if (service.spec?.schedule)
-    return status("neutral", service.spec.schedule.suspended ? "Suspended" : "Scheduled");
-  return status("neutral", completed > 0 ? "Completed" : "Stopped");
+const HEALTH_TONES: Partial<Record<HealthLevel, Tone>> = {
+  [HealthLevel.GOOD]: "good",
+  [HealthLevel.CHANGING]: "busy",
+  [HealthLevel.WARNING]: "warning",
+  [HealthLevel.CRITICAL]: "bad",
+};
+
+function healthStatus(health?: HealthVerdict): Status {
+  if (!health) return status("neutral", "Unknown");
+  const remark = health.remark && ` (${health.remark})`;
+  return status(HEALTH_TONES[health.level] ?? "neutral", capitalize(health.label) + remark);
 }
 
-/** A service with an alert or a troubled task is never shown as healthy, whatever its counts are. */
-export function serviceStatus(service: LiveService): Status {
-  if (service.removing) return status("neutral", "Removing");
-  if (service.run?.state === RunState.RESTARTING) return status("busy", "Restarting");
-  if (isStopped(service)) {
-    return tasksOfService(service.id).some(isRunning)
-      ? status("busy", "Stopping")
-      : status("neutral", "Stopped");
-  }
-  const tasks = tasksOfService(service.id).filter(isCurrent);
-  const alerts = alertsAbout(service.id).map((alert) =>
-    isPastCrashLoop(alert, tasks) ? status("busy", "Recovering") : alertStatus(alert),
-  );
-  const problems = tasks.map(taskStatus).filter(isProblem);
-  return mostUrgent(progressStatus(service), [...alerts, ...problems]);
-}
-
-export function stackStatus(stack: Stack): Status {
-  if (stack.removing) return status("neutral", "Removing");
-  const services = servicesOfStack(stack.id);
-  const worst = mostUrgent(status("neutral", "Idle"), services.map(serviceStatus));
-  if (isProblem(worst) || worst.tone === "busy" || !services.some(isStopped)) return worst;
-  return status("neutral", services.every(isStopped) ? "Stopped" : "Partly stopped");
-}
+export const serviceStatus = (service: LiveService) => healthStatus(service.health);
+export const stackStatus = (stack: LiveStack) => healthStatus(stack.health);
 
 export function nodeStatus(node: Node): Status {
   if (node.status?.unschedulableReason?.condition === NodeCondition.HOST_SHUTDOWN) {

@@ -8,6 +8,12 @@ fn unhealthy(task: &mut Task) {
 }
 
 impl Fixture {
+    /// Returns the label that clients show for the service.
+    fn label(&self) -> String {
+        let store = &self.cluster.store;
+        crate::view::ServiceHealth::of(store, store.service(web().id).unwrap()).verdict.label
+    }
+
     /// Deploys another spec, whose only task is in `state`. Returns the new service.
     fn replace_tasks(&mut self, state: TaskState) -> Service {
         let old: Vec<TaskId> = self.cluster.store.tasks().map(|task| task.id).collect();
@@ -50,12 +56,15 @@ fn alert_outlasts_a_deploy_until_the_new_task_is_healthy_for_a_minute() {
         let mut fixture = Fixture::upgraded();
         cause(&mut fixture);
         assert_eq!(fixture.during(100), [condition]);
+        assert_ne!(fixture.label(), "recovering", "{condition}");
 
         let updated = fixture.replace_tasks(TaskState::Starting);
         assert_eq!(fixture.after(120), [condition]);
         fixture.set_task(9, &updated, TaskState::Running, |_| ());
         assert_eq!(fixture.after(59), [condition]);
+        assert_eq!(fixture.label(), "recovering", "{condition}");
         assert_eq!(fixture.after(1), NONE, "{condition}");
+        assert_eq!(fixture.label(), "running", "{condition}");
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn of_targets(
         judged.filter(|(verdict, _)| verdict.is_failure() || verdict.is_warning()).collect();
     judged.sort_by_key(|(verdict, _)| !verdict.is_failure());
 
-    let named = |(verdict, service)| ServiceVerdict { service, verdict: Some(verdict) };
+    let named = |(verdict, service)| ServiceVerdict::new(service, verdict);
     judged.into_iter().map(named).collect()
 }
 

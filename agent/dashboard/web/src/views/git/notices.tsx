@@ -3,7 +3,6 @@
 import { type GitSource, GitSourceState, type GitSync } from "@/generated";
 import { capitalize } from "@/model/format";
 import { summarizeMissing } from "@/model/gitAnswers";
-import { describeServiceVerdict } from "@/model/traffic";
 import { canEdit } from "@/state/user";
 import { DialogButton } from "@/ui/Dialog";
 import { Notice } from "@/ui/states";
@@ -24,7 +23,9 @@ export function SourceNotices({ source }: { source: GitSource }) {
       />
       <Warnings
         title="The commit is deployed, but some of its requests fail"
-        messages={state === GitSourceState.SYNCED ? verdicts.map(describeServiceVerdict) : []}
+        messages={
+          state === GitSourceState.SYNCED ? verdicts.map(({ description }) => description) : []
+        }
       />
       {forge?.error && (
         <Notice tone="warning" title="Cannot post the result on the commit">
