@@ -65,7 +65,10 @@ fn stack_is_planned_recorded_and_rolled_back() {
     assert_eq!(key(), "old-value");
     let failed = run(1, "deploy --rollback-on-failure", &second.replace("sleep 1000", "/missing"));
     assert_has(&failed.stderr, &["was rolled back to revision 3"]);
-    assert_has(&agent.must(&["stack", "history", "shop"]), &["failed deploy"]);
+    assert_has(
+        &agent.must(&["stack", "history", "shop"]),
+        &["failed deploy", "RESULT", "succeeded"],
+    );
     let status = || agent.ctl(&["status"]).stdout;
     shoal_tests::until("the stack has an alert", status, |text| {
         text.contains("shop failed to deploy")

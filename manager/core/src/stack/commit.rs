@@ -146,6 +146,7 @@ pub fn commit(
     };
 
     let undo = history::record(store, commit.stack, cause, context, changes)?;
+    markers::keep_results(changes);
     markers::record_deploy(changes);
     record_drift(store, commit, cause, context, changes)?;
     begin_rollout(store, commit, summary, undo, context, changes)?;

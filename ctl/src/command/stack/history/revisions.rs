@@ -3,7 +3,7 @@
 use shoal_docker::{Value, object};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{
-    GetStackRevisionResponse, ListStackRevisionsResponse, ObjectDiff, StackMarker,
+    GetStackRevisionResponse, ListStackRevisionsResponse, ObjectDiff, RevisionResult, StackMarker,
     StackRevisionSummary,
 };
 
@@ -17,6 +17,7 @@ const TABLE: Table<'_> = Table {
         ("CreatedAt", "CREATED AT"),
         ("Author", "BY"),
         ("Origin", "ORIGIN"),
+        ("Result", "RESULT"),
         ("Commit", "COMMIT"),
         ("CommitID", "COMMIT ID"),
         ("CommitAuthor", "AUTHOR"),
@@ -33,6 +34,12 @@ pub(super) fn print(list: &ListArgs, mut listed: ListStackRevisionsResponse) -> 
     listed.markers.reverse();
 
     let mut shown = TABLE.shown.to_vec();
+    let is_unsuccessful = |revision: &StackRevisionSummary| {
+        !matches!(revision.result(), RevisionResult::Unspecified | RevisionResult::Succeeded)
+    };
+    if listed.revisions.iter().any(is_unsuccessful) {
+        shown.insert(shown.len() - 1, "Result");
+    }
     if listed.revisions.iter().any(|revision| revision.commit.is_some()) {
         shown.insert(1, "Commit");
         shown.extend(["CommitAuthor", "Subject"]);
@@ -93,6 +100,13 @@ fn changed_at(revision: &StackRevisionSummary) -> Option<&Timestamp> {
     revision.changed_at.as_ref().or(revision.created_at.as_ref())
 }
 
+fn result(revision: &StackRevisionSummary) -> String {
+    match revision.result() {
+        RevisionResult::Unspecified => String::new(),
+        result => result.name().replace('_', " "),
+    }
+}
+
 fn users(revision: &StackRevisionSummary) -> String {
     match &revision.author {
         Some(author) => author.user.clone(),
@@ -109,6 +123,7 @@ fn row(revision: &StackRevisionSummary, markers: &[StackMarker]) -> Row {
         "CreatedAt": changed_at(revision).map(time::rfc3339_fixed).unwrap_or_default(),
         "Author": users(revision),
         "Origin": &revision.origin,
+        "Result": result(revision),
         "Commit": commit.short_id(),
         "CommitID": &commit.id,
         "CommitAuthor": &commit.author,

@@ -4,14 +4,17 @@
 //! next deploy saves it, and that revision takes its users and its time from the markers.
 
 mod manual;
+mod result;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::v1::{Author, GitCommit, StackMarker, StackRevisionSummary};
+use shoal_proto::v1::{Author, GitCommit, RevisionResult, StackMarker, StackRevisionSummary};
 use shoal_proto::{ServiceId, StackId};
+
+pub(crate) use result::keep_results;
 
 use crate::clock_random::Context;
 use crate::store::{Change, Changes, Object, Revision, RevisionKind, Stack, StackRevision, Store};
@@ -71,7 +74,7 @@ pub fn record_request(
             user: user.clone(),
             origin: "changed by hand".to_owned(),
             description,
-            commit: None,
+            ..StackMarker::default()
         };
         add(stack, marker);
     }
@@ -89,6 +92,9 @@ pub fn list(store: &Store, stack: &Stack) -> Vec<StackMarker> {
 
     let mut markers = stack.markers.clone();
     markers.extend(unmarked.map(|revision| marker_of(revision)));
+    for marker in markers.iter_mut().filter(|marker| !marker.manual) {
+        marker.set_result(result::of(stack, marker.revision));
+    }
     markers.sort_by_key(|marker| (marker.revision, marker.manual));
     markers.reverse();
     markers
@@ -122,6 +128,7 @@ pub fn summary(stack: &Stack, revision: &StackRevision) -> StackRevisionSummary 
         author: revision.author.clone(),
         origin: revision.origin.clone(),
         description: revision.description.clone(),
+        result: result::of(stack, revision.id.number).into(),
         current: stack.revision == revision.id.number,
         uploaded: source.is_some_and(|source| source.uploaded),
         commit: revision.commit().cloned(),
@@ -150,6 +157,7 @@ fn marker_of(revision: &StackRevision) -> StackMarker {
         origin: revision.origin.clone(),
         description: revision.description.clone(),
         commit: revision.commit().cloned(),
+        result: RevisionResult::Unspecified.into(),
     }
 }
 

@@ -12,6 +12,7 @@ import {
   type RolloutStatus,
   type ServiceProgress,
   type Stack,
+  type StackRollout,
   StackRolloutState,
 } from "@/generated";
 import { nameOf } from "@/model/objects";
@@ -20,6 +21,7 @@ import { describeKilledTask, describeProgress } from "@/model/progress";
 import { cluster, servicesOfStack } from "@/state/cluster";
 import { now } from "@/state/page";
 import type { Status } from "@/state/status";
+import { onAccessLost } from "@/state/user";
 import { Badge } from "@/ui/Badge";
 import { IconButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
@@ -36,6 +38,11 @@ const STATES: Record<RolloutState, Status> = {
   [RolloutState.IN_PROGRESS]: { tone: "busy", label: "In progress" },
   [RolloutState.DONE]: { tone: "good", label: "Complete" },
   [RolloutState.FAILED]: { tone: "bad", label: "Failed" },
+};
+
+const ROLLBACK_STATES: Partial<Record<StackRolloutState, Status>> = {
+  [StackRolloutState.ROLLING_BACK]: { tone: "bad", label: "Rolling back" },
+  [StackRolloutState.ROLLED_BACK]: { tone: "bad", label: "Rolled back" },
 };
 
 const FAILURES: Partial<Record<StackRolloutState, string>> = {
@@ -56,6 +63,8 @@ function dismiss() {
   latest.value = undefined;
 }
 
+onAccessLost(dismiss);
+
 /** Opens the stack's page with the progress of a deploy. */
 export async function showRollout(deployed?: DeployStackResponse) {
   const name = nameOf(deployed?.stack);
@@ -70,11 +79,19 @@ export async function showRollout(deployed?: DeployStackResponse) {
 
 export function Rollout({ stack }: { stack: Stack }) {
   const deployed = latest.value;
-  if (deployed?.stack?.id === stack.id) return <RolloutCard key={deployed} deployed={deployed} />;
-  const rollout = stack.rollout;
-  const isCanceled = rollout?.state === StackRolloutState.FAILED && rollout.cancellation !== "";
-  const failure = isCanceled ? "was canceled" : rollout && FAILURES[rollout.state];
-  if (!rollout || !failure) return <TrafficNotices services={servicesOfStack(stack.id)} />;
+  if (deployed?.stack?.id === stack.id)
+    return <RolloutCard key={deployed} deployed={deployed} stack={stack} />;
+  if (hasFailed(stack.rollout)) return <FailureNotice rollout={stack.rollout} />;
+  return <TrafficNotices services={servicesOfStack(stack.id)} />;
+}
+
+function hasFailed(rollout?: StackRollout): rollout is StackRollout {
+  return rollout !== undefined && rollout.state in FAILURES;
+}
+
+function FailureNotice({ rollout }: { rollout: StackRollout }) {
+  const isCanceled = rollout.state === StackRolloutState.FAILED && rollout.cancellation !== "";
+  const failure = isCanceled ? "was canceled" : FAILURES[rollout.state];
   const action = rollout.restoredRevision
     ? `rollback to revision ${rollout.restoredRevision}`
     : `deploy of revision ${rollout.revision}`;
@@ -99,7 +116,7 @@ function ServiceMeter({ progress, tone }: { progress: ServiceProgress; tone: Sta
   );
 }
 
-function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
+function RolloutCard({ deployed, stack }: { deployed: DeployStackResponse; stack: Stack }) {
   const [progress, setProgress] = useState<Query<RolloutStatus>>({});
   useAbortableEffect(
     async (abort) => {
@@ -123,7 +140,12 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
     [deployed],
   );
 
-  const status = STATES[progress.data?.state ?? RolloutState.IN_PROGRESS];
+  // The leader's record has the result that a reload would show.
+  const isRecorded = stack.rollout?.number === deployed.stack?.rollout?.number;
+  const failed = isRecorded && hasFailed(stack.rollout) ? stack.rollout : undefined;
+  const status =
+    (failed && ROLLBACK_STATES[failed.state]) ??
+    STATES[progress.data?.state ?? RolloutState.IN_PROGRESS];
   const actions = (
     <span class="row" role="status">
       <Badge {...status} />
@@ -138,11 +160,15 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
             {services.map((service) => (
               <ServiceMeter key={service.name} progress={service} tone={status.tone} />
             ))}
-            <Notices
-              tone={status.tone === "bad" ? "bad" : "warning"}
-              messages={reasons}
-              remedies={remedies}
-            />
+            {failed ? (
+              <FailureNotice rollout={failed} />
+            ) : (
+              <Notices
+                tone={status.tone === "bad" ? "bad" : "warning"}
+                messages={reasons}
+                remedies={remedies}
+              />
+            )}
             <Notices
               tone="warning"
               messages={[...deployed.warnings, ...services.flatMap(({ warnings }) => warnings)]}

@@ -8,11 +8,12 @@ import { Card } from "@/ui/Card";
 import { Empty, Loaded } from "@/ui/states";
 import { Time } from "@/ui/text";
 import { Commit } from "@/views/git/summary";
+import { ResultBadge } from "@/views/stacks/markers";
 
 const MAX_DEPLOYS = 4;
 
 export function RecentDeploys() {
-  const version = cluster.stacks.list.map((stack) => stack.revision).join();
+  const version = cluster.stacks.list.map(({ meta }) => meta?.version).join();
   const query = useQuery(
     (options) => api.stacks.listStackRevisions({ limit: MAX_DEPLOYS }, options),
     [],
@@ -36,12 +37,14 @@ export function RecentDeploys() {
                   changedAt,
                   changedBy,
                   commit,
+                  result,
                 }) => (
                   <li key={`${stack}/${number}`}>
                     <div>
                       <Link href={`${paths.stack(stack)}/revisions?revision=${number}`}>
                         {stack} <span class="muted">#{number}</span>
-                      </Link>
+                      </Link>{" "}
+                      <ResultBadge result={result} />
                       <small>
                         {description || origin}
                         {!commit && changedBy.length > 0 && ` by ${changedBy.join(", ")}`}

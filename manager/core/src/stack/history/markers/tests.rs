@@ -238,6 +238,9 @@ fn revisions_of_an_earlier_release_are_listed_as_markers() {
     deploy(&mut cluster, 2);
     let mut deploys = markers(&cluster);
     deploys.retain(|marker| !marker.manual);
+    // Without markers, only the result of the latest rollout is known.
+    assert_eq!(deploys[1].result(), RevisionResult::Replaced);
+    deploys[1].set_result(RevisionResult::Unspecified);
 
     let unmarked = Stack { markers: Vec::new(), ..app(&cluster).clone() };
     cluster.put(unmarked);
