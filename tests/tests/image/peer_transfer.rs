@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use serde_json::json;
-use shoal_tests::{Agent, Registry, TestCluster, hello_tar, serial_guard, skip, until};
+use shoal_proto::v1::ListImagesRequest;
+use shoal_tests::{Agent, Registry, TestCluster, api_client, hello_tar, serial_guard, skip, until};
 
 /// Deploys a service with the given image and `deploy` section.
 fn deploy(agent: &Agent, image: &str, placement: &str) {
@@ -96,6 +97,13 @@ fn prune_keeps_rollback_images_and_emits_events() {
     let archive = hello_tar().display().to_string();
     agent.must(&["import", &archive, "shoal-hello", "-c", "ENV A=b"]);
     deploy(&agent, "shoal-hello", "{replicas: 0}");
+    let prunable = || {
+        api_client::call(&agent, async |mut client| {
+            let request = ListImagesRequest { prunable: true, ..ListImagesRequest::default() };
+            Ok(client.images.list_images(request).await?.into_inner().images.len())
+        })
+    };
+    assert_eq!(prunable(), Some(0));
     let pruned = agent.ctl(&["system", "prune", "-af"]);
     assert!(pruned.code == 0 && pruned.stderr.contains("or their rollbacks: 2"), "{pruned:#?}");
     agent.must(&["service", "rollback", "app_web"]);
@@ -103,6 +111,7 @@ fn prune_keeps_rollback_images_and_emits_events() {
     assert_eq!(agent.running("app").len(), 1, "the untagged image should still run");
 
     agent.must(&["stack", "rm", "app"]);
+    until("both images can be pruned", prunable, |count| *count == Some(2));
     let left = || {
         agent.must(&["image", "prune", "-af"]);
         agent.must(&["images", "-q"])

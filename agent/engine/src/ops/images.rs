@@ -420,6 +420,11 @@ impl ImageOps {
                 });
             }
         }
+
+        if request.prunable {
+            let prunable = self.images.prunable().await?;
+            images.retain(|image| prunable.iter().any(|id| id.as_str() == image.id));
+        }
         Ok(v1::ListImagesResponse { images, ..Default::default() })
     }
 

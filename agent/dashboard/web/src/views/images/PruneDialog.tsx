@@ -55,7 +55,7 @@ export function PruneDialog() {
   const [node, setNode] = useState(ALL_NODES);
   const [all, setAll] = useState(false);
   const query = useQuery(
-    (options) => api.images.listImages({ node, details: true }, options),
+    (options) => api.images.listImages({ node, prunable: true }, options),
     [node],
   );
   const ready = cluster.nodes.list
@@ -76,7 +76,7 @@ export function PruneDialog() {
       onSubmit={submit}
     >
       <p>
-        This deletes the images below, which no container uses. A node keeps an image if a service
+        This deletes the images below, which no container uses. An image is not listed if a service
         needs it, now or for a rollback, and too few other nodes have it.
       </p>
       <SelectField
@@ -105,7 +105,7 @@ export function PruneDialog() {
           {({ images, nodeErrors }) => (
             <>
               <Table
-                rows={images.filter(({ containers, tags }) => !containers && (all || !tags.length))}
+                rows={images.filter(({ tags }) => all || !tags.length)}
                 columns={COLUMNS}
                 rowKey={({ id, nodeId }) => id + nodeId}
                 empty={<p class="card-body muted">No images to delete</p>}
