@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use shoal_core::access::user::link;
 use shoal_core::access::{oidc, session};
 use shoal_core::store::Token;
+use shoal_core::view;
 use shoal_proto::TokenId;
 use shoal_proto::v1::audit_server::Audit;
 use shoal_proto::v1::{
@@ -23,8 +24,10 @@ impl Audit for Api {
         request: Request<RecordAuditEventsRequest>,
     ) -> Result<Response<RecordAuditEventsResponse>, Status> {
         let events = request.into_inner().events;
-        let recorded = self.change(|_, _, changes| {
-            events.iter().for_each(|event| changes.record_event(event.clone()));
+        let recorded = self.change(|store, _, changes| {
+            for event in &events {
+                changes.record_event(view::audit_event(store, event.clone()));
+            }
             Ok(RecordAuditEventsResponse {})
         });
         Ok(Response::new(recorded.await?.0))

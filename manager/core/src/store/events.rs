@@ -7,6 +7,7 @@
 mod git_source;
 mod kills;
 mod oom;
+mod service;
 mod volume;
 
 use std::cmp::Ordering;
@@ -18,13 +19,12 @@ use shoal_proto::Timestamp;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
     Author, ClusterState, HistoryAttribute, HistoryEntry, PayloadKind, RemovedImage, TaskState,
-    UpdateState,
 };
 
 use super::change::Event;
 use super::kind::Object;
 use super::object::{Network, Node, Payload, Service, Stack, Task, is_implicit};
-use super::{ServiceMode, Store, Token};
+use super::{Store, Token};
 use crate::store::text::truncate;
 
 /// Retention period for events.
@@ -269,7 +269,7 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             (Some(Object::Task(old)), Object::Task(new)) => {
                 kills::add_to(task_changed(store, old, new), store, old, new)
             }
-            (old, Object::Service(new)) => service(service_of(old.as_ref()), new),
+            (old, Object::Service(new)) => service::describe(store, service_of(old.as_ref()), new),
             (old, Object::Node(new)) => node(node_of(old.as_ref()), new),
             (old, Object::Stack(new)) => stack(stack_of(old.as_ref()), new),
             (Some(Object::Certificate(old)), Object::Certificate(new)) => certificate(old, new),
@@ -373,40 +373,6 @@ fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<EntryBuilder> {
         && health >= shoal_proto::v1::Health::Healthy;
     // The action format matches Docker's.
     is_reported.then(|| task(store, &format!("health_status: {health}"), new))
-}
-
-fn service(old: Option<&Service>, new: &Service) -> Option<EntryBuilder> {
-    let builder = |action| EntryBuilder::new("service", action, new.id, &new.spec.name);
-    let Some(old) = old else { return Some(builder("create").with("image", new.image())) };
-    if new.removing {
-        return (!old.removing).then(|| builder("remove"));
-    }
-
-    let state = |service: &Service| match service.update.state() {
-        UpdateState::None => String::new(),
-        state => state.to_string(),
-    };
-    let is_same = old.spec == new.spec && old.update == new.update;
-    if is_same && old.is_stopped() != new.is_stopped() {
-        return Some(builder(if new.is_stopped() { "stop" } else { "start" }));
-    }
-
-    let message = if old.update == new.update { "" } else { &new.update.message };
-    (!is_same).then(|| {
-        builder("update")
-            .change("image", old.image(), new.image())
-            .change("replicas", replicas(old), replicas(new))
-            .change("updatestate", state(old), state(new))
-            .with("message", message)
-    })
-}
-
-fn replicas(service: &Service) -> String {
-    match service.mode() {
-        ServiceMode::Replicated(replicas)
-        | ServiceMode::ReplicatedJob { completions: replicas, .. } => replicas.to_string(),
-        ServiceMode::Global | ServiceMode::GlobalJob => String::new(),
-    }
 }
 
 fn node(old: Option<&Node>, new: &Node) -> Option<EntryBuilder> {

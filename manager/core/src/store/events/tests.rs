@@ -60,6 +60,32 @@ fn records_new_oom_kills_before_the_exit() {
 }
 
 #[test]
+fn service_update_names_what_has_changed() {
+    type Edit = fn(&mut Service);
+    fn container(service: &mut Service) -> &mut shoal_proto::v1::ContainerSpec {
+        crate::testing::task_spec_of(service).container.get_or_insert_default()
+    }
+    let cases: [(Edit, &[&str]); 4] = [
+        (|web| container(web).env.push("KEY=secret".to_owned()), &["changed=environment"]),
+        (|web| container(web).tty = true, &["changed=other settings"]),
+        (|web| container(web).image = "app:2".to_owned(), &["image.old=app:1 image.new=app:2"]),
+        (|web| web.update.started_version = 7, &[]),
+    ];
+    for (edit, expected) in cases {
+        let mut cluster = Cluster::default();
+        let state = ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..Default::default() };
+        cluster.put(crate::store::Cluster { meta: Default::default(), state });
+        let mut web = service(1, "web", 1);
+        cluster.put(web.clone());
+        edit(&mut web);
+        put(&mut cluster, None, web);
+
+        let expected = expected.iter().map(|details| format!("service update web {details}"));
+        assert_eq!(rendered(&cluster.store, 0), Vec::from_iter(expected));
+    }
+}
+
+#[test]
 fn records_task_lifecycle() {
     let mut cluster = Cluster::default();
     put(&mut cluster, Some("alice"), node(1));
