@@ -2,11 +2,12 @@
 
 use std::convert::Infallible;
 
+use shoal_proto::ProtoDuration;
 use shoal_proto::spec::http_check;
 use shoal_proto::spec::template::{self, TemplateContext};
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
-    Endpoint, EndpointState, ManualState, ProxyCertificate, PublishMode, Semantics,
+    Endpoint, EndpointState, ManualState, ProxyCertificate, PublishMode, RunState, Semantics,
     ServiceFrontend, TaskState,
 };
 
@@ -17,7 +18,14 @@ use crate::store::{Object, Service, Store, Task};
 
 /// Describes a service's names, addresses, ports and routes.
 pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
-    let routes = forward_auth::proxy_routes(store, service);
+    let mut routes = forward_auth::proxy_routes(store, service);
+    // No task is about to start, so requests must not wait for one.
+    if service.run.state() == RunState::Stopped {
+        for route in &mut routes {
+            route.hold_timeout = Some(ProtoDuration::default());
+        }
+    }
+
     let former_routes = former_routes::of_service(store, service);
     let mut password_files = backends::files(store, service, &routes);
     for former in &former_routes {

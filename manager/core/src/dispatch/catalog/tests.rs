@@ -268,3 +268,17 @@ fn shared_namespace_is_published_while_its_owner_exists() {
     assert!(!catalog.is_in_topic(network, Topic::Published));
     assert_eq!(catalog, Catalog::from_store(&cluster.store));
 }
+
+#[test]
+fn requests_wait_for_a_restart_but_not_for_a_stopped_service() {
+    use v1::RunState::{Restarting, Started, Stopped};
+    let mut web = crate::testing::service(1, "web", 1);
+    let route = v1::HttpRoute { host: "a.test".to_owned(), port: 80, ..Default::default() };
+    Arc::make_mut(&mut web.spec).routes.push(route);
+
+    for (state, expected) in [(Started, None), (Restarting, None), (Stopped, Some(0))] {
+        web.run.set_state(state);
+        let routes = super::discovery::frontend(&Store::default(), &web).routes;
+        assert_eq!(routes[0].hold_timeout.map(|timeout| timeout.seconds), expected, "{state:?}");
+    }
+}
