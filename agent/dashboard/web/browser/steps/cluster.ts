@@ -23,6 +23,8 @@ async function addNode(ui: Dashboard) {
   const settings = ui.dialog.locator("pre", { hasText: "token" });
   const replaced = await settings.innerText();
   await ui.button("Replace token").click();
+  await ui.sees("Replace the join token?");
+  await ui.button("Replace").click();
   writeFile("agent.toml", await settings.filter({ hasNotText: replaced }).innerText());
   await ui.sees("w3 has joined");
   await ui.capture("node-add");
@@ -76,6 +78,8 @@ async function removeNode(ui: Dashboard) {
   await ui.confirm("Remove");
   await ui.row("w2").waitFor();
   await ui.row("w3").waitFor({ state: "detached" });
+  await ui.visit("/volumes");
+  await ui.sees("w3 (removed)", ui.row("archive_data"));
 }
 
 async function sortNodes(ui: Dashboard) {

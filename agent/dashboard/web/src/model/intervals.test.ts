@@ -2,7 +2,14 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { create } from "@bufbuild/protobuf";
 import { AlertSchema, GetUsageHistoryResponseSchema, StackMarkerSchema } from "@/generated";
-import { highest, intervalAt, intervalsOf, type Measure, stepColumns } from "./intervals";
+import {
+  currentInterval,
+  highest,
+  intervalAt,
+  intervalsOf,
+  type Measure,
+  stepColumns,
+} from "./intervals";
 import { timelineOf } from "./timeline";
 
 const at = (seconds: number) => ({ seconds: BigInt(seconds) });
@@ -24,6 +31,17 @@ test("a value spans its interval, a gap stays empty, and the last interval is cu
     [0, 10, 10, 20, 20, 40, 44],
   );
   assert.deepEqual(values, [1, 1, 0, 0, null, 2, 2]);
+});
+
+test("the last usage of a stopped service is not current", () => {
+  for (const [end, expected] of [
+    [15, 10_000],
+    [50, 10_000],
+    [51, undefined],
+  ] as const) {
+    const period = { start: 0, end: end * 1000 };
+    assert.equal(currentInterval(intervals({ 0: 1, 10: 1 }, end), period)?.start, expected);
+  }
 });
 
 test("the pointer selects a nearby spike, and otherwise the interval under it", () => {

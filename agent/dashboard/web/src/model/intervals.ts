@@ -3,6 +3,9 @@
 import { durationMs, timestampMs } from "@bufbuild/protobuf/wkt";
 import type { GetUsageHistoryResponse, UsagePoint } from "@/generated";
 
+/** How long a busy node may take to add its latest sample. */
+const MAX_SAMPLE_DELAY_MS = 30_000;
+
 export interface Period {
   start: number;
   end: number;
@@ -23,6 +26,15 @@ export function intervalsOf({ points, step, end }: GetUsageHistoryResponse): Int
     const start = point.time ? timestampMs(point.time) : 0;
     return { start, end: Math.max(start, Math.min(start + length, limit)), point };
   });
+}
+
+/** Returns the interval with the present values, unless the measurements have ended before it. */
+export function currentInterval(
+  intervals: readonly Interval[],
+  period: Period,
+): Interval | undefined {
+  const last = intervals.at(-1);
+  return last && period.end - last.end <= MAX_SAMPLE_DELAY_MS ? last : undefined;
 }
 
 /**

@@ -64,5 +64,11 @@ export function ServiceLinks({ names, tab }: { names: string[]; tab?: string }) 
 
 export function NodeLink({ id }: { id: string }) {
   const name = nameOf(cluster.nodes.get(id));
-  return name ? <Link href={paths.node(name)}>{name}</Link> : shortId(id);
+  if (name) return <Link href={paths.node(name)}>{name}</Link>;
+  // A user who is limited to stacks may see no nodes.
+  if (!id || cluster.nodes.list.length === 0) return shortId(id);
+
+  // A volume remembers the name of its node.
+  const former = cluster.volumes.list.find(({ nodeId }) => nodeId === id)?.nodeName;
+  return <span title={id}>{former ? `${former} (removed)` : "A removed node"}</span>;
 }

@@ -12,11 +12,9 @@ import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, InputField } from "@/ui/fields";
 import { Loaded, Notice } from "@/ui/states";
 
-const POLL_INTERVAL_MS = 5000;
-
 function useImpact({ id }: Node) {
   return useQuery((options) => api.control.getNodeImpact({ node: id }, options), [id], {
-    intervalMs: POLL_INTERVAL_MS,
+    live: true,
   });
 }
 
@@ -102,6 +100,14 @@ export function DrainDialog({ node }: { node: Node }) {
   );
 }
 
+function drainAdvice(node: Node): string {
+  if (node.spec?.availability !== NodeAvailability.DRAIN)
+    return "To avoid an interruption, drain it first.";
+  return tasksOfNode(node.id).some(isRunning)
+    ? "To avoid an interruption, wait until its tasks have left."
+    : "It is drained, so no task is interrupted. Stop its agent, or force the removal.";
+}
+
 export function RemoveDialog(props: { node: Node }) {
   const node = cluster.nodes.get(props.node.id) ?? props.node;
   const name = nameOf(node);
@@ -137,9 +143,7 @@ export function RemoveDialog(props: { node: Node }) {
       )}
       {isUp && (
         <Notice tone={isManager ? "bad" : "warning"} title="The node is still running">
-          {isManager
-            ? "A running manager cannot be removed. Demote it first."
-            : "To avoid an interruption, drain it first."}
+          {isManager ? "A running manager cannot be removed. Demote it first." : drainAdvice(node)}
         </Notice>
       )}
       <Loaded query={query}>

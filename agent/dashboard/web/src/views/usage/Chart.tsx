@@ -2,7 +2,14 @@ import { useEffect, useMemo, useRef } from "preact/hooks";
 import uPlot from "uplot";
 import { Link, useLocation } from "wouter-preact";
 import type { ChartSpec } from "@/model/charts";
-import { highest, type Interval, intervalAt, type Period, stepColumns } from "@/model/intervals";
+import {
+  currentInterval,
+  highest,
+  type Interval,
+  intervalAt,
+  type Period,
+  stepColumns,
+} from "@/model/intervals";
 import type { TimelineEntry } from "@/model/timeline";
 import { theme } from "@/state/page";
 import { drawMarks } from "./marks";
@@ -23,7 +30,7 @@ export interface ChartProps {
   linkOf?: (spec: ChartSpec, interval: Interval) => string;
 }
 
-/** A time series chart. Its legend shows the latest values, or the values under the pointer. */
+/** A time series chart. Its legend shows the present values, or the values under the pointer. */
 export function Chart(props: ChartProps) {
   const { spec, period, intervals, timeline, hovered, onHover, linkOf } = props;
   const container = useRef<HTMLDivElement>(null);
@@ -61,7 +68,7 @@ export function Chart(props: ChartProps) {
     };
   }, [spec, period.start, period.end, intervals, timeline, theme.value]);
 
-  const shown = (hovered ?? intervals.at(-1))?.point;
+  const shown = (hovered ?? currentInterval(intervals, period))?.point;
   return (
     <figure class="chart" data-linked={Boolean(linkOf)}>
       <figcaption class="row">

@@ -8,7 +8,7 @@ import { useQuery } from "@/api/hooks";
 import type { GetUsageHistoryResponse } from "@/generated";
 import type { ChartSpec } from "@/model/charts";
 import { formatTime } from "@/model/format";
-import { type Interval, intervalsOf, type Period } from "@/model/intervals";
+import { currentInterval, type Interval, intervalsOf, type Period } from "@/model/intervals";
 import { Select, useUrlState } from "@/ui/fields";
 import { lazy } from "@/ui/lazy";
 import { Empty, MissingNodes } from "@/ui/states";
@@ -87,15 +87,18 @@ interface ChartGridProps extends Pick<ChartProps, "timeline" | "linkOf"> {
 export function ChartGrid({ history, charts, describe, ...props }: ChartGridProps) {
   const { response, intervals, period } = history;
   const [hovered, setHovered] = useState<Interval>();
-  const shown = hovered ?? intervals.at(-1);
+  const last = intervals.at(-1);
+  const shown = hovered ?? currentInterval(intervals, period);
   const shared = { ...props, intervals, period, hovered, onHover: setHovered };
   return (
     <>
-      {shown ? (
+      {last ? (
         <>
           <p class="chart-interval">
-            {formatTime(shown.start)} to {formatTime(shown.end)}
-            {describe?.(shown)}
+            {shown
+              ? `${formatTime(shown.start)} to ${formatTime(shown.end)}`
+              : `No measurements since ${formatTime(last.end)}`}
+            {shown && describe?.(shown)}
           </p>
           <div class="charts">
             {charts.map((spec) => (
