@@ -68,6 +68,7 @@ export const steps: Steps = {
     await ui.field("Name").fill("ann");
     await ui.field("Role").selectOption("Deployer");
     await ui.field("Stacks").fill("shop");
+    await ui.field("No stack is named shop. Give access in advance.").check();
     await ui.capture("invite");
     await ui.confirm("Create link");
     await ui.capture("invite-link");
@@ -154,6 +155,7 @@ export const steps: Steps = {
     await ui.field("Required claims").fill("groups=shop team\nemail=*@example.com");
     await ui.field("Role").selectOption("Deployer");
     await ui.field("Stacks").fill("shop");
+    await ui.field("No stack is named shop. Give access in advance.").check();
     await ui.confirm("Save");
     await ui.sees("groups=shop team");
     await ui.capture("team-sso");

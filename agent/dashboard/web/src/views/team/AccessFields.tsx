@@ -3,11 +3,14 @@
 import { create } from "@bufbuild/protobuf";
 import { useState } from "preact/hooks";
 import { type Access, AccessSchema, UserRole } from "@/generated";
+import { coversAllStacks, unknownStacks } from "@/model/access";
 import { sentenceCase } from "@/model/format";
+import { nameOf } from "@/model/objects";
+import { cluster } from "@/state/cluster";
 import { shortName, user } from "@/state/user";
 import { Tags } from "@/ui/Badge";
 import { FormDialog } from "@/ui/Dialog";
-import { InputField, SelectField, TextField } from "@/ui/fields";
+import { Checkbox, InputField, SelectField, TextField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 import type { Column } from "@/ui/Table";
 import { withRemainingSources } from "./remainingSources";
@@ -17,6 +20,7 @@ const ROLES = new Map([
   [UserRole.DEPLOYER, "Manages the listed stacks, without access to the hosts."],
   [UserRole.ADMIN, "May do everything. Equivalent to root on every node."],
 ]);
+const STACKS_HINT = "Names or patterns, such as: shop, preview-*";
 
 export const roleName = (role = UserRole.UNSPECIFIED) => sentenceCase(UserRole[role]);
 export const words = (text: string) => text.match(/[^\s,]+/g) ?? [];
@@ -24,7 +28,11 @@ export const lines = (text: string) => text.match(/\S(.*\S)?/g) ?? [];
 
 export const ACCESS_COLUMNS: Column<{ access?: Access }>[] = [
   { title: "Role", cell: ({ access }) => roleName(access?.role) },
-  { title: "Stacks", cell: ({ access }) => <Tags values={access?.stacks ?? []} /> },
+  {
+    title: "Stacks",
+    cell: ({ access }) =>
+      coversAllStacks(access) ? "All stacks" : <Tags values={access?.stacks ?? []} />,
+  },
   { title: "Grants", cell: ({ access }) => <Tags values={access?.grants ?? []} /> },
 ];
 
@@ -40,8 +48,15 @@ export function readAccess(field: (name: string) => string): Access {
   });
 }
 
+/** The stacks and grants outlast a change of the role, because an empty field can lift a limit. */
 export function AccessFields({ access }: { access?: Access }) {
   const [role, setRole] = useState(access?.role ?? UserRole.VIEWER);
+  const [stacks, setStacks] = useState(access?.stacks.join(", ") ?? "");
+  const [grants, setGrants] = useState(access?.grants.join("\n") ?? "");
+  const isDeployer = role === UserRole.DEPLOYER;
+  const known = [...cluster.stacks.list.map(nameOf), ...(access?.stacks ?? [])];
+  const unknown = unknownStacks(words(stacks), known);
+
   return (
     <>
       <SelectField
@@ -57,31 +72,32 @@ export function AccessFields({ access }: { access?: Access }) {
           </option>
         ))}
       </SelectField>
-      {role === UserRole.VIEWER && (
+      {role !== UserRole.ADMIN && (
         <InputField
           label="Stacks"
           name="stacks"
-          defaultValue={access?.stacks.join(", ")}
-          hint="Names or patterns, such as: shop, preview-*. Leave empty for the whole cluster."
+          required={isDeployer}
+          value={stacks}
+          onInput={(event) => setStacks(event.currentTarget.value)}
+          hint={isDeployer ? STACKS_HINT : `${STACKS_HINT}. Leave empty for the whole cluster.`}
         />
       )}
-      {role === UserRole.DEPLOYER && (
-        <>
-          <InputField
-            label="Stacks"
-            name="stacks"
-            required
-            defaultValue={access?.stacks.join(", ")}
-            hint="Names or patterns, such as: shop, preview-*"
-          />
-          <TextField
-            label="Grants"
-            name="grants"
-            rows={3}
-            defaultValue={access?.grants.join("\n")}
-            hint="One per line. New routes and fixed ports need one, such as domain=*.example.com or port=8000-8099. constraint=node.role==worker keeps tasks and builds off managers."
-          />
-        </>
+      {role !== UserRole.ADMIN && unknown.length > 0 && (
+        <Checkbox
+          key={unknown.join()}
+          required
+          label={`No stack is named ${unknown.join(" or ")}. Give access in advance.`}
+        />
+      )}
+      {isDeployer && (
+        <TextField
+          label="Grants"
+          name="grants"
+          rows={3}
+          value={grants}
+          onInput={(event) => setGrants(event.currentTarget.value)}
+          hint="One per line. New routes and fixed ports need one, such as domain=*.example.com or port=8000-8099. constraint=node.role==worker keeps tasks and builds off managers."
+        />
       )}
     </>
   );

@@ -31,7 +31,7 @@ async function preview(change: Change) {
     ...changedUsers.map(({ name, access }) => {
       const scope = access?.stacks[0]
         ? ` (${[...access.stacks, ...access.grants].join(", ")})`
-        : "";
+        : " (all stacks)";
       return { name, effect: `gets the ${roleName(access?.role).toLowerCase()} role${scope}` };
     }),
   ];
