@@ -5,8 +5,7 @@ import { useEffect, useState } from "preact/hooks";
 import type { Remedy } from "@/model/advice";
 import { pageVisible } from "@/state/page";
 import { errorInfo, errorMessage, isTransient } from "./errors";
-
-const ERROR_RETRY_INTERVAL_MS = 5000;
+import { keepLoading, type Schedule } from "./reload";
 
 /** Counts completed actions. Every query reloads after an action. */
 const actionCount = signal(0);
@@ -16,8 +15,7 @@ export interface Query<T> {
   error?: string;
 }
 
-interface QueryOptions {
-  intervalMs?: number;
+interface QueryOptions<T> extends Schedule<T> {
   /** Reloads when this value changes, and shows the previous result meanwhile. */
   version?: unknown;
 }
@@ -35,32 +33,25 @@ export function useAbortableEffect(run: (abort: AbortSignal) => unknown, inputs:
 export function useQuery<T>(
   load: (options: { signal: AbortSignal }) => Promise<T>,
   keys: (string | number | bigint | undefined)[],
-  { intervalMs, version }: QueryOptions = {},
+  { version, ...schedule }: QueryOptions<T> = {},
 ): Query<T> {
   const key = keys.join("\n");
   const [result, setResult] = useState<Query<T> & { key: string }>({ key });
   const visible = pageVisible.value;
 
   useAbortableEffect(
-    async (abort) => {
-      while (visible && !abort.aborted) {
-        let delay = intervalMs;
-        try {
-          const data = await load({ signal: abort });
-          if (!abort.aborted) setResult({ key, data });
-        } catch (error) {
-          if (abort.aborted) return;
+    (abort) =>
+      visible &&
+      keepLoading(() => load({ signal: abort }), schedule, abort, {
+        data: (data) => setResult({ key, data }),
+        // Only an outage keeps the previous result. After a refusal, a reload would show none.
+        error: (error) =>
           setResult((previous) => ({
-            ...(previous.key === key && previous),
+            ...(previous.key === key && isTransient(error) && previous),
             key,
             error: errorMessage(error),
-          }));
-          if (isTransient(error)) delay = ERROR_RETRY_INTERVAL_MS;
-        }
-        if (!delay) return;
-        await new Promise((resolve) => setTimeout(resolve, delay));
-      }
-    },
+          })),
+      }),
     [key, version, visible, actionCount.value],
   );
 

@@ -1,24 +1,20 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useLocation } from "wouter-preact";
-import { api } from "@/api/client";
 import { errorMessage } from "@/api/errors";
-import { useAbortableEffect, useQuery } from "@/api/hooks";
+import { useAbortableEffect } from "@/api/hooks";
 import { renewCookie, sessionKey } from "@/api/session";
-import { isEnrolled, user } from "@/state/user";
+import { accessLosses, isEnrolled } from "@/state/user";
 import { connection, watchCluster } from "@/state/watch";
 import { Card } from "@/ui/Card";
 import { DialogHost } from "@/ui/Dialog";
 import { lazy } from "@/ui/lazy";
-import { Loaded, Loading, Notice } from "@/ui/states";
+import { Loading, Notice } from "@/ui/states";
 import { Toasts } from "@/ui/Toasts";
 import { OverviewPage } from "@/views/overview/OverviewPage";
 import { LoginPage } from "./LoginPage";
 import { Sidebar } from "./Sidebar";
 import { Topbar } from "./Topbar";
-
-/** A change of role also interrupts the watch, which reloads the identity sooner. */
-const IDENTITY_INTERVAL_MS = 60_000;
 
 const loadRoutes = async () => (await import("./Routes")).Routes;
 const Routes = lazy(loadRoutes);
@@ -29,7 +25,9 @@ export function App() {
   const [path] = useLocation();
   if (path === "/login/link") return <LinkPage />;
   if (!sessionKey.value) return <LoginPage />;
-  return path === "/login/ctl" ? <CtlPage /> : <Shell key={sessionKey.value} />;
+  if (path === "/login/ctl") return <CtlPage />;
+  // A new shell has none of the data, forms, logs and terminals of the previous access.
+  return <Shell key={`${sessionKey.value} ${accessLosses.value}`} />;
 }
 
 function Shell() {
@@ -37,17 +35,9 @@ function Shell() {
   const [menuOpen, setMenuOpen] = useState(false);
   const main = useRef<HTMLElement>(null);
   const { loaded, lost } = connection.value;
-  const identity = useQuery(
-    async (options) => {
-      user.value = await api.tokens.whoAmI({}, options);
-      return true;
-    },
-    [],
-    { intervalMs: IDENTITY_INTERVAL_MS, version: Boolean(lost) },
-  );
   useEffect(() => {
-    if (identity.data && isEnrolled()) renewCookie();
-  }, [identity.data]);
+    if (loaded && isEnrolled()) renewCookie();
+  }, [loaded]);
   // Connects before the first paint, because the overview waits for the whole state.
   useLayoutEffect(() => {
     const controller = new AbortController();
@@ -78,11 +68,11 @@ function Shell() {
       <Sidebar open={menuOpen} onNavigate={() => setMenuOpen(false)} />
       <Topbar menuOpen={menuOpen} onToggleMenu={() => setMenuOpen(!menuOpen)} />
       <main id="content" class="column" ref={main} tabIndex={-1} data-stale={Boolean(lost)}>
-        {loaded && identity.data ? (
+        {loaded ? (
           <ErrorBoundary path={path}>{path === "/" ? <OverviewPage /> : <Routes />}</ErrorBoundary>
         ) : (
           <Card>
-            <Loaded query={identity}>{() => <Loading />}</Loaded>
+            <Loading />
           </Card>
         )}
       </main>

@@ -1,12 +1,37 @@
 // The user's permissions. They only select the actions to offer; the server enforces them.
 
-import { signal } from "@preact/signals";
+import { batch, signal } from "@preact/signals";
+import { sessionKey } from "@/api/session";
 import { LoginMethod, UserRole, type WhoAmIResponse } from "@/generated";
+import { keepsAccess } from "@/model/access";
 import { holdsDomainGrant } from "@/model/git";
 import { matchesPattern } from "@/model/objects";
 import { isPreview } from "./cluster";
 
 export const user = signal<WhoAmIResponse>();
+
+/**
+ * Counts how often this tab has lost access: by a change of permissions, or by the end of its login.
+ * The shell then starts anew. State outside of components must reset itself with `onAccessLost`.
+ */
+export const accessLosses = signal(0);
+
+/** Calls `forget` after each loss of access. `user` then has the new permissions, if any. */
+export function onAccessLost(forget: () => void) {
+  accessLosses.subscribe((count) => count > 0 && forget());
+}
+
+/** Sets the user, or none after the end of a login. */
+export function setUser(current?: WhoAmIResponse) {
+  const previous = user.peek();
+  batch(() => {
+    user.value = current;
+    const hasLostAccess = previous && !(current && keepsAccess(previous, current));
+    if (hasLostAccess) accessLosses.value = accessLosses.peek() + 1;
+  });
+}
+
+sessionKey.subscribe(() => setUser(undefined));
 
 export const shortName = (name: string) => name.replace(/^(token|user):/, "");
 

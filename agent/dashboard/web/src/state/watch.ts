@@ -1,11 +1,15 @@
-// Keeps `cluster` current through one `Watch` call, which resumes after a lost connection.
+// Keeps `cluster` current through one `Watch` call, which resumes after a lost connection. A change
+// of the user's permissions ends the call, so the watch also keeps `user` current.
 
 import { Code, ConnectError } from "@connectrpc/connect";
 import { batch, signal } from "@preact/signals";
+import { api } from "@/api/client";
 import { errorMessage, withRetries } from "@/api/errors";
+import { clusterChanges } from "@/api/reload";
 import { openStream } from "@/api/stream";
 import { Control, type WatchResponse } from "@/generated";
 import { applyEvent, cluster } from "./cluster";
+import { setUser } from "./user";
 
 /** The server sends a heartbeat every 5 seconds. */
 const IDLE_TIMEOUT_MS = 12_000;
@@ -26,8 +30,19 @@ export function watchCluster(abort: AbortSignal) {
   const collections = Object.values(cluster);
   let resumeToken = "";
   let synced = false;
+  let index: bigint | undefined;
+  let publishedIndex: bigint | undefined;
+  /** Resolves once `user` has the permissions of the open call. */
+  let identified: Promise<void> | undefined;
+  let identityRequests = 0;
   let lastContact = new Date();
   let publishTimer: number | undefined;
+
+  const identify = async () => {
+    const request = ++identityRequests;
+    const identity = await api.tokens.whoAmI({}, { signal: abort });
+    if (request === identityRequests && !abort.aborted) setUser(identity);
+  };
 
   const publish = () =>
     batch(() => {
@@ -36,23 +51,31 @@ export function watchCluster(abort: AbortSignal) {
       for (const collection of collections) collection.publish();
       const { loaded, lost } = connection.peek();
       if (!loaded || lost) connection.value = { loaded: true };
+      if (lost || index !== publishedIndex) clusterChanges.value++;
+      publishedIndex = index;
     });
 
-  const onMessage = (response: WatchResponse) => {
+  const onMessage = async (response: WatchResponse) => {
+    // Asked any earlier, the answer could miss a change that does not end this call.
+    identified ??= identify();
     if (response.reset) {
       resumeToken = "";
       for (const collection of collections) collection.clear();
     }
     response.events.forEach(applyEvent);
     synced = response.synced;
-    if (!synced) return;
+    if (!synced) return identified;
     resumeToken = response.resumeToken;
+    index = response.index;
     lastContact = new Date();
+
+    await identified;
     if (publishTimer) return;
     publishTimer = window.setTimeout(publish, connection.peek().loaded ? PUBLISH_DELAY_MS : 0);
   };
 
   const watch = async () => {
+    identified = undefined;
     await openStream(
       Control.method.watch,
       { resumeToken, omitTaskSpecs: true },
@@ -62,10 +85,18 @@ export function watchCluster(abort: AbortSignal) {
   };
 
   abort.addEventListener("abort", () => {
-    connection.value = { loaded: false };
+    batch(() => {
+      connection.value = { loaded: false };
+      for (const collection of collections) {
+        collection.clear();
+        collection.publish();
+      }
+    });
   });
   return withRetries(abort, watch, (error) => {
     synced = false;
     connection.value = { ...connection.peek(), lost: { reason: errorMessage(error), lastContact } };
+    // Drops what a demoted user may not see without waiting for the next attempt, which asks again.
+    identify().catch(() => {});
   });
 }

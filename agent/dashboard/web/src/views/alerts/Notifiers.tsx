@@ -11,8 +11,6 @@ import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 
-const POLL_INTERVAL_MS = 5000;
-
 const FORMATS: Record<NotifierKind, string> = {
   [NotifierKind.UNSPECIFIED]: "Detect from the URL",
   [NotifierKind.WEBHOOK]: "JSON webhook",
@@ -83,9 +81,7 @@ const COLUMNS: Column<Notifier>[] = [
 ];
 
 export function Notifiers() {
-  const query = useQuery((options) => api.alerts.listNotifiers({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
-  });
+  const query = useQuery((options) => api.alerts.listNotifiers({}, options), [], { live: true });
   const empty = (
     <Empty icon={BellIcon} title="No notifiers">
       Add a notifier to send alerts to email, Slack, ntfy or a webhook.

@@ -2,6 +2,7 @@ import { BellOffIcon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
+import { untilFirst } from "@/api/reload";
 import { type Alert, AlertCondition, AlertConditionSchema, type Silence } from "@/generated";
 import { sentenceCase } from "@/model/format";
 import { isAdmin } from "@/state/user";
@@ -11,8 +12,6 @@ import { InputField, SelectField } from "@/ui/fields";
 import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
-
-const POLL_INTERVAL_MS = 5000;
 
 function describe({ scope }: Silence): string {
   return [
@@ -43,7 +42,8 @@ const COLUMNS: Column<Silence>[] = [
 
 export function Silences() {
   const query = useQuery((options) => api.alerts.getClusterStatus({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
+    live: true,
+    intervalMs: ({ silences }) => untilFirst(silences.map(({ endsAt }) => endsAt)),
   });
   const empty = (
     <Empty icon={BellOffIcon} title="No silences">

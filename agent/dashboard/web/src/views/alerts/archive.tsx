@@ -16,8 +16,6 @@ import { rangeQuery, type TimeBounds, toTimestamps, useTimeRange } from "@/ui/Ti
 import { Time } from "@/ui/text";
 import { LEAD_TIME_MS, LogsButton } from "@/views/logs/LogsButton";
 
-const POLLING = { intervalMs: 10_000 };
-
 const TONES: Partial<Record<JobRunState, Tone>> = {
   [JobRunState.RUNNING]: "busy",
   [JobRunState.SUCCEEDED]: "good",
@@ -104,7 +102,7 @@ function PastAlerts({ bounds }: { bounds: TimeBounds }) {
   const query = useQuery(
     (options) => api.alerts.listAlerts({ filter: toTimestamps(bounds) }, options),
     [bounds.since, bounds.until],
-    POLLING,
+    { live: true },
   );
   const empty = (
     <Empty icon={HistoryIcon} title="No alerts in this period">
@@ -166,7 +164,7 @@ function RunTable({ name, bounds }: { name?: string; bounds: TimeBounds }) {
     (options) =>
       api.alerts.listJobRuns({ filter: { name, ...toTimestamps(bounds) }, failed: !name }, options),
     [name, bounds.since, bounds.until],
-    POLLING,
+    { live: true },
   );
   const title = name ? "Runs" : "Failed job runs";
   const empty = (

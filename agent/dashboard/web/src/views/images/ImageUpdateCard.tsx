@@ -15,7 +15,6 @@ import { showToast } from "@/ui/Toasts";
 import { Message, ServiceLinks, Time } from "@/ui/text";
 
 /** Windows open and volume operations end without a change to any service. */
-const REFRESH_INTERVAL_MS = 30_000;
 
 const STATES: Record<ImageUpdateState, Status> = {
   [ImageUpdateState.UNSPECIFIED]: { tone: "neutral", label: "Unknown" },
@@ -65,7 +64,7 @@ export function ImageUpdateCard(props: { stack: string; service: string; version
   const { stack, service, version } = props;
   const query = useQuery((options) => api.stacks.listImageUpdates({ stack }, options), [stack], {
     version,
-    intervalMs: REFRESH_INTERVAL_MS,
+    live: true,
   });
   const { busy, error, run } = useAction();
   const check = async () => {

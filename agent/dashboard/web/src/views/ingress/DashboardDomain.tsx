@@ -11,12 +11,8 @@ import { InputField, SelectField } from "@/ui/fields";
 import { Notice, Notices } from "@/ui/states";
 import { certificateStatus } from "./Certificates";
 
-const POLL_INTERVAL_MS = 5000;
-
 export function DashboardDomain() {
-  const { data } = useQuery((options) => api.ingress.getIngress({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
-  });
+  const { data } = useQuery((options) => api.ingress.getIngress({}, options), [], { live: true });
   const domain = data?.dashboard;
   if (!data || !(domain || isAdmin())) return null;
   const actions = isAdmin() && (

@@ -7,8 +7,6 @@ import { Card } from "@/ui/Card";
 import { type Column, Table } from "@/ui/Table";
 import { Message, Time } from "@/ui/text";
 
-const POLL_INTERVAL_MS = 3000;
-
 function addressStatus({ active, error }: FloatingAddressStatus): Status {
   if (active) return { tone: "good", label: "Active" };
   return error ? { tone: "bad", label: "Not active" } : { tone: "busy", label: "Moving" };
@@ -35,9 +33,7 @@ const COLUMNS: Column<FloatingAddressStatus>[] = [
 
 /** Lists the floating addresses, if the cluster has any. */
 export function FloatingAddresses() {
-  const { data } = useQuery((options) => api.ingress.getIngress({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
-  });
+  const { data } = useQuery((options) => api.ingress.getIngress({}, options), [], { live: true });
   if (!data?.addresses.length) return null;
   return (
     <Card title="Floating addresses">

@@ -15,14 +15,10 @@ import { usageInterval } from "@/views/usage/polling";
 import { RouteActions } from "./actions";
 import { certificateStatus } from "./Certificates";
 
-const POLL_INTERVAL_MS = 5000;
-
 type RouteRow = RouteStatus & { traffic?: RouteTraffic };
 
 export function useRoutes(stack?: string) {
-  return useQuery((options) => api.ingress.listRoutes({ stack }, options), [stack], {
-    intervalMs: POLL_INTERVAL_MS,
-  });
+  return useQuery((options) => api.ingress.listRoutes({ stack }, options), [stack], { live: true });
 }
 
 /** Shows a route's URL, as a link unless it has a wildcard. */

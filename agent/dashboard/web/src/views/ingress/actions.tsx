@@ -11,8 +11,6 @@ import { useUrlState } from "@/ui/fields";
 import { lazy } from "@/ui/lazy";
 import { lazyDialog } from "@/ui/lazyDialog";
 
-const CA_POLL_INTERVAL_MS = 5000;
-
 const MaintenanceDialog = lazyDialog(
   async () => (await import("./MaintenanceDialog")).MaintenanceDialog,
 );
@@ -58,9 +56,7 @@ export function RequestedRouteCheck() {
 
 /** Offers the root certificate of the internal CA, which exists once a route has used it. */
 export function InternalCaButton() {
-  const query = useQuery((options) => api.ingress.getIngress({}, options), [], {
-    intervalMs: CA_POLL_INTERVAL_MS,
-  });
+  const query = useQuery((options) => api.ingress.getIngress({}, options), [], { live: true });
   const pem = query.data?.internalCaPem;
   return (
     pem && (

@@ -5,8 +5,6 @@ import { Badge } from "@/ui/Badge";
 import { Properties, Property } from "@/ui/Card";
 import { Notices } from "@/ui/states";
 
-const POLL_INTERVAL_MS = 5000;
-
 const BADGES = {
   [EncryptionMode.OFF]: { tone: "neutral", label: "Not encrypted" },
   [EncryptionMode.VERIFYING]: { tone: "busy", label: "Verifying handshakes" },
@@ -18,9 +16,7 @@ const BADGES = {
  * containers can reach cloud metadata services.
  */
 export function Encryption() {
-  const { data } = useQuery((options) => api.control.getCluster({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
-  });
+  const { data } = useQuery((options) => api.control.getCluster({}, options), [], { live: true });
   const blockers = [...(data?.encryption?.failures ?? []), ...(data?.encryptionBlockers ?? [])];
   return (
     <>

@@ -11,8 +11,6 @@ import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { ServiceLinks } from "@/ui/text";
 
-const POLL_INTERVAL_MS = 5000;
-
 const COLUMNS: Column<AllocatedAddress>[] = [
   {
     title: "Address",
@@ -24,7 +22,7 @@ const COLUMNS: Column<AllocatedAddress>[] = [
 export function NetworkPage({ name }: { name: string }) {
   const network = cluster.networks.named(name);
   const query = useQuery((options) => api.control.getNetwork({ network: name }, options), [name], {
-    intervalMs: POLL_INTERVAL_MS,
+    live: true,
   });
   if (!network) return <NotFound what={`Network ${name}`} />;
   const bridge = network.spec?.bridge;

@@ -3,8 +3,6 @@ import { useQuery } from "@/api/hooks";
 import type { Service } from "@/generated";
 import { Notice } from "@/ui/states";
 
-const REFRESH_INTERVAL_MS = 5000;
-
 interface Props {
   /** Selects the ports of a stack or of one service. */
   of: { stack: string } | { service: string };
@@ -22,7 +20,7 @@ function Listed({ of, services }: Props) {
     Object.values(of),
     {
       version: services.map(({ meta }) => meta?.version).join(),
-      intervalMs: REFRESH_INTERVAL_MS,
+      live: true,
     },
   );
   return data?.ports.map(({ service, port, description }) => (

@@ -1,7 +1,7 @@
 import { CircleAlertIcon } from "lucide-preact";
 import { useQuery } from "@/api/hooks";
 import { openStream } from "@/api/stream";
-import { Control, type Task } from "@/generated";
+import { Control, type Task, TaskState } from "@/generated";
 import { plural } from "@/model/format";
 import { shortenLine, toLogLine } from "@/model/logs";
 import { newestFirst, sortedBy, taskName } from "@/model/objects";
@@ -72,26 +72,28 @@ function TaskProblem({ task, others }: { task: Task; others: number }) {
         )}
         {checked && <HealthCheckResults task={checked} />}
         {logged.status?.containerId && canReadLogs(stackOfTask(task)) && (
-          <LogExcerpt task={logged.id} />
+          <LogExcerpt task={logged} />
         )}
       </div>
     </li>
   );
 }
 
-function LogExcerpt({ task }: { task: string }) {
+/** Shows a task's last lines. It polls, because following a log would transfer every line. */
+function LogExcerpt({ task }: { task: Task }) {
+  const isRunning = task.status?.state === TaskState.RUNNING;
   const { data, error } = useQuery(
     async ({ signal: abort }) => {
       const lines: string[] = [];
       await openStream(
         Control.method.logs,
-        { task, options: { tail: EXCERPT_LINES } },
+        { task: task.id, options: { tail: EXCERPT_LINES } },
         { abort, onMessage: (entry) => lines.push(shortenLine(toLogLine(entry).text)) },
       ).done;
       return lines.join("\n") || "The task wrote no logs.";
     },
     [],
-    { version: task, intervalMs: EXCERPT_INTERVAL_MS },
+    { version: `${task.id} ${isRunning}`, intervalMs: isRunning ? EXCERPT_INTERVAL_MS : undefined },
   );
   return <pre class="console log-excerpt">{data ?? error ?? "Loading the last log lines…"}</pre>;
 }

@@ -1,6 +1,7 @@
 import { MonitorSmartphoneIcon } from "lucide-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
+import { untilFirst } from "@/api/reload";
 import type { LoginSession } from "@/generated";
 import { shortName } from "@/state/user";
 import { Card } from "@/ui/Card";
@@ -9,8 +10,6 @@ import { Checkbox } from "@/ui/fields";
 import { Empty, Loaded, Notice } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
-
-export const POLL_INTERVAL_MS = 5000;
 
 const COLUMNS: Column<LoginSession>[] = [
   {
@@ -56,7 +55,8 @@ function EndSessionDialog({ id, user, device, current }: LoginSession) {
 /** Lists the sessions of one user, or of all users and tokens. */
 export function Sessions({ user }: { user?: string }) {
   const query = useQuery((options) => api.users.listLoginSessions({ user }, options), [user], {
-    intervalMs: POLL_INTERVAL_MS,
+    live: true,
+    intervalMs: ({ sessions }) => untilFirst(sessions.map(({ expiresAt }) => expiresAt)),
   });
   return (
     <Card title={user && "Your sessions"}>

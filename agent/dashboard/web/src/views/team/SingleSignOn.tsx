@@ -10,13 +10,10 @@ import { DialogButton } from "@/ui/Dialog";
 import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { ACCESS_COLUMNS } from "./AccessFields";
-import { POLL_INTERVAL_MS } from "./Sessions";
 import { ProviderDialog, ReviewDialog, RuleDialog, sessionHours } from "./ssoDialogs";
 
 export function SingleSignOn() {
-  const query = useQuery((options) => api.users.getOidcProvider({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
-  });
+  const query = useQuery((options) => api.users.getOidcProvider({}, options), [], { live: true });
   return (
     <Loaded query={query}>
       {({ provider, redirectUri }) => {

@@ -1,6 +1,7 @@
 import { UserPlusIcon, UsersIcon } from "lucide-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
+import { untilFirst } from "@/api/reload";
 import { LoginMethod, type UserAccount } from "@/generated";
 import { plural } from "@/model/format";
 import { Badge } from "@/ui/Badge";
@@ -13,7 +14,7 @@ import { Tabs } from "@/ui/Tabs";
 import { ACCESS_COLUMNS, EditAccessDialog } from "./AccessFields";
 import { ExpiryDialog, InviteDialog, NewLinkDialog, RemoveUserDialog } from "./dialogs";
 import { expiry } from "./expiry";
-import { POLL_INTERVAL_MS, Sessions } from "./Sessions";
+import { Sessions } from "./Sessions";
 import { SingleSignOn } from "./SingleSignOn";
 
 function status({ sessions, linkExpiresAt }: UserAccount) {
@@ -64,7 +65,8 @@ const COLUMNS: Column<UserAccount>[] = [
 
 function Users() {
   const query = useQuery((options) => api.users.listUsers({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
+    live: true,
+    intervalMs: ({ users }) => untilFirst(users.map(({ linkExpiresAt }) => linkExpiresAt)),
   });
   const empty = (
     <Empty icon={UsersIcon} title="No users yet">

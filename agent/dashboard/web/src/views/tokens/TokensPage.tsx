@@ -11,8 +11,6 @@ import { ACCESS_COLUMNS, EditAccessDialog } from "@/views/team/AccessFields";
 import { expiry } from "@/views/team/expiry";
 import { CreateTokenDialog, RevokeTokenDialog } from "./dialogs";
 
-const POLL_INTERVAL_MS = 5000;
-
 /** The grants of deployers' tokens from release 0.1. */
 const BROAD_GRANTS = ["domain=*", "port=1024-65535"];
 
@@ -53,9 +51,7 @@ const COLUMNS: Column<ApiToken>[] = [
 ];
 
 export function TokensPage() {
-  const query = useQuery((options) => api.tokens.listTokens({}, options), [], {
-    intervalMs: POLL_INTERVAL_MS,
-  });
+  const query = useQuery((options) => api.tokens.listTokens({}, options), [], { live: true });
   const actions = (
     <DialogButton variant="primary" icon={PlusIcon} dialog={<CreateTokenDialog />}>
       Create token
