@@ -347,10 +347,12 @@ pub fn compare(old: Option<&StackRevision>, new: &StackRevision, reveal: bool) -
     diff::between(old.map_or(&empty, |old| &old.snapshot), &new.snapshot, sources, reveal)
 }
 
-/// Describes in one line how the stack `name` differs between two states of the store.
+/// Describes in one line, and in the present tense, what going from `before` to `after` does to the
+/// stack `name`.
 pub(crate) fn describe_changes(before: &Store, after: &Store, name: &str) -> String {
     let [old, new] = [before, after].map(|store| snapshot::take(store, name));
-    if diff::is_empty(&old, &new) { "unchanged".to_owned() } else { diff::describe(&old, &new) }
+    let summary = diff::summarize(&old, &new, ["creates", "updates", "removes"]);
+    summary.unwrap_or_else(|| "changes no service".to_owned())
 }
 
 fn project(source: Option<&StackSource>) -> Option<&ComposeProject> {
