@@ -4,7 +4,11 @@
 use std::fs;
 use std::process::Command;
 
-use shoal_tests::{Agent, BrowserLab, Registry, busybox_root, serial_guard, skip, until};
+use shoal_tests::{
+    Agent, BrowserLab, Registry, busybox_root, serial_guard, skip, test_artifact, until,
+};
+
+use crate::monitoring::{notifications, ntfy};
 
 const SCRIPT: &str = "control_panel.ts";
 
@@ -70,6 +74,36 @@ fn private_registry(agent: &Agent) -> Registry {
     let _digest = registry.put("private", "1", &[layer], &serde_json::json!({}));
     registry.serve_with_auth(&agent.host);
     registry
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn integrations_work_with_real_servers() {
+    with_lab(|lab| {
+        let manager = &lab.cluster.managers[0];
+        let registry = private_registry(manager);
+        let _mail_server = notifications::start_mail_server(manager);
+        let mail = manager.dir().join("mail").display().to_string();
+        let ntfy_address = format!("{}:9080", manager.host.address());
+        let _ntfy = ntfy::start_server(manager, &ntfy_address);
+
+        let minio = test_artifact("minio/bin").display().to_string();
+        let line = format!(
+            "MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=secret-key MINIO_UPDATE=off {minio}/minio \
+             server {}/minio",
+            manager.dir().display()
+        );
+        let _minio = lab.host.start("env", &Vec::from_iter(line.split(' ')));
+
+        let env = [
+            ("TEST_REGISTRY", registry.address()),
+            ("TEST_MAIL", mail.as_str()),
+            ("TEST_NTFY", ntfy_address.as_str()),
+            ("TEST_NTFY_TOKEN", ntfy::TOKEN),
+            ("TEST_MINIO_PROGRAMS", minio.as_str()),
+        ];
+        lab.run_with(SCRIPT, &["integrations"], &env);
+    });
 }
 
 #[test]

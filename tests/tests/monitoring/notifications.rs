@@ -17,9 +17,8 @@ fn words(text: &str) -> Vec<&str> {
     text.split_whitespace().collect()
 }
 
-/// Starts aiosmtpd, and an agent that trusts its certificate.
-fn start_with_mail_server() -> (Agent, BackgroundProcess) {
-    let mut agent = Agent::prepare();
+/// Starts aiosmtpd on the host of `agent`. It writes the messages to `mail` in the agent's directory.
+pub(crate) fn start_mail_server(agent: &Agent) -> BackgroundProcess {
     let dir = agent.dir().display().to_string();
     let request = format!(
         "req -x509 -newkey ed25519 -nodes -subj /CN=smtp -addext subjectAltName=IP:127.0.0.1 \
@@ -29,9 +28,17 @@ fn start_with_mail_server() -> (Agent, BackgroundProcess) {
     let script = agent.file("server.py", include_str!("smtp/server.py"));
     let packages = test_artifact("python-smtp").display().to_string();
     let server = agent.host.start("python3", &[&script, &packages, &dir]);
-    agent.set_environment(&[("SSL_CERT_FILE", &format!("{dir}/smtp.crt"))]);
-    agent.restart();
     until("the mail server listens", || agent.dir().join("mail").exists(), |exists| *exists);
+    server
+}
+
+/// Starts aiosmtpd, and an agent that trusts its certificate.
+fn start_with_mail_server() -> (Agent, BackgroundProcess) {
+    let mut agent = Agent::prepare();
+    let server = start_mail_server(&agent);
+    let certificate = agent.dir().join("smtp.crt").display().to_string();
+    agent.set_environment(&[("SSL_CERT_FILE", &certificate)]);
+    agent.restart();
     (agent, server)
 }
 

@@ -1,10 +1,10 @@
 //! Notifications through a real ntfy server that requires a login.
 
 use serde_json::Value;
-use shoal_tests::{Agent, Output, serial_guard, skip, test_artifact, until};
+use shoal_tests::{Agent, BackgroundProcess, Output, serial_guard, skip, test_artifact, until};
 
 const SERVER: &str = "127.0.0.1:9000";
-const TOKEN: &str = "tk_00000000000000000000000000000";
+pub(crate) const TOKEN: &str = "tk_00000000000000000000000000000";
 /// An admin whose password is `p@ss/word`.
 const USER: &str = "ann:$2a$10$B..WJSM5e0JoJ26bWyB33u6eb0Doz.giM.40q/WW0GWvG4KSrr9vG:admin";
 const FAILING_STACK: &str = "services:
@@ -13,6 +13,17 @@ const FAILING_STACK: &str = "services:
     command: 'false'
     deploy: {restart_policy: {delay: 10ms, window: 1m}}
 ";
+
+/// Starts ntfy at `address` on the host of `agent`, without waiting for it. It accepts [`TOKEN`].
+pub(crate) fn start_server(agent: &Agent, address: &str) -> BackgroundProcess {
+    let program = test_artifact("ntfy/bin/ntfy");
+    let flags = format!(
+        "serve --listen-http {address} --auth-file {} --auth-default-access deny-all \
+         --auth-users {USER} --auth-tokens ann:{TOKEN}",
+        agent.file("ntfy.db", "")
+    );
+    agent.host.start(program.to_str().unwrap(), &Vec::from_iter(flags.split(' ')))
+}
 
 #[test]
 #[ignore = "make acceptance"]
@@ -25,13 +36,7 @@ fn ntfy_receives_alerts_and_explains_rejections() {
     agent.import_busybox();
     agent.must(&["cluster", "update", "--name", "prod", "--dashboard-url", "https://shoal.test"]);
 
-    let program = test_artifact("ntfy/bin/ntfy");
-    let flags = format!(
-        "serve --listen-http {SERVER} --auth-file {} --auth-default-access deny-all \
-         --auth-users {USER} --auth-tokens ann:{TOKEN}",
-        agent.file("ntfy.db", "")
-    );
-    let _server = agent.host.start(program.to_str().unwrap(), &Vec::from_iter(flags.split(' ')));
+    let _server = start_server(&agent, SERVER);
     let messages = || {
         let url = format!("http://:{TOKEN}@{SERVER}/alerts/json?poll=1");
         Output::of(agent.host.command("curl").args(["-fsS", "--noproxy", "*", &url]))
