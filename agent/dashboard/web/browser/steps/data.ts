@@ -137,7 +137,7 @@ export const steps: Steps = {
     await ui.sees("can still be restored");
     await ui.row("notes").getByRole("button").click();
     await ui.field("Replacement node").selectOption("w1");
-    await ui.sees("Restoring updates app", ui.dialog);
+    await ui.sees("Restoring changes no service", ui.dialog);
     await ui.sees("notes_data on w1", ui.dialog);
     await ui.capture("stack-restore");
     await ui.confirm("Restore");
