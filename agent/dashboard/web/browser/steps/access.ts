@@ -31,9 +31,16 @@ export async function viewerLimits(ui: Dashboard) {
   await ui.link("Tokens").click();
   await ui.button("Create token").click();
   await ui.field("Name").fill("guest");
+  await ui.field("Role").selectOption("Deployer");
+  await ui.field("Stacks").fill("shpo");
+  await ui.sees("No stack is named shpo");
+  await ui.field("Role").selectOption("Viewer");
+  assert.equal(await ui.field("Stacks").inputValue(), "shpo");
+  await ui.field("Stacks").clear();
   await ui.confirm("Create");
   const token = await ui.dialog.locator("pre").innerText();
   await ui.confirm("Done");
+  await ui.sees("All stacks", ui.row("guest"));
   await ui.button("Log out").click();
   await ui.logIn(token);
 
@@ -66,6 +73,28 @@ export async function deployerLimits(ui: Dashboard) {
   await ui.field("Type queue to confirm").fill("queue");
   await ui.confirm("Remove");
   await ui.row("shop").waitFor();
+}
+
+/** Changes the permissions of the deployer whose page is open. */
+export async function followAccess(ui: Dashboard) {
+  const update = (...flags: string[]) => ctl("token", "update", "ci", ...flags);
+  await update("--stack-add", "shop");
+  await ui.visit("/stacks/shop");
+  await ui.link("Edit").click();
+  await ui.edit("# an undeployed draft");
+  await ui.visit("/services/shop_web/settings");
+
+  await update("--role", "viewer");
+  await ui.sees("ci · Viewer");
+  await ui.page.getByText("1 variable").click();
+  await ui.sees("PASSWORD=<redacted>");
+  await update("--stack-rm", "shop");
+  await ui.sees("does not exist");
+
+  await update("--role", "deployer", "--stack-add", "shop");
+  await ui.sees("ci · Deployer");
+  await ui.visit("/deploy/shop");
+  await ui.sees("services:");
 }
 
 export async function useLoginLink(ui: Dashboard) {
