@@ -56,7 +56,9 @@ export function EditConfigDialog({ name, stack, services }: Props) {
     const edited = withLineEndingsOf(text, field("value"));
     if (edited === text) return `${name} is unchanged`;
     if ((await readConfig(name)) !== text)
-      throw new Error(`${name} has changed since you opened it. Copy your edit, and open it again.`);
+      throw new Error(
+        `${name} has changed since you opened it. Copy your edit, and open it again.`,
+      );
     if (path) return reviewEdit(stack, (project) => withFile(project, path, edited));
 
     await api.configs.updateConfig({ config: name, data: new TextEncoder().encode(edited) });
